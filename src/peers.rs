@@ -99,6 +99,10 @@ impl Peers {
         !self.names.is_empty()
     }
 
+    fn has_one_responsive_peer(&self) -> bool {
+        self.members.count() == 1 && self.suspects.is_empty()
+    }
+
     /// Whether a known peer has the data directory with this id.
     pub(crate) fn has_store(&self, store: u64) -> bool {
         self.members.all().contains_key(&format!("{store:x}"))

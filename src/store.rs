@@ -34,6 +34,7 @@ mod message_key;
 mod near;
 mod open;
 mod options;
+mod pending_lookup;
 mod query;
 mod queues;
 mod reader;
@@ -68,14 +69,15 @@ pub use self::message::{
 pub(crate) use self::message_key::MessageKey;
 pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Withdrawn};
 pub use self::options::{NEAR_BYTES, Options};
+pub(crate) use self::pending_lookup::Candidates;
 pub use self::query::Found;
-pub(crate) use self::query::LookupError;
 pub use self::query::history::{End, Ending, Identity};
 pub(crate) use self::query::history::{HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord};
 pub use self::query::key_index::NotReady;
 pub use self::query::list::Filter;
 pub(crate) use self::query::list::by_broker::{BrokerSelection, BrokerTotals, PageOrder};
 pub(crate) use self::query::list::with_bodies::MessagePage;
+pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
     ChangeConfirmation, Replicated, ReplicatedCallback, Replicator, StoredRecord,

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use hyper::StatusCode;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -77,12 +78,29 @@ impl FanOut {
         request: impl Fn(&str) -> Request,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
-        let own = self.local.clone().filter(|_| self.is_for_messages);
-        // Before the request, which may miss a message that is loaded meanwhile.
-        let own_scope = own.as_ref().and_then(|peers| peers.journal_scope());
-        let (local, remote) = tokio::join!(local, self.send(request));
+        let own_scope = self.own_scope();
+        if !self.has_peers() {
+            self.scopes.clear();
+            return self.combine(own_scope, local.await, Vec::new());
+        }
+        let (local, remote) = join(local, Box::pin(self.send(request))).await;
+        self.combine(own_scope, local, remote)
+    }
+
+    /// Call it before the local request, which may miss a message that is loaded meanwhile.
+    fn own_scope(&self) -> Option<JournalScope> {
+        self.local.as_ref().filter(|_| self.is_for_messages)?.journal_scope()
+    }
+
+    fn combine<T: Merge>(
+        &mut self,
+        own_scope: Option<JournalScope>,
+        local: Result<T, Problem>,
+        remote: Vec<(String, Response)>,
+    ) -> Responses<T> {
         self.scopes.extend(own_scope);
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
+        let own = self.local.as_ref().filter(|_| self.is_for_messages);
         all.owned_elsewhere = own.and_then(|peers| peers.owned_elsewhere());
         all.push(LOCAL.to_owned(), local);
         for (address, response) in remote {
@@ -124,13 +142,52 @@ impl FanOut {
         request: &Request,
         local: impl Fn() -> F,
     ) -> Result<Merged<T>, Problem> {
-        let mut merged = self.gather(request, local()).await.merge()?;
+        let first = self.gather(request, Box::pin(local())).await;
+        self.follow_transfers(first, request, local).await
+    }
+
+    /// The first round of a change whose limit applies to the total of all proxies, if only one has
+    /// pending matches. Then its own check is enough, and nothing needs to be counted first.
+    ///
+    /// `if_none` is `request` with the condition that nothing pending matches. `prepare` finds the
+    /// local matches, and returns whether any may be pending, and the future that changes them.
+    /// `None`: the caller must count first.
+    pub(crate) async fn change_at_one<T: Merge, F: Future<Output = Result<T, Problem>>>(
+        &mut self,
+        request: &Request,
+        if_none: &Request,
+        prepare: impl Future<Output = Option<(bool, F)>>,
+    ) -> Option<Responses<T>> {
+        let own_scope = self.own_scope();
+        let (is_pending_here, local) = prepare.await?;
+        // A frozen peer could execute the change long after the response.
+        if !is_pending_here && !self.peers.as_ref()?.has_one_responsive_peer() {
+            return None;
+        }
+        let choose = |peers| if is_pending_here || peers > 1 { if_none } else { request };
+        let remote = Box::pin(self.send_each(|_, peers| choose(peers).clone())).await;
+        let is_decided =
+            |status: StatusCode| status.is_success() || status == StatusCode::NOT_FOUND;
+        if !remote.iter().all(|(_, response)| is_decided(response.0.status())) {
+            return None;
+        }
+        Some(self.combine(own_scope, local.await, remote))
+    }
+
+    /// The rest of [`Self::change`], after its first round.
+    pub(crate) async fn follow_transfers<T: HasResults, F: Future<Output = Result<T, Problem>>>(
+        &mut self,
+        first: Responses<T>,
+        request: &Request,
+        local: impl Fn() -> F,
+    ) -> Result<Merged<T>, Problem> {
+        let mut merged = first.merge()?;
         merged.body.results().for_each(Results::match_transfers);
         let is_missing = merged.body.results().any(|results| !results.transferred.is_empty());
         if is_missing
             && let Some(peers) = self.peers.clone()
             && !merged.is_partial()
-            && let Ok(mut retry) = self.gather(request, local()).await.merge()
+            && let Ok(mut retry) = Box::pin(self.gather(request, local())).await.merge()
             && !retry.is_partial()
         {
             let mut owners = HashSet::new();
@@ -143,7 +200,7 @@ impl FanOut {
                         .map(|it| it.to.clone()),
                 );
             }
-            let legacy_owners = self.legacy_among(owners).await;
+            let legacy_owners = Box::pin(self.legacy_among(owners)).await;
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second), &legacy_owners);
                 first.settle_departed(|store| peers.members.has_left(store));
@@ -166,13 +223,22 @@ impl FanOut {
         &mut self,
         request: impl Fn(&str) -> Request,
     ) -> Vec<(String, Response)> {
+        self.send_each(|address, _| request(address)).await
+    }
+
+    /// `request` gets a peer's address and the number of peers.
+    async fn send_each(
+        &mut self,
+        request: impl Fn(&str, usize) -> Request,
+    ) -> Vec<(String, Response)> {
         self.scopes.clear();
         let Some(peers) = &self.peers else { return Vec::new() };
         let (mut candidates, unresolved) = peers.candidates().await;
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(unresolved);
-        let authorized =
-            |address: String| request(&address).forwarded().token(self.token.as_deref());
+        let authorized = |address: String| {
+            request(&address, candidates.len()).forwarded().token(self.token.as_deref())
+        };
         let requests: Vec<_> =
             candidates.iter().map(|peer| authorized(peer.client.address.to_string())).collect();
         let sent = candidates

@@ -56,6 +56,10 @@ impl PeerMembers {
         self.lock().peers.clone()
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.lock().peers.len()
+    }
+
     pub(super) fn has_left(&self, store: &str) -> bool {
         let state = self.lock();
         !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)

@@ -15,6 +15,8 @@ pub(super) struct PendingCounts {
     far: AtomicU64,
     /// Messages in memory that have been handed to the dispatcher or withdrawn.
     overdue: AtomicU64,
+    /// How many withdrawn records have become pending again, after a failed reschedule.
+    undone_withdrawals: AtomicU64,
     /// Whether holds are being rejected for lack of disk space.
     disk_full: AtomicBool,
     /// All pending messages.
@@ -33,6 +35,7 @@ impl PendingCounts {
             limit,
             far: AtomicU64::new(0),
             overdue: AtomicU64::new(0),
+            undone_withdrawals: AtomicU64::new(0),
             disk_full: AtomicBool::new(false),
             gauge: metrics.store_pending.clone(),
             near_gauge: metrics.store_near.clone(),
@@ -42,6 +45,15 @@ impl PendingCounts {
 
     pub(super) fn pending(&self) -> u64 {
         self.pending.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn undone_withdrawals(&self) -> u64 {
+        self.undone_withdrawals.load(Ordering::SeqCst)
+    }
+
+    /// Call it once the record is on its way back, and before it stops counting as withdrawn.
+    pub(super) fn record_undone_withdrawal(&self) {
+        self.undone_withdrawals.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Reserves memory for `count` new messages, all or nothing.

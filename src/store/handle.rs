@@ -21,7 +21,7 @@ use super::query::history::{End, Ending, History, HistoryQuery, HistoryRecord, I
 use super::query::key_index::NotReady;
 use super::query::list::Filter;
 use super::query::list::with_bodies::MessagePage;
-use super::query::{Finder, Found, LookupError, lookup_io_error};
+use super::query::{Finder, Found, LookupError, OnCorrupt};
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
@@ -147,17 +147,6 @@ impl Store {
         self.shared.finder.find_key(topic, key, limit).await
     }
 
-    /// Returns the message with this id, or else the messages with this unique key.
-    pub(crate) async fn find_by_id_or_key(
-        &self,
-        id: Option<TimerId>,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        self.shared.finder.find_by_id_or_key(id, topic, key, limit).await
-    }
-
     /// Looks up many keys or ids. Returns each message with the indexes of the `names` it matches.
     /// `ids[i]` is `names[i]` parsed as an id. Fails if there are more than `limit` matches.
     pub(crate) async fn find_all(
@@ -167,7 +156,18 @@ impl Store {
         ids: &[Option<TimerId>],
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        self.shared.finder.find_all(topic, names, ids, limit).await
+        self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await
+    }
+
+    /// Like [`Store::find_all`], but skips corrupt records, which are never delivered.
+    pub(crate) async fn find_all_intact(
+        &self,
+        topic: Option<&[u8]>,
+        names: &[&[u8]],
+        ids: &[Option<TimerId>],
+        limit: usize,
+    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
+        self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Skip).await
     }
 
     /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
@@ -354,10 +354,7 @@ impl Store {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<Vec<HistoryRecord>, LookupError> {
-        let history = Arc::clone(&self.shared.history);
-        let run =
-            move |_: &Finder| history.find(&query, limit).map_err(|err| lookup_io_error(&err));
-        self.shared.finder.run_history_query(run).await
+        self.shared.finder.query_history(&self.shared.history, query, limit).await
     }
 
     /// Resolves the lane id of a pending message.

@@ -1,6 +1,6 @@
 //! The store operations that only a journal needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use super::cancel_reschedule::Changed;
 use super::error::HoldError;
 use super::handle::Store;
-use super::message::{LaneKey, Lsn};
+use super::message::{LaneKey, Lsn, TimerId};
+use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 use super::query::list::by_broker::{BrokerSelection, BrokerTotals};
 use super::query::list::with_bodies::MessagePage;
@@ -54,6 +55,40 @@ impl Store {
         let hold = &found.held.hold;
         let target = (found.held.id, (hold.due_ms, found.lsn));
         self.withdraw_then(target, hold.lane.topic.clone(), false, complete).boxed()
+    }
+
+    /// Like [`Store::discard`] for many messages, with one lookup and shared syncs. Each record has
+    /// the local id of its message. Unknown and completed messages are skipped, so it is safe to
+    /// repeat. Returns the ids of those that another request has withdrawn, which may be pending.
+    pub(crate) async fn discard_all(
+        &self,
+        completions: &[(MessageKey, HistoryRecord)],
+    ) -> Result<Vec<TimerId>, LookupError> {
+        let by_id: HashMap<_, _> = completions.iter().map(|it| (it.1.ending.id, it)).collect();
+        let mut ids: Vec<_> = by_id.keys().copied().map(Some).collect();
+        let mut tried = HashSet::new();
+        let mut withdrawn = Vec::new();
+        // A record that is not pending may have been replaced by a reschedule.
+        while !ids.is_empty() {
+            let records = self.find_all_intact(None, &[], &ids, usize::MAX / 2).await?;
+            let discard = |(_, found): (_, Found)| {
+                let id = found.held.id;
+                let (key, record) = by_id.get(&id)?;
+                let is_new =
+                    *key == MessageKey::of(id, &found.held.hold) && tried.insert(found.lsn);
+                is_new.then(|| (id, self.discard(&found, record.clone())))
+            };
+            let started: Vec<_> = records.into_iter().filter_map(discard).collect();
+            ids.clear();
+            for (id, changed) in started {
+                match changed.await? {
+                    Changed::Done { .. } => {}
+                    _ if self.is_withdrawn(id) => withdrawn.push(id),
+                    _ => ids.push(Some(id)),
+                }
+            }
+        }
+        Ok(withdrawn)
     }
 
     /// Adds the completion of a message at another proxy to the history.

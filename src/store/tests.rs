@@ -13,6 +13,8 @@ mod history;
 mod inspect;
 mod keys;
 mod list;
+mod lookup_errors;
+mod pending_lookup;
 mod repeated_crashes;
 mod restored_copies;
 mod segment_removal;

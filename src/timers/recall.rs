@@ -11,7 +11,7 @@ use super::timer::Timer;
 use super::{MAX_MESSAGES, TimerError, TimerService};
 use crate::api::changes::{Recall, RecallOutcome, Recalled, Results};
 use crate::api::copies::SendIdentity;
-use crate::store::{Found, HistoryQuery, LookupError};
+use crate::store::{Found, HistoryQuery, KeyQuery, LookupError};
 
 /// Shorter than the clients' timeout of 3 s.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -52,12 +52,9 @@ impl TimerService {
         &self,
         Recall { topic, key, .. }: &Recall,
     ) -> Result<Vec<Timer>, LookupError> {
-        let mut records =
-            self.store.lookup_key(Some(topic.as_bytes()), key.as_bytes(), MAX_MESSAGES).await?;
-        if records.len() == MAX_MESSAGES {
-            return Err(LookupError::TooMany);
-        }
-        records.retain(|it| it.held.hold.unique_key == key);
+        let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
+        let candidates = self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT).await?;
+        let records = candidates.into_records();
         let with_key = HistoryQuery::default().or_key(None, key.as_bytes());
         let mut history = self.whole_history(with_key, MAX_MESSAGES).await?;
         history.retain(|it| it.details.as_ref().is_some_and(|details| details.topic == topic));

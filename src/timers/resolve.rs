@@ -61,7 +61,10 @@ impl TimerService {
                 .filter(|it| it.state == TimerState::Ended)
                 .map(|it| &mut **it)
                 .collect();
-            if let Err(err) = with_deadline(deadline, self.resolve_ended(&mut ended)).await {
+            if !ended.is_empty()
+                && let Err(err) =
+                    Box::pin(with_deadline(deadline, self.resolve_ended(&mut ended))).await
+            {
                 ended
                     .into_iter()
                     .filter(|it| it.state == TimerState::Ended)
@@ -121,7 +124,7 @@ impl TimerService {
         }
         if let Operation::Reschedule(_) = operation {
             // Unlike the other operations, these make no progress until they are polled.
-            unconstrained(join_all(started)).await;
+            Box::pin(unconstrained(join_all(started))).await;
         } else {
             for one in started {
                 one.await;
@@ -178,9 +181,6 @@ impl TimerService {
 
     async fn resolve_ended(&self, ended: &mut [&mut Timer]) -> Result<(), LookupError> {
         let mut ended: HashMap<_, _> = ended.iter_mut().map(|it| (it.local_id, it)).collect();
-        if ended.is_empty() {
-            return Ok(());
-        }
         for entry in
             self.store.query_history(HistoryQuery::ids(ended.keys().copied()), usize::MAX).await?
         {
@@ -225,10 +225,10 @@ impl TimerService {
     }
 }
 
-/// Bounds a lookup by a deadline.
-pub(super) async fn with_deadline<T, E: From<LookupError>>(
+/// Bounds a lookup by a deadline. An `async fn` would have room for the lookup twice.
+pub(super) fn with_deadline<T, E: From<LookupError>>(
     deadline: Instant,
     lookup: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    timeout_at(deadline, lookup).await.unwrap_or_else(|_| Err(LookupError::Busy.into()))
+) -> impl Future<Output = Result<T, E>> {
+    timeout_at(deadline, lookup).map(|done| done.unwrap_or_else(|_| Err(LookupError::Busy.into())))
 }

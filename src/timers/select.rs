@@ -7,12 +7,14 @@ use tokio::time::Instant;
 use super::describe::message_tag;
 use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
-use super::{MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService};
+use super::{BULK_TIMEOUT, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{Changed, Results};
 use crate::api::messages::MatchedBy;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
-use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, TimerId};
+use crate::store::{
+    Candidates, Found, HistoryQuery, HistoryRecord, KeyQuery, LookupError, TimerId,
+};
 
 /// Outcomes that are still unknown after this time are reported as undecided.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
@@ -23,6 +25,18 @@ pub(crate) enum Selector {
     Name { id: Option<TimerId>, topic: Option<String>, unique_key: String },
     /// One of a message's keys, or its unique key.
     Key { topic: Option<String>, key: String, tag: Option<String> },
+}
+
+/// The messages that a request is about to change.
+pub(crate) struct Selection {
+    timers: Vec<Timer>,
+    time_left: Duration,
+}
+
+impl Selection {
+    pub(crate) fn may_have_pending(&self) -> bool {
+        self.timers.iter().any(|it| it.state.may_be_held())
+    }
 }
 
 impl TimerService {
@@ -77,9 +91,34 @@ impl TimerService {
         operation: Operation,
         expect: Option<usize>,
     ) -> Result<Changed, TimerError> {
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let selection = self.select(selector, expect).await?;
+        self.execute(selector, selection, operation).await
+    }
+
+    /// The first half of [`Self::change`], which changes nothing.
+    pub(crate) async fn select(
+        &self,
+        selector: &Selector,
+        expect: Option<usize>,
+    ) -> Result<Selection, TimerError> {
+        let mut deadline = Instant::now() + CHANGE_TIMEOUT;
         self.wait_for_commit(selector.topic_and_key().1).await?;
-        let mut timers = with_deadline(deadline, self.select_for_change(selector, expect)).await?;
+        let candidates = self.candidates(selector, deadline - Instant::now()).await?;
+        if candidates.omitted > 0 {
+            deadline = Instant::now() + CHANGE_TIMEOUT;
+        }
+        let select = self.select_for_change(selector, candidates, expect);
+        let timers = with_deadline(deadline, select).await?;
+        Ok(Selection { timers, time_left: deadline - Instant::now() })
+    }
+
+    pub(crate) async fn execute(
+        &self,
+        selector: &Selector,
+        Selection { mut timers, time_left }: Selection,
+        operation: Operation,
+    ) -> Result<Changed, TimerError> {
+        let deadline = Instant::now() + time_left;
         let by = selector.matched_by(&timers);
         if by == MatchedBy::Id && is_ambiguous(&timers) {
             return Err(TimerError::AmbiguousId);
@@ -114,18 +153,32 @@ impl TimerService {
     async fn select_for_change(
         &self,
         selector: &Selector,
+        mut candidates: Candidates,
         expect: Option<usize>,
     ) -> Result<Vec<Timer>, TimerError> {
-        let records = self.records(selector).await?;
-        if records.len() > MAX_MESSAGES {
-            return Err(LookupError::TooMany.into());
+        let has_transfers = self.has_recent_transfers();
+        if !candidates.open.is_empty() && !has_transfers {
+            // The others were cancelled, which is not worth reading the history for.
+            let Candidates { open, completed, .. } = &mut candidates;
+            let is_copy = |it: &Found| {
+                open.iter().any(|open| open.held.hold.unique_key == it.held.hold.unique_key)
+            };
+            completed.retain(|it| it.held.hold.due_ms <= self.now_ms() || is_copy(it));
         }
-        let (has_records, is_counted) =
-            (!records.is_empty(), records.len() > MAX_UNCONFIRMED || expect.is_some());
-        let history = match !has_records || is_counted || self.has_recent_transfers() {
+        let records = match candidates.open.is_empty() {
+            true => self.all_records(selector, candidates).await?,
+            false => candidates.into_records(),
+        };
+        let has_records = !records.is_empty();
+        let is_counted = records.len() > MAX_UNCONFIRMED || expect.is_some();
+        let mut history = match !has_records || has_transfers {
             true => self.history(selector, &records).await?,
             false => Vec::new(),
         };
+        if !has_transfers {
+            // Nothing is left to do for the older ones, so the change is complete without them.
+            history.truncate(MAX_MESSAGES);
+        }
         let mut timers = Timer::join(records, history);
         // A key may be in use again, so earlier messages are reported only if nothing else matches.
         timers.retain(|it| !has_records || it.record.is_some() || it.has_changed_owner());
@@ -149,21 +202,46 @@ impl TimerService {
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
-    /// Returns up to [`MAX_MESSAGES`] + 1 records, so that callers can detect too many matches.
-    async fn records(&self, selector: &Selector) -> Result<Vec<Found>, LookupError> {
-        let (topic, key) = selector.topic_and_key();
-        let mut records = match selector {
-            Selector::Name { id, .. } => {
-                self.store.find_by_id_or_key(*id, topic, key, MAX_MESSAGES + 1).await?
-            }
-            Selector::Key { .. } => self.store.lookup_key(topic, key, MAX_MESSAGES + 1).await?,
-        };
-        if let Selector::Key { tag: tag @ Some(_), .. } = selector {
-            if records.len() > MAX_MESSAGES {
-                return Err(LookupError::TooMany);
-            }
-            records.retain(|it| message_tag(&it.held.hold) == *tag);
+    /// `patience` limits each step. Only the first search for a much-used key takes many.
+    pub(super) async fn candidates(
+        &self,
+        selector: &Selector,
+        patience: Duration,
+    ) -> Result<Candidates, LookupError> {
+        let query = selector.query();
+        let find = self.store.find_candidates(&query, MAX_MESSAGES, patience);
+        let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT, find).await?;
+        candidates.open.retain(|it| selector.has_tag(it));
+        candidates.completed.retain(|it| selector.has_tag(it));
+        Ok(candidates)
+    }
+
+    /// Adds the omitted records of completed messages, unless there are too many.
+    async fn all_records(
+        &self,
+        selector: &Selector,
+        candidates: Candidates,
+    ) -> Result<Vec<Found>, LookupError> {
+        if candidates.omitted == 0 || candidates.omitted + candidates.open.len() > MAX_MESSAGES {
+            return Ok(candidates.into_records());
         }
+        let mut records = self.store.lookup(&selector.query(), 2 * MAX_MESSAGES).await?;
+        records.retain(|it| selector.has_tag(it));
+        Ok(records)
+    }
+
+    /// The records of all pending messages, and of completed ones if there are few enough.
+    async fn records(&self, selector: &Selector) -> Result<Vec<Found>, LookupError> {
+        let mut records = self.store.lookup(&selector.query(), MAX_MESSAGES + 1).await?;
+        if records.len() > MAX_MESSAGES {
+            match self.candidates(selector, BULK_TIMEOUT).await {
+                Ok(candidates) => return Ok(candidates.into_records()),
+                // The first ones are shown, unless that could hide all with the tag.
+                Err(LookupError::TooMany) if selector.tag().is_none() => {}
+                Err(err) => return Err(err),
+            }
+        }
+        records.retain(|it| selector.has_tag(it));
         Ok(records)
     }
 
@@ -186,6 +264,25 @@ impl TimerService {
 }
 
 impl Selector {
+    fn query(&self) -> KeyQuery {
+        let (topic, key) = self.topic_and_key();
+        match self {
+            Self::Name { id, .. } => KeyQuery::id_or_unique_key(*id, topic, key),
+            Self::Key { .. } => KeyQuery::any_key(topic, key),
+        }
+    }
+
+    fn tag(&self) -> Option<&String> {
+        match self {
+            Self::Key { tag, .. } => tag.as_ref(),
+            Self::Name { .. } => None,
+        }
+    }
+
+    fn has_tag(&self, record: &Found) -> bool {
+        self.tag().is_none_or(|tag| message_tag(&record.held.hold).as_ref() == Some(tag))
+    }
+
     fn topic_and_key(&self) -> (Option<&[u8]>, &[u8]) {
         let (Self::Name { topic, unique_key: key, .. } | Self::Key { topic, key, .. }) = self;
         (topic.as_deref().map(str::as_bytes), key.as_bytes())

@@ -48,7 +48,8 @@ async fn find_in_topic(
 ) -> Result<(), LookupError> {
     let (marks, ids): (Vec<_>, Vec<_>) =
         wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
-    let records = service.store.find_all(Some(topic), &marks, &ids, MAX_BULK_RECORDS).await?;
+    let records =
+        service.store.find_all_intact(Some(topic), &marks, &ids, MAX_BULK_RECORDS).await?;
     let (named, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
 
     let by_id: HashMap<_, _> = wanted.iter().map(|it| ((it.0.id, it.0.accepted_ms), it)).collect();

@@ -49,7 +49,7 @@ pub(crate) async fn reschedule_one(
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
     if !call.has_param("key") && (call.has_param("from") || call.has_param("to")) {
-        return cancel_range(&api, call).await;
+        return Box::pin(cancel_range(&api, call)).await;
     }
     change_by_key(&api, Operation::Cancel, call).await
 }
@@ -122,7 +122,24 @@ async fn change_by_key(
     if !call.peers.has_peers() {
         return change(api, &selector, operation, expect, call).await;
     }
-    // The limit applies to the total, so all proxies count first.
+    if expect.is_none()
+        && let Some(changed) =
+            Box::pin(change_at_one(api, &selector, operation, &query, &mut call)).await
+    {
+        return finish(changed?, &call);
+    }
+    Box::pin(count_and_change(api, selector, operation, query, call)).await
+}
+
+/// The limit applies to the total, so all proxies count first.
+async fn count_and_change(
+    api: &AdminServices,
+    selector: Selector,
+    operation: Operation,
+    query: ChangeByKeyQuery,
+    mut call: ApiCall,
+) -> Reply<Changed> {
+    let expect = query.expect;
     let expecting = |expect| ChangeByKeyQuery { expect, ..query.clone() };
     let found = call
         .peers
@@ -144,6 +161,30 @@ async fn change_by_key(
         .gather_each(|peer| call.request.clone().query(&expecting(share(Some(peer)))), local)
         .await;
     finish(changed.merge()?, &call)
+}
+
+/// See [`crate::peers::FanOut::change_at_one`].
+async fn change_at_one(
+    api: &AdminServices,
+    selector: &Selector,
+    operation: Operation,
+    query: &ChangeByKeyQuery,
+    call: &mut ApiCall,
+) -> Option<Result<Merged<Changed>, Problem>> {
+    let prepare = async {
+        let selection = Box::pin(api.timers.select(selector, None)).await;
+        if let Err(TimerError::UnexpectedCount(_)) = selection {
+            return None;
+        }
+        let is_pending = selection.as_ref().is_ok_and(|it| it.may_have_pending());
+        let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
+        Some((is_pending, Box::pin(execute)))
+    };
+    let if_none =
+        call.request.clone().query(&ChangeByKeyQuery { expect: Some(0), ..query.clone() });
+    let first = call.peers.change_at_one(&call.request, &if_none, prepare).await?;
+    let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
+    Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
 
 async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::bail;
-use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Obstacle, POLL_INTERVAL, Worker};
@@ -204,19 +203,13 @@ impl Worker {
     }
 
     /// A completion reaches the queue before the disk, so a crash can leave it unrecorded.
-    async fn complete_all(&self, mut tombstones: Tombstones) -> anyhow::Result<()> {
+    async fn complete_all(&self, tombstones: Tombstones) -> anyhow::Result<()> {
         if tombstones.is_empty() {
             return Ok(());
         }
         let store = self.context.store();
         store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
-        let ids: Vec<_> = tombstones.keys().copied().map(Some).collect();
-        let records = store.find_all(None, &[], &ids, usize::MAX / 2).await?;
-        let discards = records.iter().filter_map(|(_, found)| {
-            let (key, record) = tombstones.remove(&found.held.id)?;
-            let is_same = key == MessageKey::of(found.held.id, &found.held.hold);
-            is_same.then(|| store.discard(found, record))
-        });
-        Ok(try_join_all(discards).await.map(drop)?)
+        let completions: Vec<_> = tombstones.into_values().collect();
+        Ok(store.discard_all(&completions).await.map(drop)?)
     }
 }

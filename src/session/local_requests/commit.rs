@@ -407,7 +407,7 @@ impl LocalRequests {
         let store = &self.parts.store;
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
         store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
-        match store.find_all(Some(topic), &names, &[], names.len()).await {
+        match store.find_all_intact(Some(topic), &names, &[], names.len()).await {
             Ok(held) if held.is_empty() => {}
             Ok(mut held) => return Ok(Some(Holding::Here(held.pop().map(|(_, it)| it.into())))),
             Err(LookupError::TooMany) => return Ok(Some(Holding::Here(None))),

@@ -1,6 +1,7 @@
 //! Tracks the slot files and commits changes to them atomically through checkpoints.
 
 mod append;
+mod by_time;
 mod completions;
 mod load;
 
@@ -36,6 +37,8 @@ pub(super) struct Catalog {
     pub(super) format: Format,
     pub(super) disk: Disk,
     files: BTreeMap<u32, FileState>,
+    /// Derived from `files` on the first withdrawal after each checkpoint.
+    by_time: Option<by_time::FilesByTime>,
     /// For each slot, the file that accepts appends.
     open: HashMap<Slot, u32>,
     sealed: BTreeMap<u32, SealedSlot>,
@@ -71,6 +74,7 @@ impl Catalog {
             format,
             disk,
             files,
+            by_time: None,
             open,
             sealed: BTreeMap::new(),
             completions: EarlyCompletions::default(),
@@ -365,6 +369,7 @@ impl Catalog {
     /// Applies the new checkpoint in memory and removes files that neither checkpoint references.
     fn apply_checkpoint(&mut self, delta: CheckpointDelta, dropped: Vec<u32>) {
         self.files = self.checkpoint.files.iter().map(|state| (state.number, *state)).collect();
+        self.by_time = None;
         self.retained = self.checkpoint.retained.iter().copied().collect();
         self.lost += delta.lost;
         self.purged.expire(self.now_ms);

@@ -45,7 +45,7 @@ const MAX_READ_BYTES: u64 = 4 << 20;
 /// A record is never larger than a timerlog segment.
 const MAX_RECORD_BYTES: u64 = 64 << 20;
 /// Bytes read for a record of unknown length. Enough for most records.
-const TYPICAL_RECORD_BYTES: u64 = 4096;
+const TYPICAL_RECORD_BYTES: u64 = 2048;
 /// Records at most this many bytes apart are read with one call.
 const MAX_READ_GAP_BYTES: u64 = 64 << 10;
 /// Records are read one by one if a combined read would exceed their size by this factor.
@@ -63,6 +63,15 @@ pub(in super::super) struct SlotFile {
     pub(super) number: u32,
     pub(in super::super) path: PathBuf,
     pub(super) file: File,
+}
+
+/// The result of [`SlotFile::read_block`].
+pub(in super::super) struct BlockRecords {
+    /// Their checksums are not verified yet.
+    pub(in super::super) records: Vec<(Lsn, io::Result<Bytes>)>,
+    pub(in super::super) end: u64,
+    /// Set if the block's table was salvaged, and may lack records.
+    pub(in super::super) header_error: Option<io::Error>,
 }
 
 // === impl SlotFile ===
@@ -135,6 +144,11 @@ impl SlotFile {
         let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
+    }
+
+    /// Prepares for [`SlotFile::records_at`].
+    pub(in super::super) fn prefetch_record(&self, offset: u64) {
+        prefetch(&self.file, offset, TYPICAL_RECORD_BYTES);
     }
 
     /// Calls `visit` with the records at `locations`, which must be sorted by offset.
@@ -238,27 +252,24 @@ impl SlotFile {
         (end.unwrap_or(len), corruptions)
     }
 
-    /// Calls `visit` with the `wanted` records of the block at `offset` (0 means the first).
-    /// Returns the end of the block.
+    /// Reads the `wanted` records of the block at `offset` (0 means the first).
     pub(in super::super) fn read_block(
         &self,
         offset: u64,
         len: u64,
         codec: &RecordCodec,
         wanted: &dyn Fn(Lsn) -> bool,
-        visit: &mut dyn FnMut(Lsn, &[u8]),
-    ) -> u64 {
-        let Ok(mut header) = self.read_block_header(offset, len, codec) else { return len };
-        let end = header.end;
-        header.entries.retain(|entry| wanted(entry.lsn));
-        let ends = header.entries.iter().map(|entry| entry.offset() + u64::from(entry.len));
-        header.end = ends.max().unwrap_or_default();
-        self.records(&header, codec, &mut |entry, record| {
-            if let Some(record) = record {
-                visit(entry.lsn, record.bytes());
-            }
-        });
-        end
+    ) -> BlockRecords {
+        let offset = offset.max(HEADER_LEN);
+        let intact = self.try_block_header(offset, len, codec);
+        let (header, header_error) =
+            match intact.and_then(|header| header.ok_or(io::ErrorKind::InvalidData.into())) {
+                Ok(header) => (header, None),
+                Err(err) => (self.salvage(offset, len, codec, &mut |_| {}), Some(err)),
+            };
+        let entries = header.entries.iter().filter(|entry| wanted(entry.lsn));
+        let records = entries.map(|it| (it.lsn, self.read(it.offset(), it.len.into()))).collect();
+        BlockRecords { records, end: header.end, header_error }
     }
 
     /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.

@@ -12,6 +12,8 @@ use crate::store::queues::to_far::extract_withdrawn;
 impl Far {
     /// Handles withdrawals of messages in the far levels and forwards the rest to the wheel.
     pub(super) fn handle_withdrawals(&mut self) {
+        // In this order, so that no request overtakes a message that was returned before it.
+        let (withdrawals, mut uncopied) = self.ctx.inbox.take_withdrawals();
         for key in self.ctx.inbox.take_returned() {
             self.needs_recount = true;
             if !self.catalog.undo_withdrawal(key) {
@@ -22,7 +24,6 @@ impl Far {
                 );
             }
         }
-        let (withdrawals, mut uncopied) = self.ctx.inbox.take_withdrawals();
         uncopied.extend(extract_withdrawn(&mut self.uncopied, &withdrawals));
         for withdrawal in withdrawals {
             let (lsn, is_probe) = (withdrawal.place.1, withdrawal.is_probe());

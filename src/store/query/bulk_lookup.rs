@@ -1,27 +1,30 @@
 //! Looks up thousands of ids and keys in a single pass over each index.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Finder, Found, LookupError, LookupQuery, insert_latest};
+use super::{Finder, Found, LookupError, OnCorrupt, insert_latest};
 use crate::store::log::key_hash::{key_hash, split_keys, unique_key_hash};
-use crate::store::message::{Held, TimerId};
+use crate::store::message::{Held, Lsn, TimerId};
+
+/// A lookup of at most this many ids and keys runs in a batch with others.
+const FEW_NAMES: usize = 4;
 
 /// The requested ids and keys, each with its position in the request.
 #[derive(Debug, Default)]
-pub(super) struct BulkQuery {
+struct BulkQuery {
     /// Needed to match message keys. Without a topic, only unique keys match.
     topic: Option<Bytes>,
     keys: HashMap<Bytes, usize>,
     unique_key_hashes: HashMap<u64, usize>,
-    pub(super) ids: HashMap<TimerId, usize>,
+    ids: HashMap<TimerId, usize>,
 }
 
 impl BulkQuery {
     /// Returns the hashes to search the indexes for.
-    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> {
+    fn hashes(&self) -> impl Iterator<Item = u64> {
         let topic = self.topic.iter();
         let words = topic.flat_map(|topic| self.keys.keys().map(|key| key_hash(topic, key)));
         // No property can contain this byte, so it denotes an internal mark, not a unique key.
@@ -32,7 +35,7 @@ impl BulkQuery {
     }
 
     /// Returns the request positions of the ids and keys that match `held`.
-    pub(super) fn positions(&self, held: &Held) -> BTreeSet<usize> {
+    fn positions(&self, held: &Held) -> BTreeSet<usize> {
         let hold = &held.hold;
         let (unique, words) = match &self.topic {
             Some(topic) if *topic != hold.lane.topic => (None, None),
@@ -44,6 +47,11 @@ impl BulkQuery {
         let by_key = by_key.chain(self.unique_key_hashes.get(&unique_key_hash(&hold.unique_key)));
         let ids = [held.id].into_iter().chain(hold.original_id());
         ids.filter_map(|id| self.ids.get(&id)).chain(by_key).copied().collect()
+    }
+
+    /// Compares the actual ids and keys, because hashes can collide.
+    fn found(&self, held: Held, lsn: Lsn) -> Option<Found> {
+        (!self.positions(&held).is_empty()).then(|| Found::new(held, lsn))
     }
 }
 
@@ -57,13 +65,14 @@ impl Finder {
         names: &[&[u8]],
         ids: &[Option<TimerId>],
         limit: usize,
+        on_corrupt: OnCorrupt,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
         let ids = ids.iter().enumerate().filter_map(|(at, id)| Some(((*id)?, at)));
         let topic = topic.map(Bytes::copy_from_slice);
         let bulk =
             BulkQuery { topic, keys: keys.collect(), ids: ids.collect(), ..BulkQuery::default() };
-        self.run_bulk(Arc::new(bulk), limit).await
+        self.run_bulk(Arc::new(bulk), limit, on_corrupt).await
     }
 
     /// See [`crate::store::Store::find_by_unique_key_hashes`].
@@ -74,7 +83,7 @@ impl Finder {
     ) -> Result<Vec<Found>, LookupError> {
         let unique_key_hashes = hashes.into_iter().zip(0..).collect();
         let bulk = BulkQuery { unique_key_hashes, ..BulkQuery::default() };
-        let found = self.run_bulk(Arc::new(bulk), limit).await?;
+        let found = self.run_bulk(Arc::new(bulk), limit, OnCorrupt::Fail).await?;
         Ok(found.into_iter().map(|(_, hit)| hit).collect())
     }
 
@@ -82,32 +91,27 @@ impl Finder {
         &self,
         bulk: Arc<BulkQuery>,
         limit: usize,
+        on_corrupt: OnCorrupt,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         // Fails until recovery has published the first checkpoint.
         self.key_index.latest()?;
-        let query = LookupQuery::Bulk(Arc::clone(&bulk));
-        let (log_query, by_id) = (query.clone(), Arc::clone(&bulk));
-        let mut found = self
-            .run_lookup(move |finder| {
-                let mut found = finder.search_log(&log_query, limit + 1)?;
-                for id in by_id.ids.keys() {
-                    let hit = finder.find_in_log(*id)?;
-                    hit.into_iter()
-                        .for_each(|(lsn, held)| insert_latest(&mut found, Found::new(held, lsn)));
-                }
-                Ok(found)
-            })
-            .await?;
+        let is_small = bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= FEW_NAMES;
+        let query = Arc::clone(&bulk);
+        let in_log = move |finder: &Self| finder.find_all_in_log(&query, limit, on_corrupt);
+        let mut found = self.run_by_size(is_small, in_log).await?;
         // Messages removed from the timerlog during the search are in slot files.
         self.key_index.wait_caught_up().await?;
-        let in_files = self.run_lookup(move |finder| {
-            let names = query.hashes(std::iter::empty());
-            let locations = finder.key_index.locate_all(&names, &query.ids(), limit + 1)?;
+        let query = Arc::clone(&bulk);
+        let in_files = self.run_by_size(is_small, move |finder| {
+            let ids = query.ids.keys().copied().collect();
+            let locations =
+                finder.key_index.locate_all(&query.hashes().collect(), &ids, limit + 1)?;
             if locations.len() > limit {
                 return Ok(None);
             }
-            let convert = |held: Held, lsn| query.matches(&held).then(|| Found::new(held, lsn));
-            finder.read_locations(locations, convert).map(Some)
+            finder
+                .read_locations(locations, on_corrupt, |held, lsn| query.found(held, lsn))
+                .map(Some)
         });
         let in_files = in_files.await?.ok_or(LookupError::TooMany)?;
         in_files.into_values().flatten().for_each(|hit| insert_latest(&mut found, hit));
@@ -116,5 +120,36 @@ impl Finder {
         }
         let matches = found.into_values().map(|hit| (bulk.positions(&hit.held), hit));
         Ok(matches.collect())
+    }
+
+    async fn run_by_size<T: Send + 'static>(
+        &self,
+        is_small: bool,
+        query: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
+        if is_small { self.run_batched(query).await } else { self.run_lookup(query).await }
+    }
+
+    fn find_all_in_log(
+        &self,
+        query: &BulkQuery,
+        limit: usize,
+        on_corrupt: OnCorrupt,
+    ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
+        let hashes: Vec<_> = query.hashes().collect();
+        let by_hash = self.log_candidates(&|_| hashes.clone(), Lsn(0), usize::MAX, |_| true)?;
+        // An id is the LSN of a first record, and the hash of later ones.
+        let by_position = query.ids.keys().filter_map(|id| self.log_position(Lsn(id.0)));
+        let mut found = BTreeMap::new();
+        for record in by_hash.records.into_iter().chain(by_position) {
+            let held = self.read_in_log(&record, on_corrupt)?;
+            if let Some(hit) = held.and_then(|held| query.found(held, record.lsn)) {
+                insert_latest(&mut found, hit);
+            }
+            if found.len() > limit {
+                return Err(LookupError::TooMany);
+            }
+        }
+        Ok(found)
     }
 }

@@ -12,6 +12,7 @@
 //! last 30 seconds. History files are the first to be removed when disk space is low.
 
 mod bloom;
+mod file_filters;
 mod record;
 mod writer;
 
@@ -26,12 +27,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::bloom::BloomFilter;
+use self::file_filters::FileFilters;
 pub use self::record::{End, Ending};
 use self::record::{HistoryBlock, RecordPredicate, read_v1};
 pub(crate) use self::record::{HistoryDetails, HistoryRecord};
 pub(crate) use self::writer::HistoryWriter;
-use self::writer::{filter_path, list_files, path_of};
+use self::writer::path_of;
 use crate::clock::{Clock, EpochMs};
 use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
@@ -46,8 +47,8 @@ const HEADER_LEN: usize = 32;
 const BLOCK_HEADER_LEN: usize = 16;
 /// A block of this size is written immediately.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The number of hashes that the Bloom filter of the active file is sized for.
-const FILTER_CAPACITY: usize = 2_000_000;
+/// A query with at most this many hashes is first checked against the filters alone.
+const FEW_HASHES: usize = 16;
 /// Records are dropped while this many bytes are waiting to be written.
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
 /// How long a batch waits for more records.
@@ -208,6 +209,12 @@ impl HistoryQuery {
     fn hashes(&self) -> Vec<u64> {
         self.ids.iter().map(|id| bloom::hash_id(*id)).chain(self.keys.iter().copied()).collect()
     }
+
+    /// The hashes of a small query by id or key, for [`History::may_contain`].
+    pub(super) fn few_hashes(&self) -> Option<Vec<u64>> {
+        let is_small = self.filter.is_none() && self.ids.len() + self.keys.len() <= FEW_HASHES;
+        is_small.then(|| self.hashes())
+    }
 }
 
 /// Collects the `limit` most recent matches.
@@ -241,27 +248,7 @@ pub(crate) struct History {
     buffer: Mutex<WriteBuffer>,
     wakeup: Condvar,
     written: Condvar,
-    active_filter: Mutex<ActiveFilter>,
-}
-
-/// The Bloom filter of the file being written.
-#[derive(Default)]
-struct ActiveFilter {
-    /// The file number, or 0 if there is no file.
-    number: u64,
-    filter: Option<BloomFilter>,
-}
-
-impl ActiveFilter {
-    fn add(&mut self, hashes: &[u64], store_id: u64) {
-        self.filter.get_or_insert_with(|| BloomFilter::new(FILTER_CAPACITY, store_id)).add(hashes);
-    }
-
-    /// Returns `None` if `number` is not the active file.
-    fn may_contain(&self, number: u64, hashes: &[u64]) -> Option<bool> {
-        let has = || self.filter.as_ref().is_some_and(|filter| filter.may_contain(hashes));
-        (self.number == number).then(has)
-    }
+    filters: FileFilters,
 }
 
 #[derive(Default)]
@@ -278,6 +265,8 @@ struct WriteBuffer {
 struct HistoryBatch {
     base_ms: EpochMs,
     block: HistoryBlock,
+    /// The Bloom filter hashes of its records.
+    hashes: Vec<u64>,
     /// Whether a caller is waiting in [`History::flush`].
     is_awaited: bool,
 }
@@ -289,22 +278,18 @@ impl History {
     pub(crate) fn new(data_dir: &Path, store_id: u64, clock: Arc<dyn Clock>) -> Self {
         let dir = data_dir.join("history");
         Self {
+            filters: FileFilters::new(dir.clone(), store_id),
             dir,
             store_id,
             clock,
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
             written: Condvar::new(),
-            active_filter: Mutex::default(),
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, WriteBuffer> {
         self.buffer.lock()
-    }
-
-    fn active_filter(&self) -> MutexGuard<'_, ActiveFilter> {
-        self.active_filter.lock()
     }
 
     pub(crate) fn start(&self) {
@@ -340,11 +325,13 @@ impl History {
         if !buffer.running || before >= MAX_BUFFERED_BYTES {
             return;
         }
-        let HistoryBatch { base_ms, block, .. } = &mut buffer.batch;
+        let HistoryBatch { base_ms, block, hashes, .. } = &mut buffer.batch;
         if block.is_empty() {
             *base_ms = self.now_ms();
         }
         block.add(ending, details, keys, *base_ms);
+        hashes.extend(keys);
+        hashes.push(bloom::hash_id(ending.id));
         let should_wake = before == 0 || (before < BLOCK_BYTES && block.len() >= BLOCK_BYTES);
         drop(buffer);
         if should_wake {
@@ -381,6 +368,18 @@ impl History {
         Some(Arc::clone(&buffer.in_flight))
     }
 
+    /// Whether any record may have one of `hashes`. Reads no history file.
+    pub(super) fn may_contain(&self, hashes: &[u64]) -> io::Result<bool> {
+        let has = |batch: &HistoryBatch| hashes.iter().any(|hash| batch.hashes.contains(hash));
+        // Search memory first: a batch is only dropped from memory once it is in a file.
+        let buffer = self.lock();
+        if has(&buffer.batch) || has(&buffer.in_flight) {
+            return Ok(true);
+        }
+        drop(buffer);
+        Ok(self.filters.numbers()?.iter().any(|number| self.filters.may_contain(*number, hashes)))
+    }
+
     /// Returns up to `limit` matching records, newest first. Blocks on disk reads.
     pub(crate) fn find(
         &self,
@@ -400,14 +399,11 @@ impl History {
             record::read(&block, base_ms, &has, &mut |record| found.add(record));
         }
         let hashes = query.hashes();
-        for number in list_files(&self.dir)?.into_keys().rev() {
+        for &number in self.filters.numbers()?.iter().rev() {
             if found.records.len() >= limit {
                 break;
             }
-            let in_active = self.active_filter().may_contain(number, &hashes);
-            let in_sealed =
-                || bloom::may_contain(&filter_path(&self.dir, number), &hashes, self.store_id);
-            if query.filter.is_some() || in_active.unwrap_or_else(in_sealed) {
+            if query.filter.is_some() || self.filters.may_contain(number, &hashes) {
                 self.read(&path_of(&self.dir, number), &has, &mut |record| found.add(record))?;
             }
         }
@@ -427,7 +423,7 @@ impl History {
             file => BufReader::with_capacity(BLOCK_BYTES, file?),
         };
         let mut header = [0; HEADER_LEN];
-        if file.read_exact(&mut header).is_err() {
+        if !read_unless_ended(&mut file, &mut header)? {
             return Ok(());
         }
         let is_v1 = KIND_V1.has_header(&header, self.store_id);
@@ -437,11 +433,11 @@ impl History {
         let mut start = [0; BLOCK_HEADER_LEN];
         let start = if is_v1 { &mut start[..8] } else { &mut start[..] };
         let mut block = Vec::new();
-        while file.read_exact(start).is_ok() {
+        while read_unless_ended(&mut file, start)? {
             let len = u32_at(start, 0).unwrap_or_default() as usize;
             block.resize(len.min(2 * MAX_BUFFERED_BYTES), 0);
-            let read = file.read_exact(&mut block);
-            if read.is_err() || u32_at(start, 4) != Some(crc32fast::hash(&block)) {
+            let is_whole = read_unless_ended(&mut file, &mut block)?;
+            if !is_whole || u32_at(start, 4) != Some(crc32fast::hash(&block)) {
                 break;
             }
             match i64_at(start, 8) {
@@ -450,6 +446,14 @@ impl History {
             };
         }
         Ok(())
+    }
+}
+
+/// Fills `buffer`, or returns `false` if the file ends first, as it may after a crash.
+fn read_unless_ended(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
+    match file.read_exact(buffer) {
+        Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        read => read.map(|()| true),
     }
 }
 

@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::key_index::database::KeyDatabase;
+use super::key_index::database::{KeyCursor, KeyDatabase};
 pub(crate) use super::key_index::entries::SlotLocation;
 pub(crate) use super::key_index::indexer::KeyIndexer;
+use super::open_files::OpenSlotFiles;
 use crate::disk::run_parallel;
 use crate::store::far::Checkpoint;
 use crate::store::message::{Lsn, TimerId};
@@ -58,6 +59,7 @@ pub(crate) struct KeyIndex {
     progress: watch::Sender<Progress>,
     /// Set once the index has caught up after startup or a rebuild.
     database: RwLock<Option<Arc<KeyDatabase>>>,
+    pub(super) open_files: OpenSlotFiles,
 }
 
 #[derive(Default)]
@@ -88,6 +90,7 @@ impl Default for KeyIndex {
             changed: Condvar::new(),
             progress: watch::Sender::new(Progress::default()),
             database: RwLock::default(),
+            open_files: OpenSlotFiles::default(),
         }
     }
 }
@@ -97,6 +100,7 @@ impl KeyIndex {
 
     /// Publishes a checkpoint. Must be called before its messages are removed from the timerlog.
     pub(crate) fn publish(&self, checkpoint: &Checkpoint) {
+        self.open_files.set_current(checkpoint.files.iter().map(|state| state.number).collect());
         self.lock().latest = Some(Arc::new(checkpoint.clone()));
         self.changed.notify_all();
     }
@@ -226,17 +230,12 @@ impl KeyIndex {
         }
     }
 
-    /// Returns up to `limit` locations for `hash` that follow `after`, in LSN order.
-    pub(crate) fn locate(
+    /// Runs a series of lookups.
+    pub(crate) fn with_cursor<T>(
         &self,
-        hash: u64,
-        after: Option<SlotLocation>,
-        limit: usize,
-    ) -> Result<Vec<SlotLocation>, NotReady> {
-        self.query(|database| {
-            let mut locations = Vec::new();
-            database.cursor().locate(hash, after, limit, &mut locations).map(|()| locations)
-        })
+        read: impl FnOnce(&mut KeyCursor<'_>) -> io::Result<T>,
+    ) -> Result<T, NotReady> {
+        self.query(|database| read(&mut database.cursor()))
     }
 
     /// Returns up to `limit` locations for any of `hashes` and `ids`.
@@ -254,7 +253,7 @@ impl KeyIndex {
             let locate = |hashes: &[u64], ids: &[TimerId]| -> io::Result<_> {
                 let (mut lookup, mut locations) = (database.cursor(), Vec::new());
                 for hash in hashes {
-                    lookup.locate(*hash, None, limit - locations.len(), &mut locations)?;
+                    lookup.locate(*hash, Lsn(0), limit - locations.len(), &mut locations)?;
                 }
                 for id in ids {
                     lookup.locate_id(Lsn(id.0), &mut locations)?;

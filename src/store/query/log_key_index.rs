@@ -9,10 +9,12 @@ use bytes::Bytes;
 use crate::store::log::segment::SegmentSeq;
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Messages of the active segment indexed per lock acquisition, which blocks the writer.
 const MESSAGES_PER_LOCK: usize = 4_096;
+
+const KEYS_PER_BUCKET: usize = 16;
 
 /// Reduces a hash to 32 bits, which is enough because every hit is verified. Mixes the bits first:
 /// ids are their own hashes and differ only in the low bits.
@@ -20,12 +22,17 @@ fn short_hash(hash: u64) -> u32 {
     (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
 }
 
-/// The index of a sealed segment. Uses 8 bytes per key.
+/// The index of a sealed segment. Uses 8 bytes per key and 4 per message.
 #[derive(Debug, Default)]
 pub(crate) struct SealedKeyIndex {
     pub(crate) topics: Vec<Bytes>,
     /// Sorted pairs of short hash and offset.
     offsets: Vec<(u32, u32)>,
+    /// For each range of hashes, its first position in `offsets`. A search of the whole list would
+    /// miss the CPU's cache at almost every step.
+    buckets: Vec<usize>,
+    /// The sorted offsets of all messages.
+    messages: Vec<u32>,
 }
 
 impl SealedKeyIndex {
@@ -36,21 +43,57 @@ impl SealedKeyIndex {
         });
         let mut offsets: Vec<_> = keys.collect();
         offsets.sort_unstable();
-        Self { topics: topics(contents, 0), offsets }
+        // A message may have one key twice.
+        offsets.dedup();
+        let mut messages: Vec<_> = contents.holds.iter().map(|hold| hold.offset).collect();
+        messages.sort_unstable();
+        let count = offsets.len().div_ceil(KEYS_PER_BUCKET);
+        let start_of =
+            |bucket| offsets.partition_point(|(hash, _)| bucket_of(*hash, count) < bucket);
+        let buckets = (0..=count).map(start_of).collect();
+        Self { topics: topics(contents, 0), offsets, buckets, messages }
     }
 
-    /// Returns the sorted offsets of the messages that may match any of `hashes`.
-    pub(crate) fn find(&self, hashes: impl Iterator<Item = u64>) -> Vec<u32> {
-        let mut found = Vec::new();
-        for hash in hashes.map(short_hash) {
-            let first = self.offsets.partition_point(|(known, _)| *known < hash);
-            let same = self.offsets.get(first..).unwrap_or_default().iter();
-            found.extend(same.take_while(|(known, _)| *known == hash).map(|(_, offset)| *offset));
-        }
-        found.sort_unstable();
-        found.dedup();
-        found
+    /// Returns the first `limit` offsets from `from` on of messages that may have one of `hashes`.
+    pub(crate) fn find(&self, hashes: &[u64], from: u64, limit: usize) -> Vec<u32> {
+        let offsets_of = |hash: u32| {
+            let is_before =
+                |(known, offset): &(u32, u32)| (*known, u64::from(*offset)) < (hash, from);
+            let bucket = self.bucket(hash);
+            let rest = &bucket[bucket.partition_point(is_before)..];
+            rest.iter().take_while(move |(known, _)| *known == hash).map(|(_, offset)| *offset)
+        };
+        first_of(hashes.iter().map(|hash| offsets_of(short_hash(*hash))), limit)
     }
+
+    pub(crate) fn has_message_at(&self, offset: u64) -> bool {
+        contains(&self.messages, offset)
+    }
+
+    fn bucket(&self, hash: u32) -> &[(u32, u32)] {
+        let bucket = bucket_of(hash, self.buckets.len().saturating_sub(1));
+        match self.buckets.get(bucket..) {
+            Some([start, end, ..]) => &self.offsets[*start..*end],
+            _ => &[],
+        }
+    }
+}
+
+fn bucket_of(hash: u32, buckets: usize) -> usize {
+    ((u64::from(hash) * buckets as u64) >> 32) as usize
+}
+
+/// Merges sorted lists of distinct offsets, up to `limit`.
+fn first_of(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: usize) -> Vec<u32> {
+    let mut found: Vec<_> = lists.flat_map(|list| list.take(limit)).collect();
+    found.sort_unstable();
+    found.dedup();
+    found.truncate(limit);
+    found
+}
+
+fn contains(sorted: &[u32], offset: u64) -> bool {
+    u32::try_from(offset).is_ok_and(|offset| sorted.binary_search(&offset).is_ok())
 }
 
 /// Caches the indexes of the sealed segments that have been searched.
@@ -92,50 +135,82 @@ pub(crate) struct ActiveKeyIndex(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     seq: SegmentSeq,
-    holds: usize,
+    /// The offsets of the indexed messages. These and each key's offsets ascend, as in the log.
+    messages: Vec<u32>,
     lanes: usize,
     topics: Vec<Bytes>,
     offsets: HashMap<u32, Vec<u32>>,
 }
 
+/// The result of a search in the active segment.
+pub(crate) struct ActiveMatches {
+    pub(crate) seq: SegmentSeq,
+    pub(crate) offsets: Vec<u32>,
+    /// Later messages are at or after this offset.
+    pub(crate) end: u64,
+}
+
 impl ActiveKeyIndex {
-    /// Returns the active segment's number and the candidate offsets in it. `hashes` computes the
-    /// hashes to search for from the segment's topics.
+    /// Like [`SealedKeyIndex::find`]. `hashes` gets the segment's topics, and `from` its number.
     pub(crate) fn find(
         &self,
         segments: &Segments,
         hashes: impl Fn(&[Bytes]) -> Vec<u64>,
-    ) -> (SegmentSeq, Vec<u32>) {
+        from: impl Fn(SegmentSeq) -> u64,
+        limit: usize,
+    ) -> ActiveMatches {
+        let state = self.caught_up(segments);
+        let from = from(state.seq);
+        let hashes = hashes(&state.topics).into_iter().map(short_hash);
+        let lists = hashes.filter_map(|hash| state.offsets.get(&hash)).map(|offsets| {
+            offsets[offsets.partition_point(|offset| u64::from(*offset) < from)..].iter().copied()
+        });
+        let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
+        ActiveMatches { seq: state.seq, offsets: first_of(lists, limit), end }
+    }
+
+    /// Returns `None` if segment `seq` is sealed.
+    pub(crate) fn has_message_at(
+        &self,
+        segments: &Segments,
+        seq: SegmentSeq,
+        offset: u64,
+    ) -> Option<bool> {
+        let state = self.caught_up(segments);
+        (seq >= state.seq).then(|| seq == state.seq && contains(&state.messages, offset))
+    }
+
+    fn caught_up(&self, segments: &Segments) -> MutexGuard<'_, State> {
         let mut state = self.0.lock();
         while segments.with_open(|seq, contents| state.catch_up(seq, contents)) {}
-        let hashes = hashes(&state.topics).into_iter().map(short_hash);
-        let offsets = hashes.filter_map(|hash| state.offsets.get(&hash));
-        let mut found: Vec<_> = offsets.flatten().copied().collect();
-        found.sort_unstable();
-        found.dedup();
-        (state.seq, found)
+        state
     }
 }
 
 impl State {
     /// Indexes the next batch of new messages. Returns `true` if more remain.
     fn catch_up(&mut self, seq: SegmentSeq, contents: &SegmentContents) -> bool {
-        if seq != self.seq || contents.holds.len() < self.holds {
+        if seq != self.seq || contents.holds.len() < self.messages.len() {
             *self = Self { seq, ..Self::default() };
         }
-        let end = contents.holds.len().min(self.holds + MESSAGES_PER_LOCK);
-        for at in self.holds..end {
+        let end = contents.holds.len().min(self.messages.len() + MESSAGES_PER_LOCK);
+        for at in self.messages.len()..end {
             let (offset, hashes) = contents.keys_of(at);
-            hashes
-                .iter()
-                .for_each(|hash| self.offsets.entry(short_hash(*hash)).or_default().push(offset));
+            self.messages.push(offset);
+            for hash in hashes {
+                let offsets = self.offsets.entry(short_hash(*hash)).or_default();
+                // A message may have one key twice.
+                if offsets.last() != Some(&offset) {
+                    offsets.push(offset);
+                }
+            }
         }
         if contents.lanes.len() > self.lanes {
             self.topics.extend(topics(contents, self.lanes));
             self.topics.sort_unstable();
             self.topics.dedup();
         }
-        (self.holds, self.lanes) = (end, contents.lanes.len());
+        self.lanes = contents.lanes.len();
         end < contents.holds.len()
     }
 }

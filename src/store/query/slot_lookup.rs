@@ -2,68 +2,61 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
 use super::key_index::SlotLocation;
-use super::{Finder, Found, LookupError, LookupQuery, insert_latest, lookup_io_error};
+use super::{Finder, LookupError, OnCorrupt, corrupt_record};
 use crate::disk::run_parallel;
-use crate::store::far::{FileState, SlotFile};
+use crate::store::far::{Checkpoint, FileState, SlotFile, slot_path};
+use crate::store::level::Slot;
 use crate::store::log::record::RecordCodec;
 use crate::store::message::{Held, Lsn, TimerId};
 
-/// Locations fetched from the key index per request.
-const LOCATIONS_PER_QUERY: usize = 1024;
 /// Files read in parallel when many are involved. Serial reads leave the disk mostly idle.
 const READ_CONCURRENCY: usize = 8;
 
 /// A file and the locations to read in it.
 type SlotRead<'a> = (&'a FileState, &'a [SlotLocation]);
 
+/// Receives each message that is read.
+type Visitor<'a> = &'a mut dyn FnMut(Held, Lsn);
+
 impl Finder {
-    pub(super) fn search_slots(
-        &self,
-        query: &LookupQuery,
-        limit: usize,
-    ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
-        let topics = match query {
-            LookupQuery::Key(None, _) => self.key_index.topics()?,
-            _ => Vec::new(),
-        };
-        let convert = |held: Held, lsn| query.matches(&held).then(|| Found::new(held, lsn));
-        let (mut found, ids) = (BTreeMap::new(), query.ids());
-        if !ids.is_empty() {
-            let locations = self.key_index.locate_all(&BTreeSet::new(), &ids, limit)?;
-            let by_id = self.read_locations(locations, convert)?;
-            by_id.into_values().flatten().for_each(|one| insert_latest(&mut found, one));
-        }
-        for hash in query.hashes(topics.iter().map(Vec::as_slice)) {
-            let (mut after, mut remaining) = (None, limit);
-            while remaining > 0 {
-                let page_size = remaining.min(LOCATIONS_PER_QUERY);
-                let locations = self.key_index.locate(hash, after, page_size)?;
-                after = locations.last().copied();
-                let is_last = locations.len() < page_size;
-                for (_, one) in self.read_locations(locations, convert)? {
-                    if let Some(one) = one {
-                        insert_latest(&mut found, one);
-                        remaining = remaining.saturating_sub(1);
-                    }
-                }
-                if is_last {
-                    break;
-                }
+    /// Returns the latest record of a message in the slot files.
+    pub(super) fn find_in_slots(&self, id: TimerId) -> Result<Option<(Lsn, Held)>, LookupError> {
+        let mut locations = self.key_index.locate_all(&[id.0].into(), &[id].into(), usize::MAX)?;
+        locations.sort_unstable();
+        for same in locations.chunk_by(|a, b| a.lsn == b.lsn).rev() {
+            let found = self.read_locations(same.to_vec(), OnCorrupt::Fail, |held, _| held)?;
+            if let Some(latest) = found.into_iter().find(|(_, held)| held.id == id) {
+                return Ok(Some(latest));
             }
         }
-        Ok(found)
+        Ok(None)
     }
 
-    /// Reads the messages at the given locations, skipping those whose files were removed. Applies
-    /// `convert` to each immediately, so that the bodies are not all in memory at once.
+    /// Asks the disk for the records at the given locations, without waiting.
+    pub(super) fn prefetch(&self, mut locations: Vec<SlotLocation>) {
+        let Ok(checkpoint) = self.key_index.latest() else { return };
+        locations.sort_unstable_by_key(|location| location.ten_minutes);
+        for (state, locations) in reads_of(&checkpoint, &locations) {
+            // The read reports any failure.
+            let Ok(file) = self.open_slot(state) else { continue };
+            let offsets = locations.iter().filter_map(SlotLocation::offset);
+            offsets.for_each(|offset| file.prefetch_record(offset));
+        }
+    }
+
+    /// Reads the messages at the given locations, skipping those whose records were removed.
+    /// Applies `convert` to each immediately, so that the bodies are not all in memory at once.
     pub(super) fn read_locations<T: Send>(
         &self,
         mut remaining: Vec<SlotLocation>,
+        on_corrupt: OnCorrupt,
         convert: impl Fn(Held, Lsn) -> T + Sync,
     ) -> Result<BTreeMap<Lsn, T>, LookupError> {
         remaining.sort_unstable_by_key(|location| (location.ten_minutes, location.lsn));
@@ -71,20 +64,22 @@ impl Finder {
         remaining.dedup_by_key(|location| location.lsn);
         let mut found = BTreeMap::new();
         let mut last_generation = None;
+        let mut failures = Vec::new();
         while !remaining.is_empty() {
             let checkpoint = self.key_index.latest()?;
             // Retry only with a new checkpoint: a day file may have been split during the read.
             if last_generation.replace(checkpoint.generation) == Some(checkpoint.generation) {
+                failures.into_iter().try_for_each(|err| on_corrupt.tolerate(Err::<(), _>(err)))?;
                 break;
             }
-            let jobs = checkpoint
-                .files
-                .iter()
-                .map(|state| (state, SlotLocation::in_slot(&remaining, &state.slot)));
-            let jobs: Vec<SlotRead<'_>> =
-                jobs.filter(|(_, locations)| !locations.is_empty()).collect();
-            found.extend(self.read_files(&jobs, &convert).map_err(|err| lookup_io_error(&err))?);
-            remaining.retain(|location| !found.contains_key(&location.lsn));
+            // Slots overlap, so try the offsets in all files before scanning any of them.
+            for read in [Self::read_at_offsets, Self::scan_file] {
+                let jobs = reads_of(&checkpoint, &remaining);
+                let result = self.read_files(&jobs, read, &convert);
+                failures = result.failures;
+                found.extend(result.found);
+                remaining.retain(|location| !found.contains_key(&location.lsn));
+            }
         }
         Ok(found)
     }
@@ -92,59 +87,118 @@ impl Finder {
     fn read_files<T: Send>(
         &self,
         jobs: &[SlotRead<'_>],
+        read: fn(&Self, &SlotFile, &SlotRead<'_>, Visitor<'_>) -> io::Result<()>,
         convert: &(impl Fn(Held, Lsn) -> T + Sync),
-    ) -> io::Result<Vec<(Lsn, T)>> {
+    ) -> FileResults<T> {
         let next = AtomicUsize::new(0);
-        let read = || -> io::Result<_> {
-            let mut found = Vec::new();
+        let reader = || {
+            let mut results = FileResults { found: Vec::new(), failures: Vec::new() };
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                self.read_file(job, &mut |held, lsn| found.push((lsn, convert(held, lsn))))?;
+                let visit = &mut |held, lsn| results.found.push((lsn, convert(held, lsn)));
+                let outcome = self.open_slot(job.0).and_then(|file| read(self, &file, job, visit));
+                results.failures.extend(outcome.err());
             }
-            Ok(found)
+            results
         };
-        let readers = if jobs.len() < READ_CONCURRENCY { 1 } else { READ_CONCURRENCY };
-        let found = run_parallel(std::iter::repeat_n(read, readers))?;
-        Ok(found.into_iter().flatten().collect())
+        if jobs.len() < READ_CONCURRENCY {
+            return reader();
+        }
+        let mut all = FileResults { found: Vec::new(), failures: Vec::new() };
+        match run_parallel(std::iter::repeat_n(|| Ok(reader()), READ_CONCURRENCY)) {
+            Ok(parts) => {
+                for part in parts {
+                    all.found.extend(part.found);
+                    all.failures.extend(part.failures);
+                }
+            }
+            Err(err) => all.failures.push(err),
+        }
+        all
     }
 
-    fn read_file(
+    fn open_slot(&self, state: &FileState) -> io::Result<Arc<SlotFile>> {
+        let dir = &self.files.far_dir;
+        self.key_index.open_files.open(dir, state.number).map_err(|err| match err.kind() {
+            io::ErrorKind::NotFound => corrupt_record(&slot_path(dir, state.number)),
+            _ => err,
+        })
+    }
+
+    /// Reads the records that are still where the index says. The scan reports any failure.
+    fn read_at_offsets(
         &self,
+        file: &SlotFile,
         (state, locations): &SlotRead<'_>,
-        visit: &mut dyn FnMut(Held, Lsn),
+        visit: Visitor<'_>,
     ) -> io::Result<()> {
-        let file = match SlotFile::open_to_read(&self.files.far_dir, state.number) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
-        };
-        let codec = RecordCodec::new(self.files.format.store_id);
-        let mut remaining: BTreeSet<Lsn> = locations.iter().map(|location| location.lsn).collect();
-        let mut decode = |lsn, record: &Bytes| {
-            let held = codec.check(record, lsn).and_then(|found| found.decode_message(record));
-            held.map(|held| visit(held, lsn)).is_ok()
-        };
         let offsets =
             locations.iter().filter_map(|location| Some((location.offset()?, location.lsn)));
         let mut offsets: Vec<_> = offsets.filter(|(offset, _)| *offset < state.len).collect();
         offsets.sort_unstable();
         file.records_at(&offsets, state.len, &mut |lsn, record| {
-            if decode(lsn, &record) {
-                remaining.remove(&lsn);
+            if let Some(held) = self.decode(&record, lsn) {
+                visit(held, lsn);
             }
         });
-        // Scan for the rest: a split changed their offsets, or they are in another file.
-        let mut offset = 0;
-        while offset < state.len && !remaining.is_empty() {
-            let (mut found, is_remaining) = (Vec::new(), |lsn| remaining.contains(&lsn));
-            offset =
-                file.read_block(offset, state.len, &codec, &is_remaining, &mut |lsn, record| {
-                    if decode(lsn, &Bytes::copy_from_slice(record)) {
-                        found.push(lsn);
-                    }
-                });
-            for lsn in found {
-                remaining.remove(&lsn);
-            }
-        }
         Ok(())
     }
+
+    /// Searches the block tables for records whose offsets have changed. Fails if one that it did
+    /// not find may be in an unreadable part of the file.
+    fn scan_file(
+        &self,
+        file: &SlotFile,
+        (state, locations): &SlotRead<'_>,
+        visit: Visitor<'_>,
+    ) -> io::Result<()> {
+        let codec = RecordCodec::new(self.files.format.store_id);
+        let mut remaining: BTreeSet<Lsn> = locations.iter().map(|location| location.lsn).collect();
+        let mut failure = None;
+        let mut offset = 0;
+        while offset < state.len && !remaining.is_empty() {
+            let block = file.read_block(offset, state.len, &codec, &|lsn| remaining.contains(&lsn));
+            offset = block.end;
+            failure = failure.or(block.header_error);
+            for (lsn, record) in block.records {
+                let held =
+                    record.and_then(|record| self.decode(&record, lsn).ok_or(InvalidData.into()));
+                match held {
+                    Ok(held) => {
+                        remaining.remove(&lsn);
+                        visit(held, lsn);
+                    }
+                    Err(err) => failure = Some(err),
+                }
+            }
+        }
+        match failure.filter(|_| !remaining.is_empty()) {
+            Some(err) if matches!(err.kind(), InvalidData | UnexpectedEof) => {
+                Err(corrupt_record(&file.path))
+            }
+            Some(err) => Err(err),
+            None => Ok(()),
+        }
+    }
+
+    fn decode(&self, record: &Bytes, lsn: Lsn) -> Option<Held> {
+        let codec = RecordCodec::new(self.files.format.store_id);
+        codec.check(record, lsn).ok()?.decode_message(record).ok()
+    }
+}
+
+struct FileResults<T> {
+    found: Vec<(Lsn, T)>,
+    failures: Vec<io::Error>,
+}
+
+/// The files that may have any of `locations`, which must be sorted by time.
+fn reads_of<'a>(checkpoint: &'a Checkpoint, locations: &'a [SlotLocation]) -> Vec<SlotRead<'a>> {
+    let Some((first, last)) = locations.first().zip(locations.last()) else { return Vec::new() };
+    let first_ms = first.start_ms();
+    let last_ms = last.start_ms();
+    // Rules out nearly all of the hundreds of files, so it is checked first.
+    let is_near = |slot: &Slot| slot.start_ms <= last_ms && first_ms < slot.end_ms();
+    let files = checkpoint.files.iter().filter(|state| is_near(&state.slot));
+    let reads = files.map(|state| (state, SlotLocation::in_slot(locations, &state.slot)));
+    reads.filter(|(_, locations)| !locations.is_empty()).collect()
 }

@@ -124,11 +124,13 @@ fn all_copies_of_a_key_are_found_and_no_other_topics() {
     for (topic, key, count) in [(None, "U", 5), (Some("A"), "U", 3), (None, "k1", 0)] {
         let topic = topic.map(str::as_bytes);
         let found = retry_until_ready(|| {
-            block_on(fixture.store.find_by_id_or_key(None, topic, key.as_bytes(), 10))
+            let query = KeyQuery::id_or_unique_key(None, topic, key.as_bytes());
+            block_on(fixture.store.lookup(&query, 10))
         });
         assert_eq!(found.len(), count, "{topic:?} {key}");
         let found = retry_until_ready(|| {
-            block_on(fixture.store.find_by_id_or_key(Some(a), topic, key.as_bytes(), 10))
+            let query = KeyQuery::id_or_unique_key(Some(a), topic, key.as_bytes());
+            block_on(fixture.store.lookup(&query, 10))
         });
         assert_eq!(found.iter().map(|one| one.held.id).collect::<Vec<_>>(), [a]);
     }

@@ -226,14 +226,18 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     let id = fixture.hold(imported).unwrap();
     for _ in 0..2 {
         let found = retry_until_ready(|| {
-            block_on(fixture.store.find_by_id_or_key(Some(original), None, b"-", 9))
+            block_on(
+                fixture.store.lookup(&KeyQuery::id_or_unique_key(Some(original), None, b"-"), 9),
+            )
         });
         assert_eq!((found[0].held.id, found[0].held.public_id()), (id, original));
         fixture.flush_to_slots(0);
     }
     let keys = &fixture.store.shared.finder.key_index;
     // The latest checkpoint is indexed in the background.
-    let indexed = retry_until_ready(|| keys.locate(original.0, None, 9)?.pop().ok_or(NotReady));
+    let indexed = retry_until_ready(|| {
+        keys.locate_all(&[original.0].into(), &[].into(), 9)?.pop().ok_or(NotReady)
+    });
     assert_eq!(indexed.lsn.0, id.0);
     cancel(&mut fixture, &mut Vec::new(), id);
     let history =

@@ -113,5 +113,6 @@ impl Writer {
             self.lanes.release(due.lane, 1);
             self.far.undo_withdrawal((due.due_ms, due.lsn));
         }
+        self.counts.record_undone_withdrawal();
     }
 }

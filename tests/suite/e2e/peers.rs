@@ -108,6 +108,38 @@ async fn finds_cancels_and_reschedules_messages_held_by_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_a_change_by_key_applies_to_the_total_of_all_proxies() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let peer = proxy(&namesrv, Vec::new()).await;
+    let first = proxy(&namesrv, vec![peer.app.admin.to_string()]).await;
+    until_peers_respond(&first, "GET", "/api/v1/timers", "").await;
+    let cases = [(1, 0), (0, 1), (50, 50), (100, 1), (1, 100), (101, 0), (0, 101)];
+    for (number, (here, there)) in (0..).zip(cases) {
+        for (proxy, count) in [(&first, here), (&peer, there)] {
+            let sends = (0..count).map(|at| order(number, &format!("t{at}"), 60_000));
+            hold_all(&mut proxy.client().await, sends.collect()).await;
+        }
+        let total = here + there;
+        let mut path = format!("/api/v1/timers?topic=Orders&key=order-{number}");
+        if total > 100 {
+            let (status, problem) = first.http_json("DELETE", &path, "").await;
+            let detail = problem["detail"].as_str().unwrap_or_default();
+            assert!(status == 409 && detail.starts_with("matching messages: 101"), "{problem}");
+            let pending = [&first, &peer].map(|proxy| proxy.metrics.store_pending.get());
+            assert_eq!(pending, [here, there]);
+            path += "&expect=101";
+        }
+        let cancelled = until_peers_respond(&first, "DELETE", &path, "").await;
+        assert_eq!(outcomes(&cancelled), vec!["never"; total as usize]);
+        first.pending(0).await;
+        peer.pending(0).await;
+    }
+    first.stop().await;
+    peer.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ids_from_different_directories_do_not_collide() {
     let broker = ScriptedPeer::broker().await;
     let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;

@@ -55,7 +55,8 @@ async fn cancel_by_key_prevents_delivery() {
     }
     let (_, closed) = proxy.http_json("DELETE", &format!("{BY_KEY}&tag=close"), "").await;
     assert_eq!(outcomes(&closed), ["never"]);
-    // Cancelling again is safe. Without the tag, it also cancels the second message.
+    // Without the tag, it cancels the second message. A repeated request reports both.
+    assert_eq!(outcomes(&proxy.http_json("DELETE", BY_KEY, "").await.1), ["never"]);
     let (_, both) = proxy.http_json("DELETE", BY_KEY, "").await;
     assert_eq!((&both["by"], outcomes(&both)), (&json!("key"), vec!["never", "never"]));
     assert_eq!(states(&proxy.http_json("GET", BY_KEY, "").await.1), ["cancelled", "cancelled"]);
@@ -73,6 +74,45 @@ async fn cancel_by_key_prevents_delivery() {
     clock.advance(2 * i64::from(far));
     proxy.delivered(1).await;
     assert_eq!(broker.requests().iter().filter(|seen| seen.code() == 310).count(), 1);
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancel_by_key_reports_a_delivered_message_beside_a_pending_one() {
+    let broker = ScriptedPeer::broker().await;
+    let clock = TestClock::new();
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let sends = vec![order(7, "remind", 1_000), order(7, "close", 1_800_000)];
+    hold_all(&mut proxy.client().await, sends).await;
+    clock.advance(1_000);
+    proxy.delivered(1).await;
+    proxy.pending(1).await;
+    assert_eq!(outcomes(&proxy.http_json("DELETE", BY_KEY, "").await.1), ["delivered", "never"]);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_pending_messages_of_a_much_used_key_count() {
+    const BY_SHOP: &str = "/api/v1/timers?topic=Orders&key=shop-1";
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let mut client = proxy.client().await;
+    for first in [100, 5_200] {
+        let sends = (first..first + 5_100).map(|number| order(number, "old", 86_400_000));
+        hold_all(&mut client, sends.collect()).await;
+        let keys: String = (first..first + 5_100).map(|it| format!("order-{it}\n")).collect();
+        let (status, _) = proxy.http("POST", "/api/v1/timers/cancel?topic=Orders", &keys).await;
+        assert_eq!(status, 200);
+        proxy.pending(0).await;
+    }
+    for (number, path) in [(7, BY_SHOP), (8, &format!("{BY_SHOP}&tag=close&expect=1"))] {
+        hold_all(&mut client, vec![order(number, "close", 1_800_000)]).await;
+        let (_, found) = proxy.http_json("GET", &format!("{BY_SHOP}&tag=close"), "").await;
+        assert_eq!(states(&found), ["pending"]);
+        assert_eq!(outcomes(&proxy.http_json("DELETE", path, "").await.1), ["never"]);
+        proxy.pending(0).await;
+    }
     drop(client);
     proxy.stop().await;
 }

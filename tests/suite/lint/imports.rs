@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 37] = [
+const STORE: [&str; 38] = [
     "error",
     "message",
     "marks",
@@ -40,6 +40,7 @@ const STORE: [&str; 37] = [
     "cancels",
     "set_aside",
     "startup",
+    "pending_lookup",
     "transfer",
     "journaled",
     "compat",

@@ -5,6 +5,7 @@ use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::PathBuf;
 
 use super::Catalog;
+use super::by_time::FilesByTime;
 use crate::clock::EpochMs;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::checkpoint_delta::CheckpointDelta;
@@ -40,8 +41,9 @@ impl Catalog {
         if self.checkpoint.set_aside.iter().any(|state| state.may_contain(key)) {
             return Err(io::Error::other("its slot file is set aside"));
         }
-        let candidates = self.files.values().filter(|state| state.may_contain(key));
-        let numbers: Vec<_> = candidates.map(|state| state.number).collect();
+        let by_time = self.by_time.get_or_insert_with(|| FilesByTime::new(self.files.values()));
+        let mut numbers = by_time.covering(key.0);
+        numbers.retain(|number| self.files.get(number).is_some_and(|it| it.may_contain(key)));
         let mut unsealed = Vec::new();
         for number in numbers {
             let ordinal = self.search_index(number, |sealed| sealed.ordinal(key))?;

@@ -4,6 +4,7 @@
 //! history/{number}.names
 //!  0 "RMQTNAME" │ 8 u32 version 1 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 u64 block count
 //! 32 blocks of 32 bytes: a split block Bloom filter, as in Parquet files
+//!    u32 CRC-32 of all preceding bytes, absent in early releases
 //! ```
 
 use std::fs::File;
@@ -11,16 +12,19 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use memmap2::{Advice, Mmap};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::store::encoding::{FileKind, PutFields, u64_at};
+use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
 use crate::store::message::TimerId;
 
 const KIND: FileKind = FileKind { magic: b"RMQTNAME", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 32;
 const BLOCK_BYTES: usize = 32;
-/// Gives a false positive rate of about 1 in 200.
-const HASHES_PER_BLOCK: usize = 21;
+/// More than the filter of any history file.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+/// Gives a false positive rate of about 1 in 8,000. Each false positive reads a whole file.
+const HASHES_PER_BLOCK: usize = 10;
 /// Multipliers that select one bit in each word of a block.
 const SALT: [u32; 8] = [
     0x47b6_137b,
@@ -41,6 +45,18 @@ fn block_index(hash: u64, blocks: u64) -> u64 {
     ((hash >> 32) * blocks) >> 32
 }
 
+fn block_range(hash: u64, blocks: u64) -> Range<usize> {
+    let start = HEADER_LEN + block_index(hash, blocks) as usize * BLOCK_BYTES;
+    start..start + BLOCK_BYTES
+}
+
+/// Whether an encoded filter may contain any of `hashes`.
+fn contains_any(bytes: &[u8], blocks: u64, hashes: &[u64]) -> bool {
+    hashes.iter().any(|hash| {
+        bytes.get(block_range(*hash, blocks)).is_none_or(|block| block_contains(block, *hash))
+    })
+}
+
 fn bits(hash: u64) -> [u32; 8] {
     SALT.map(|salt| 1 << ((hash as u32).wrapping_mul(salt) >> 27))
 }
@@ -52,7 +68,7 @@ fn block_contains(block: &[u8], hash: u64) -> bool {
 
 /// An in-memory Bloom filter, kept in its file encoding.
 pub(super) struct BloomFilter {
-    pub(super) bytes: Vec<u8>,
+    bytes: Vec<u8>,
     blocks: u64,
 }
 
@@ -66,15 +82,9 @@ impl BloomFilter {
         Self { bytes, blocks: blocks as u64 }
     }
 
-    /// Returns the byte range of the block for `hash`.
-    fn block(&self, hash: u64) -> Range<usize> {
-        let start = HEADER_LEN + block_index(hash, self.blocks) as usize * BLOCK_BYTES;
-        start..start + BLOCK_BYTES
-    }
-
     pub(super) fn add(&mut self, hashes: &[u64]) {
         for hash in hashes {
-            let block = self.block(*hash);
+            let block = block_range(*hash, self.blocks);
             let words = self.bytes[block].chunks_exact_mut(4);
             for (word, bit) in words.zip(bits(*hash)) {
                 word.iter_mut().zip(bit.to_le_bytes()).for_each(|(byte, bit)| *byte |= bit);
@@ -84,7 +94,53 @@ impl BloomFilter {
 
     /// Whether the filter may contain any of `hashes`.
     pub(super) fn may_contain(&self, hashes: &[u64]) -> bool {
-        hashes.iter().any(|hash| block_contains(&self.bytes[self.block(*hash)], *hash))
+        contains_any(&self.bytes, self.blocks, hashes)
+    }
+
+    pub(super) fn encode(mut self) -> Vec<u8> {
+        self.bytes.append_crc();
+        self.bytes
+    }
+}
+
+/// A filter file that is mapped into memory.
+pub(super) struct MappedFilter {
+    /// `None` if the file is corrupt, and so matches everything.
+    map: Option<Mmap>,
+    blocks: u64,
+}
+
+impl MappedFilter {
+    /// Verifies the file with an ordinary read, because a read error in a mapping is a signal.
+    /// Returns `None` if it is unreadable or has no checksum.
+    pub(super) fn open(path: &Path, store_id: u64) -> Option<Self> {
+        let file = File::open(path).ok()?;
+        let len = file.metadata().ok()?.len();
+        if len % BLOCK_BYTES as u64 == 0 || len > MAX_FILE_BYTES {
+            return None;
+        }
+        let mut bytes = vec![0; usize::try_from(len).ok()?];
+        file.read_exact_at(&mut bytes, 0).ok()?;
+        let body = verify_crc(&bytes).filter(|body| KIND.has_header(body, store_id));
+        let Some(blocks) = body.and_then(|body| u64_at(body, 24)) else {
+            tracing::warn!(file = %path.display(), "a Bloom filter is corrupt; delete it and restart");
+            return Some(Self { map: None, blocks: 0 });
+        };
+        #[expect(unsafe_code, reason = "mapping a file is unsafe")]
+        // SAFETY: a filter file is published by a rename and never changed, and the data directory
+        // is locked against other proxies.
+        let map = unsafe { Mmap::map(&file) }.ok()?;
+        // Only a hint.
+        drop(map.advise(Advice::Random));
+        Some(Self { map: Some(map), blocks })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.map.as_ref().map_or(0, |map| map.len())
+    }
+
+    pub(super) fn may_contain(&self, hashes: &[u64]) -> bool {
+        self.map.as_ref().is_none_or(|map| contains_any(map, self.blocks, hashes))
     }
 }
 
@@ -129,9 +185,33 @@ mod tests {
             }));
             let others = (100_000..110_000).map(|id| hash_id(TimerId(id)));
             let false_positives = others.filter(|hash| may_contain(&path, &[*hash], 5)).count();
-            assert!(false_positives < 100, "{false_positives} false positives in 10000");
+            assert!(false_positives < 10, "{false_positives} false positives in 10000");
         }
         assert!(may_contain(&path, &[1, 2, hashes[7]], 5), "one matching hash is enough");
         assert!(may_contain(&path, &[1], 6), "another store's filter matches everything");
+    }
+
+    #[test]
+    fn maps_only_a_verified_filter() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("1.names");
+        let [present, absent] = [1, 2].map(|id| [hash_id(TimerId(id))]);
+        let mut filter = BloomFilter::new(1, 5);
+        filter.add(&present);
+        let bytes = filter.encode();
+        let matches = |bytes: &[u8], store_id| {
+            std::fs::write(&path, bytes).unwrap();
+            let mapped = MappedFilter::open(&path, store_id)?;
+            Some([mapped.may_contain(&present), mapped.may_contain(&absent)])
+        };
+        assert_eq!(matches(&bytes, 5), Some([true, false]));
+        assert!(!may_contain(&path, &absent, 5), "the checksum does not disturb plain reads");
+        assert_eq!(matches(&bytes, 6), Some([true, true]), "another store's");
+        assert_eq!(matches(&bytes[..bytes.len() - 4], 5), None, "from an early release");
+        for at in 0..bytes.len() {
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 0xff;
+            assert_eq!(matches(&corrupt, 5), Some([true, true]), "byte {at}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The thread that writes history files and enforces their retention.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -10,9 +10,8 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::bloom::BloomFilter;
-use super::{
-    ActiveFilter, BLOCK_HEADER_LEN, HEADER_LEN, History, HistoryBatch, KIND, collect_hashes, record,
-};
+use super::file_filters::{filter_path, list_files};
+use super::{BLOCK_HEADER_LEN, HEADER_LEN, History, HistoryBatch, KIND, collect_hashes};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::store::encoding::{PutFields, i64_at, u32_of};
@@ -25,30 +24,6 @@ const MAX_FILE_AGE_MS: i64 = 3_600_000;
 
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.hist"))
-}
-
-/// Returns the path of a file's Bloom filter.
-pub(super) fn filter_path(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("{number:012}.names"))
-}
-
-/// Returns the length of each history file, by file number.
-pub(super) fn list_files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        entries => entries?,
-    };
-    let mut found = BTreeMap::new();
-    for entry in entries {
-        let entry = entry?;
-        let name = entry.file_name();
-        let number = name.to_str().and_then(|name| name.strip_suffix(".hist")?.parse().ok());
-        // Skip a file that has just been removed.
-        if let (Some(number), Ok(meta)) = (number, entry.metadata()) {
-            found.insert(number, meta.len());
-        }
-    }
-    Ok(found)
 }
 
 /// State of the history thread.
@@ -110,9 +85,7 @@ impl HistoryWriter {
         let Some(file) = active else { return Ok(()) };
         let messages = batch.block.bytes();
         // Update the filter while queries can still find the batch in memory.
-        let (_, hashes) =
-            collect_hashes(|collect| record::read(&messages, batch.base_ms, collect, &mut |_| {}));
-        self.history.active_filter().add(&hashes, self.history.store_id);
+        self.history.filters.add_to_active(&batch.hashes);
         let mut block = Vec::with_capacity(HEADER_LEN + BLOCK_HEADER_LEN + messages.len());
         if file.len == 0 {
             block.extend(KIND.encode_header(self.history.store_id));
@@ -130,8 +103,9 @@ impl HistoryWriter {
         let dir = &self.history.dir;
         let last = list_files(dir)?.last_key_value().map_or(0, |(number, _)| *number);
         let path = path_of(dir, last + 1);
-        *self.history.active_filter() = ActiveFilter { number: last + 1, filter: None };
-        Ok(ActiveFile { file: self.disk.create(&path)?, path, len: 0, start_ms: now_ms })
+        let file = self.disk.create(&path)?;
+        self.history.filters.set_active(last + 1);
+        Ok(ActiveFile { file, path, len: 0, start_ms: now_ms })
     }
 
     /// Writes the missing Bloom filters. Call only while no file is active.
@@ -142,18 +116,21 @@ impl HistoryWriter {
             if path.exists() {
                 return Ok(());
             }
-            let (read, hashes) =
+            let (read, mut hashes) =
                 collect_hashes(|collect| self.history.read(&file, collect, &mut |_| {}));
             read?;
+            hashes.sort_unstable();
+            hashes.dedup();
             let mut filter = BloomFilter::new(hashes.len(), self.history.store_id);
             filter.add(&hashes);
-            self.disk.replace(&path, &filter.bytes)
+            self.disk.replace(&path, &filter.encode())
         };
         if let Err(err) =
             list_files(dir).and_then(|files| files.into_keys().try_for_each(write_filter))
         {
             tracing::warn!(%err, "cannot write a Bloom filter; history lookups will be slower");
         }
+        self.history.filters.map_sealed();
     }
 
     /// Removes expired files, and the oldest files while the total size is over the limit.
@@ -178,6 +155,7 @@ impl HistoryWriter {
 
     fn remove(&self, number: u64) -> io::Result<()> {
         self.disk.unlink(&path_of(&self.history.dir, number))?;
+        self.history.filters.forget(number);
         self.disk.unlink(&filter_path(&self.history.dir, number))
     }
 

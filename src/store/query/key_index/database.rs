@@ -162,29 +162,47 @@ impl KeyDatabase {
 }
 
 /// A reusable iterator for lookups.
-pub(super) struct KeyCursor<'a> {
+pub(crate) struct KeyCursor<'a> {
     entries: DBRawIterator<'a>,
     live: LiveSnapshot,
 }
 
 impl KeyCursor<'_> {
-    /// Appends up to `limit` locations for `hash` that follow `after`, in LSN order.
-    pub(super) fn locate(
+    /// Appends up to `limit` locations for `hash` from `from` on, in LSN order.
+    pub(crate) fn locate(
         &mut self,
         hash: u64,
-        after: Option<SlotLocation>,
+        from: Lsn,
         limit: usize,
         locations: &mut Vec<SlotLocation>,
     ) -> io::Result<()> {
-        let from = [hash, after.map_or(0, |location| location.lsn.0)].map(u64::to_be_bytes);
+        let start = [hash, from.0].map(u64::to_be_bytes);
         // Seek to the bare hash at first, because legacy keys have no LSN and sort before the rest.
-        let len = if after.is_some() { 2 } else { 1 };
+        let len = if from > Lsn(0) { 2 } else { 1 };
         let max_len = locations.len().saturating_add(limit);
-        self.for_each(from[..len].as_flattened(), |location| {
-            if after.is_none_or(|after| after.lsn != location.lsn) && locations.len() < max_len {
+        self.for_each(start[..len].as_flattened(), |location| {
+            if locations.len() < max_len {
                 locations.push(location);
             }
             locations.len() < max_len
+        })
+    }
+
+    /// Appends the location of the record at `lsn`.
+    pub(crate) fn locate_record(
+        &mut self,
+        lsn: Lsn,
+        locations: &mut Vec<SlotLocation>,
+    ) -> io::Result<()> {
+        let before = locations.len();
+        self.locate_id(lsn, locations)?;
+        if locations.len() > before {
+            return Ok(());
+        }
+        // An entry of an early release, which sorts before all others of that hash.
+        self.for_each(&lsn.0.to_be_bytes(), |location| {
+            locations.extend(Some(location).filter(|it| it.lsn == lsn));
+            false
         })
     }
 
@@ -307,7 +325,7 @@ mod tests {
             let mut cursor = table.cursor();
             for (hash, expected) in [(before - 1, vec![7, 9]), (before, vec![]), (7, vec![9])] {
                 let mut locations = Vec::new();
-                cursor.locate(hash, None, 10, &mut locations).unwrap();
+                cursor.locate(hash, Lsn(0), 10, &mut locations).unwrap();
                 let found: Vec<_> = locations.iter().map(|location| location.lsn.0).collect();
                 assert_eq!(found, expected, "{hash}");
                 assert!(locations.iter().all(|location| location.scaled_offset == Some(8)));
@@ -346,7 +364,7 @@ mod tests {
 
         let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
         let mut locations = Vec::new();
-        table.cursor().locate(7, None, 10, &mut locations).unwrap();
+        table.cursor().locate(7, Lsn(0), 10, &mut locations).unwrap();
         assert_eq!(
             locations,
             [SlotLocation { lsn: Lsn(7), ten_minutes: 6, scaled_offset: Some(8) }]

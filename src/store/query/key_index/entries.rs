@@ -61,7 +61,7 @@ impl SlotLocation {
     }
 
     /// Returns the due time, rounded down to ten minutes.
-    fn start_ms(&self) -> EpochMs {
+    pub(crate) fn start_ms(&self) -> EpochMs {
         i64::from(self.ten_minutes) * TEN_MINUTES
     }
 

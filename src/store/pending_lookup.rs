@@ -1,0 +1,165 @@
+//! Finds the pending messages of a key, however many completed messages have had it.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::timeout;
+
+use super::handle::Store;
+use super::query::key_progress::KeyProgress;
+use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
+use super::query::{Found, KeyQuery, LookupError, insert_latest};
+
+/// A key with more completed records is examined incrementally, and those are not returned.
+const MAX_COMPLETED: usize = BATCHED_PAGE_RECORDS;
+
+/// The latest records of the messages that have a key, in order of acceptance.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Candidates {
+    /// Includes every pending message. A key's only message is here whatever its state.
+    pub(crate) open: Vec<Found>,
+    /// The other messages, unless there are too many.
+    pub(crate) completed: Vec<Found>,
+    /// The number of completed records that are left out.
+    pub(crate) omitted: usize,
+}
+
+impl Candidates {
+    pub(crate) fn into_records(mut self) -> Vec<Found> {
+        self.open.append(&mut self.completed);
+        self.open.sort_by_key(|record| record.held.id);
+        self.open
+    }
+}
+
+/// A search through all pages of a key.
+struct Search<'a> {
+    store: &'a Store,
+    query: &'a KeyQuery,
+    limit: usize,
+    progress: KeyProgress,
+    /// The records that were pending or withdrawn when they were examined.
+    open: Vec<Found>,
+    /// The others, up to [`MAX_COMPLETED`].
+    completed: Vec<Found>,
+}
+
+impl Store {
+    /// Returns the first `limit` messages that match, whether or not they are pending.
+    pub(crate) async fn lookup(
+        &self,
+        query: &KeyQuery,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        self.shared.finder.lookup(query, limit).await
+    }
+
+    /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.
+    /// A later call continues where a failed or cancelled one has stopped.
+    pub(crate) async fn find_candidates(
+        &self,
+        query: &KeyQuery,
+        limit: usize,
+        patience: Duration,
+    ) -> Result<Candidates, LookupError> {
+        let finder = &self.shared.finder;
+        let undone_withdrawals = self.shared.counts.undone_withdrawals();
+        let known = finder.progress.get(query);
+        let progress = known
+            .filter(|it| it.undone_withdrawals == undone_withdrawals)
+            .unwrap_or(KeyProgress { undone_withdrawals, ..KeyProgress::default() });
+        let first = PageRequest {
+            from: progress.next,
+            earlier: progress.open.clone(),
+            ..PageRequest::first(query, BATCHED_PAGE_RECORDS)
+        };
+        let page = within(patience, finder.read_page_of(first)).await?;
+        let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
+        if page.is_last && progress.completed == 0 && is_one_message {
+            return Ok(Candidates { open: keep_latest(page.found), ..Candidates::default() });
+        }
+        let search =
+            Search { store: self, query, limit, progress, open: Vec::new(), completed: Vec::new() };
+        Box::pin(search.run(page, patience)).await
+    }
+}
+
+impl Search<'_> {
+    async fn run(mut self, mut page: Page, patience: Duration) -> Result<Candidates, LookupError> {
+        let earlier = page.found.iter().filter(|it| it.lsn < self.progress.next).count();
+        // A record that is missing or not pending may have been replaced since the page was read.
+        let mut may_have_newer = earlier < self.progress.open.len();
+        loop {
+            let is_last = page.is_last;
+            may_have_newer |= within(patience, self.examine(page)).await?;
+            if is_last && !may_have_newer {
+                return Ok(self.finish());
+            }
+            let size = if is_last { BATCHED_PAGE_RECORDS } else { PAGE_RECORDS };
+            let next =
+                PageRequest { from: self.progress.next, ..PageRequest::first(self.query, size) };
+            page = within(patience, self.store.shared.finder.read_page_of(next)).await?;
+            may_have_newer = false;
+        }
+    }
+
+    /// Asks the owners which of the page's records are pending, and saves the progress. Returns
+    /// whether any is not.
+    async fn examine(&mut self, page: Page) -> Result<bool, LookupError> {
+        let store = self.store;
+        let probes: Vec<_> = page.found.iter().map(|record| store.is_pending(record)).collect();
+        let completed_before = self.progress.completed;
+        for (record, probe) in page.found.into_iter().zip(probes) {
+            if probe.await? || store.is_withdrawn(record.held.id) {
+                self.open.push(record);
+                continue;
+            }
+            self.progress.completed += 1;
+            if self.progress.completed <= MAX_COMPLETED {
+                self.completed.push(record);
+            }
+        }
+        if store.shared.counts.undone_withdrawals() != self.progress.undone_withdrawals {
+            return Err(LookupError::Busy);
+        }
+        self.open = keep_latest(std::mem::take(&mut self.open));
+        if self.open.len() > self.limit {
+            return Err(LookupError::TooMany);
+        }
+        self.progress.next = page.next;
+        if self.progress.completed > MAX_COMPLETED {
+            let open = self.open.iter().map(|record| record.lsn);
+            self.progress.open = open.filter(|lsn| *lsn < page.next).collect();
+            store.shared.finder.progress.insert(self.query, self.progress.clone());
+        }
+        Ok(self.progress.completed > completed_before)
+    }
+
+    fn finish(self) -> Candidates {
+        let Self { query, progress, mut open, mut completed, .. } = self;
+        if progress.completed > MAX_COMPLETED {
+            query.prefer_id(&mut open);
+            return Candidates { open, completed: Vec::new(), omitted: progress.completed };
+        }
+        let open_ids: HashSet<_> = open.iter().map(|record| record.held.id).collect();
+        completed.append(&mut open);
+        let mut all = keep_latest(completed);
+        query.prefer_id(&mut all);
+        let (open, completed) = all.into_iter().partition(|it| open_ids.contains(&it.held.id));
+        Candidates { open, completed, omitted: 0 }
+    }
+}
+
+fn keep_latest(records: Vec<Found>) -> Vec<Found> {
+    let mut latest = BTreeMap::new();
+    records.into_iter().for_each(|record| insert_latest(&mut latest, record));
+    latest.into_values().collect()
+}
+
+fn within<T>(
+    patience: Duration,
+    step: impl Future<Output = Result<T, LookupError>>,
+) -> impl Future<Output = Result<T, LookupError>> {
+    timeout(patience, step).map(|done| done.unwrap_or(Err(LookupError::Busy)))
+}

@@ -1,0 +1,144 @@
+//! Finds and reads records in the timerlog.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::log_key_index::SealedKeyIndex;
+use super::{Finder, LookupError, OnCorrupt, corrupt_record, lookup_io_error};
+use crate::store::encoding::u32_at;
+use crate::store::log::record::{HEADER_LEN, RecordCodec};
+use crate::store::log::scan::contents_of;
+use crate::store::log::segment::Segment;
+use crate::store::message::{Held, Lsn, TimerId};
+
+/// A position that stays readable even if its segment is removed.
+pub(super) struct LogPosition {
+    segment: Arc<Segment>,
+    pub(super) lsn: Lsn,
+}
+
+pub(super) struct LogCandidates {
+    pub(super) records: Vec<LogPosition>,
+    /// The search has covered every record before this position.
+    pub(super) end: Lsn,
+}
+
+impl Finder {
+    /// Returns the latest timerlog record of a message. Its id is the LSN of its first record.
+    pub(super) fn find_in_log(
+        &self,
+        id: TimerId,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Option<(Lsn, Held)>, LookupError> {
+        let first = self.log_position(Lsn(id.0));
+        let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
+        let later = self.log_candidates(&|_| vec![id.0], Lsn(0), usize::MAX, is_rescheduled)?;
+        for record in later.records.iter().rev().chain(&first) {
+            if let Some(held) = self.read_in_log(record, on_corrupt)?.filter(|held| held.id == id) {
+                return Ok(Some((record.lsn, held)));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) fn log_position(&self, lsn: Lsn) -> Option<LogPosition> {
+        let segment = self.files.segments.get(self.files.format.locate(lsn).0)?;
+        Some(LogPosition { segment, lsn })
+    }
+
+    /// Returns the first `limit` records from `from` on that may have one of the hashes, in the
+    /// segments that `include` selects. `hashes` computes them from a segment's topics.
+    pub(super) fn log_candidates(
+        &self,
+        hashes: &dyn Fn(&[Bytes]) -> Vec<u64>,
+        from: Lsn,
+        limit: usize,
+        include: impl Fn(&Segment) -> bool,
+    ) -> Result<LogCandidates, LookupError> {
+        let format = &self.files.format;
+        let (first_seq, first_offset) = format.locate(from);
+        let start = |seq| if seq == first_seq { first_offset } else { 0 };
+        // Search the active segment first, so that a concurrent rollover hides no message.
+        let mut active = self.active_index.find(&self.files.segments, hashes, start, limit);
+        let mut records = Vec::new();
+        let numbers = self.files.segments.numbers().into_iter();
+        for seq in numbers.filter(|seq| (first_seq..=active.seq).contains(seq)) {
+            // If the segment has just been removed, its pending messages are in slot files.
+            let Some(segment) = self.files.segments.get(seq).filter(|it| include(it)) else {
+                continue;
+            };
+            let offsets = if seq == active.seq {
+                std::mem::take(&mut active.offsets)
+            } else {
+                let index = self.sealed_index(&segment).map_err(|err| lookup_io_error(&err))?;
+                index.find(&hashes(&index.topics), start(seq), limit)
+            };
+            records.extend(offsets.into_iter().take(limit - records.len()).map(|offset| {
+                LogPosition { segment: Arc::clone(&segment), lsn: format.lsn(seq, offset.into()) }
+            }));
+            if records.len() == limit {
+                break;
+            }
+        }
+        Ok(LogCandidates { records, end: format.lsn(active.seq, active.end) })
+    }
+
+    /// Reads the message whose record starts at a position, if there is one.
+    pub(super) fn read_in_log(
+        &self,
+        position: &LogPosition,
+        on_corrupt: OnCorrupt,
+    ) -> Result<Option<Held>, LookupError> {
+        let read = self.read_unknown_length(position).and_then(|held| match held {
+            // An id from a user may be any position, so only the index can tell.
+            None if self.is_indexed(position)? => Err(corrupt_record(&position.segment.path)),
+            held => Ok(held),
+        });
+        on_corrupt.tolerate(read)
+    }
+
+    fn read_unknown_length(&self, position: &LogPosition) -> io::Result<Option<Held>> {
+        let LogPosition { segment, lsn } = position;
+        let offset = self.files.format.locate(*lsn).1;
+        let mut start = [0; HEADER_LEN];
+        let read = segment.read_at(&mut start, offset).and_then(|()| {
+            let fits = |len: &u32| offset + u64::from(*len) <= self.files.format.segment_bytes;
+            u32_at(&start, 0).filter(fits).map_or(Ok(None), |len| self.read(segment, *lsn, len))
+        });
+        match read {
+            Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+            read => read,
+        }
+    }
+
+    /// Returns `None` unless the bytes are the intact record of a message.
+    pub(super) fn read(&self, segment: &Segment, lsn: Lsn, len: u32) -> io::Result<Option<Held>> {
+        let mut bytes = vec![0; len as usize];
+        segment.read_at(&mut bytes, self.files.format.locate(lsn).1)?;
+        let bytes = Bytes::from(bytes);
+        let record = RecordCodec::new(self.files.format.store_id).check(&bytes, lsn).ok();
+        Ok(record.filter(|it| it.is_message()).and_then(|it| it.decode_message(&bytes).ok()))
+    }
+
+    /// Whether the segment's index has a message at this position.
+    fn is_indexed(&self, position: &LogPosition) -> io::Result<bool> {
+        let (seq, offset) = self.files.format.locate(position.lsn);
+        match self.active_index.has_message_at(&self.files.segments, seq, offset) {
+            Some(is_indexed) => Ok(is_indexed),
+            None => Ok(self.sealed_index(&position.segment)?.has_message_at(offset)),
+        }
+    }
+
+    /// Returns the key hashes of a sealed segment.
+    fn sealed_index(&self, segment: &Segment) -> io::Result<Arc<SealedKeyIndex>> {
+        if let Some(index) = self.sealed_indexes.get(segment.seq) {
+            return Ok(index);
+        }
+        let contents = contents_of(&self.files.log_dir, segment, None, &self.files.format)?;
+        let exists = |seq| self.files.segments.get(seq).is_some();
+        Ok(self.sealed_indexes.insert(segment.seq, SealedKeyIndex::of(&contents), exists))
+    }
+}

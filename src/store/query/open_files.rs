@@ -1,0 +1,77 @@
+//! Keeps the slot files open that lookups have read most recently.
+
+use std::collections::HashSet;
+use std::io;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+
+use lru::LruCache;
+
+use crate::store::far::SlotFile;
+use crate::sync::Mutex;
+
+/// Enough for delays of up to ten hours.
+const MAX_OPEN_FILES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(63);
+
+pub(super) struct OpenSlotFiles(Mutex<State>);
+
+struct State {
+    open: LruCache<u32, Arc<SlotFile>>,
+    /// The files of the latest checkpoint. An open handle would keep any other one's disk space.
+    current: HashSet<u32>,
+}
+
+impl Default for OpenSlotFiles {
+    fn default() -> Self {
+        Self(Mutex::new(State { open: LruCache::new(MAX_OPEN_FILES), current: HashSet::new() }))
+    }
+}
+
+impl OpenSlotFiles {
+    pub(super) fn open(&self, far_dir: &Path, number: u32) -> io::Result<Arc<SlotFile>> {
+        if let Some(file) = self.0.lock().open.get(&number) {
+            return Ok(Arc::clone(file));
+        }
+        let file = Arc::new(SlotFile::open_to_read(far_dir, number)?);
+        let mut state = self.0.lock();
+        let is_current = state.current.contains(&number);
+        let evicted = is_current.then(|| state.open.push(number, Arc::clone(&file)));
+        // Close it without the lock.
+        drop(state);
+        drop(evicted);
+        Ok(file)
+    }
+
+    /// Closes all files but these.
+    pub(super) fn set_current(&self, current: HashSet<u32>) {
+        let mut state = self.0.lock();
+        let open = state.open.iter().map(|(number, _)| *number);
+        let obsolete: Vec<_> = open.filter(|number| !current.contains(number)).collect();
+        for number in obsolete {
+            state.open.pop(&number);
+        }
+        state.current = current;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::far::slot_path;
+
+    #[test]
+    fn keeps_only_files_of_the_latest_checkpoint_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = OpenSlotFiles::default();
+        files.set_current([1, 2].into());
+        for number in 1..=3 {
+            std::fs::write(slot_path(dir.path(), number), b"").unwrap();
+            files.open(dir.path(), number).unwrap();
+            std::fs::remove_file(slot_path(dir.path(), number)).unwrap();
+        }
+        files.set_current([2, 3].into());
+        let is_open = [1, 2, 3].map(|number| files.open(dir.path(), number).is_ok());
+        assert_eq!(is_open, [false, true, false]);
+    }
+}

@@ -1,0 +1,235 @@
+//! Finds the records of a key in pages, in LSN order, so that a lookup can stop and resume.
+//!
+//! Small pages are read in batches. Each step runs for the whole batch, which shares one cursor of
+//! the key index and lets the disk read all its records in parallel.
+
+use std::collections::BTreeSet;
+
+use tokio::sync::oneshot;
+
+use super::batcher::BatchRunner;
+use super::key_index::{NotReady, SlotLocation};
+use super::log_lookup::LogCandidates;
+use super::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
+use crate::store::message::{Held, Lsn};
+
+/// Pages up to this size are read in a batch with other lookups.
+pub(in crate::store) const BATCHED_PAGE_RECORDS: usize = 100;
+/// The size of later pages.
+pub(in crate::store) const PAGE_RECORDS: usize = 4_096;
+
+#[derive(Debug)]
+pub(in crate::store) struct PageRequest {
+    pub(in crate::store) query: KeyQuery,
+    pub(in crate::store) from: Lsn,
+    /// The most records to read from `from` on.
+    pub(in crate::store) limit: usize,
+    /// Earlier records to read as well, if they still exist.
+    pub(in crate::store) earlier: Vec<Lsn>,
+}
+
+impl PageRequest {
+    pub(in crate::store) fn first(query: &KeyQuery, limit: usize) -> Self {
+        Self { query: query.clone(), from: Lsn(0), limit, earlier: Vec::new() }
+    }
+
+    /// The records that the request names by position. An id is the LSN of a first record.
+    fn positions(&self) -> impl Iterator<Item = Lsn> {
+        let first = self.query.id.map(|id| Lsn(id.0)).filter(|lsn| *lsn >= self.from);
+        self.earlier.iter().copied().chain(first)
+    }
+
+    fn is_small(&self) -> bool {
+        self.limit.max(self.earlier.len()) <= BATCHED_PAGE_RECORDS
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::store) struct Page {
+    /// The matching records, in no order. A rescheduled message has several.
+    pub(in crate::store) found: Vec<Found>,
+    /// No record before this position was left out, and none will be added there.
+    pub(in crate::store) next: Lsn,
+    /// Whether the page has all remaining records that existed when the search began.
+    pub(in crate::store) is_last: bool,
+}
+
+/// A search that has covered the log. That comes first, because a message that leaves the log
+/// meanwhile is then in the slot files.
+pub(super) struct PageSearch {
+    request: PageRequest,
+    in_log: LogCandidates,
+}
+
+pub(super) enum Attempt {
+    Done(Page),
+    /// The key index must catch up before the search can continue.
+    Waiting(Box<PageSearch>),
+}
+
+type PageReply = oneshot::Sender<Result<Attempt, LookupError>>;
+
+pub(super) enum LookupJob {
+    Page(PageRequest, PageReply),
+    Other(Box<dyn FnOnce(&Finder) + Send>),
+}
+
+impl BatchRunner for Finder {
+    type Job = LookupJob;
+
+    fn run_batch(&self, jobs: Vec<LookupJob>) {
+        let mut searches = Vec::new();
+        let mut replies = Vec::new();
+        for job in jobs {
+            match job {
+                LookupJob::Other(run) => run(self),
+                LookupJob::Page(_, reply) if reply.is_closed() => {}
+                LookupJob::Page(request, reply) => match self.search_log(request) {
+                    Ok(search) => {
+                        searches.push(search);
+                        replies.push(reply);
+                    }
+                    Err(err) => drop(reply.send(Err(err))),
+                },
+            }
+        }
+        if searches.is_empty() {
+            return;
+        }
+        let results: Vec<_> = match self.key_index.has_caught_up() {
+            true => self.finish_pages(&searches).map(|page| page.map(Attempt::Done)).collect(),
+            false => searches.into_iter().map(|search| self.without_key_index(search)).collect(),
+        };
+        // All at once, so that the runtime is woken only once.
+        for (reply, result) in replies.into_iter().zip(results) {
+            drop(reply.send(result));
+        }
+    }
+}
+
+impl Finder {
+    pub(in crate::store) async fn read_page_of(
+        &self,
+        request: PageRequest,
+    ) -> Result<Page, LookupError> {
+        // Fails until recovery has published the first checkpoint.
+        self.key_index.latest()?;
+        let is_small = request.is_small();
+        let (reply, attempt) = oneshot::channel();
+        let job = LookupJob::Page(request, reply);
+        if is_small {
+            self.batcher.submit(self, job).await;
+        } else {
+            let alone = |finder: &Self| {
+                finder.run_batch(vec![job]);
+                Ok(())
+            };
+            Box::pin(self.run_lookup(alone)).await?;
+        }
+        match attempt.await.map_err(|_| LookupError::Busy)?? {
+            Attempt::Done(page) => Ok(page),
+            // Boxed, because the size of rare steps adds to the cost of moving every caller's future.
+            Attempt::Waiting(search) => Box::pin(self.finish_when_indexed(search)).await,
+        }
+    }
+
+    async fn finish_when_indexed(&self, search: Box<PageSearch>) -> Result<Page, LookupError> {
+        self.key_index.wait_caught_up().await?;
+        let finish = move |finder: &Self| {
+            finder.finish_pages(&[*search]).next().unwrap_or(Err(LookupError::Busy))
+        };
+        self.run_lookup(finish).await
+    }
+
+    fn search_log(&self, request: PageRequest) -> Result<PageSearch, LookupError> {
+        let hashes = |topics: &[_]| request.query.hashes(topics);
+        let mut in_log = self.log_candidates(&hashes, request.from, request.limit + 1, |_| true)?;
+        in_log.records.extend(request.positions().filter_map(|lsn| self.log_position(lsn)));
+        Ok(PageSearch { request, in_log })
+    }
+
+    /// An id that is in the log needs no key index. Slot files could only add a copy that was
+    /// transferred back from another proxy.
+    fn without_key_index(&self, search: PageSearch) -> Result<Attempt, LookupError> {
+        let request = &search.request;
+        if let Some(id) = request.query.id.filter(|_| request.from == Lsn(0))
+            && self.find_in_log(id, OnCorrupt::Fail)?.is_some()
+        {
+            let page = self.read_candidates(&search, Vec::new())?;
+            if page.is_last {
+                return Ok(Attempt::Done(Page { next: request.from, ..page }));
+            }
+        }
+        Ok(Attempt::Waiting(Box::new(search)))
+    }
+
+    /// Returns one result per search. The key index must have caught up.
+    fn finish_pages(
+        &self,
+        searches: &[PageSearch],
+    ) -> impl Iterator<Item = Result<Page, LookupError>> {
+        let mut in_slots = self.locate_in_slots(searches);
+        if let Ok(in_slots) = &in_slots
+            && searches.len() > 1
+        {
+            let is_only_in_slots =
+                |(search, _): &(&PageSearch, _)| search.in_log.records.is_empty();
+            let wanted = searches.iter().zip(in_slots).filter(is_only_in_slots);
+            self.prefetch(wanted.filter_map(|(_, locations)| locations.first().copied()).collect());
+        }
+        searches.iter().enumerate().map(move |(at, search)| {
+            let in_slots = in_slots.as_mut().map_err(|err| *err)?;
+            self.read_candidates(search, std::mem::take(&mut in_slots[at]))
+        })
+    }
+
+    fn locate_in_slots(&self, searches: &[PageSearch]) -> Result<Vec<Vec<SlotLocation>>, NotReady> {
+        let requests = searches.iter().map(|search| &search.request);
+        let topics = match requests.clone().any(|it| it.query.searches_all_topics()) {
+            true => self.key_index.topics()?,
+            false => Vec::new(),
+        };
+        self.key_index.with_cursor(|cursor| {
+            let locate = |request: &PageRequest| {
+                let mut locations = Vec::new();
+                for hash in request.query.hashes(&topics) {
+                    cursor.locate(hash, request.from, request.limit + 1, &mut locations)?;
+                }
+                for lsn in request.positions() {
+                    cursor.locate_record(lsn, &mut locations)?;
+                }
+                Ok(locations)
+            };
+            requests.map(locate).collect()
+        })
+    }
+
+    /// Reads the candidates up to the page's limit. Each index has supplied one more than that, if
+    /// it had them, so none can have an earlier one left.
+    fn read_candidates(
+        &self,
+        PageSearch { request, in_log }: &PageSearch,
+        mut in_slots: Vec<SlotLocation>,
+    ) -> Result<Page, LookupError> {
+        let mut unread: BTreeSet<_> = in_log.records.iter().map(|it| it.lsn).collect();
+        unread.extend(in_slots.iter().map(|it| it.lsn));
+        let cut = unread.range(request.from..).nth(request.limit).copied();
+        unread.retain(|lsn| cut.is_none_or(|cut| *lsn < cut));
+        let convert = |held: Held, lsn| request.query.matches(&held).then(|| Found::new(held, lsn));
+        let mut found = Vec::new();
+        for record in &in_log.records {
+            if unread.contains(&record.lsn)
+                && let Some(held) = self.read_in_log(record, OnCorrupt::Fail)?
+            {
+                unread.remove(&record.lsn);
+                found.extend(convert(held, record.lsn));
+            }
+        }
+        in_slots.retain(|location| unread.contains(&location.lsn));
+        found.extend(
+            self.read_locations(in_slots, OnCorrupt::Fail, convert)?.into_values().flatten(),
+        );
+        let next = cut.map_or(in_log.end, |cut| cut.min(in_log.end));
+        Ok(Page { found, next, is_last: cut.is_none() })
+    }
+}

@@ -1,0 +1,84 @@
+//! A record that cannot be read fails a lookup, instead of not matching.
+
+use std::os::unix::fs::FileExt;
+
+use super::far::{DAY, MINUTE};
+use super::keys::retry_until_ready;
+use super::*;
+
+const BODY: &[u8] = b"the body of the message";
+
+/// Flips a bit of the body in every file of `dir` that has it.
+fn corrupt_body(dir: &Path) {
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if let Some(at) = memchr::memmem::find(&std::fs::read(&path).unwrap_or_default(), BODY) {
+            let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+            file.write_all_at(&[BODY[0] ^ 1], at as u64).unwrap();
+        }
+    }
+}
+
+fn assert_lookups_fail(store: &Store, id: TimerId) {
+    let by_id = KeyQuery::id_or_unique_key(Some(id), None, b"-");
+    let results = [
+        block_on(store.lookup_key(Some(b"T"), b"order-1", 9)).map(drop),
+        block_on(store.lookup(&by_id, 9)).map(drop),
+        block_on(store.find_with_body(id)).map(drop),
+        block_on(store.find_all(None, &[], &[Some(id)], 9)).map(drop),
+    ];
+    for result in results {
+        assert!(matches!(&result, Err(LookupError::Io(it)) if it.contains("verify")), "{result:?}");
+    }
+    assert_eq!(block_on(store.find_all_intact(None, &[], &[Some(id)], 9)), Ok(Vec::new()));
+    assert_eq!(block_on(store.find_with_body(TimerId(id.0 + 8))), Ok(None), "not a record");
+}
+
+fn other(due_ms: EpochMs) -> Hold {
+    Hold { keys: Bytes::new(), ..hold(due_ms, &[0; 9_000]) }
+}
+
+/// Holds a far message, and waits until only a slot file has it.
+fn hold_in_slot_file(dir: &Path) -> (StoreFixture, TimerId) {
+    let fixture = StoreFixture::open(options(dir));
+    let id = fixture.hold(hold(NOW + DAY, BODY)).unwrap();
+    while dir.join("timerlog/000000000000.log").exists() {
+        fixture.hold(other(NOW + 30 * DAY)).unwrap();
+        fixture.flush_to_slots(0);
+    }
+    assert!(fixture.find(id).is_some());
+    (fixture, id)
+}
+
+#[test]
+fn a_corrupt_record_in_the_log_is_an_error() {
+    for later_messages in [0, 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let fixture = StoreFixture::open(options(dir.path()));
+        let id = fixture.hold(hold(NOW + MINUTE, BODY)).unwrap();
+        (0..later_messages).for_each(|_| drop(fixture.hold(other(NOW + MINUTE))));
+        retry_until_ready(|| block_on(fixture.store.lookup_key(None, b"order-1", 9)));
+        corrupt_body(&dir.path().join("timerlog"));
+        assert_lookups_fail(&fixture.store, id);
+        fixture.close();
+    }
+}
+
+#[test]
+fn a_corrupt_record_in_a_slot_file_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fixture, id) = hold_in_slot_file(dir.path());
+    corrupt_body(&dir.path().join("far"));
+    assert_lookups_fail(&fixture.store, id);
+    fixture.close();
+}
+
+#[test]
+fn a_truncated_slot_file_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fixture, id) = hold_in_slot_file(dir.path());
+    let path = dir.path().join("far/0000000001.slot");
+    std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(64).unwrap();
+    assert_lookups_fail(&fixture.store, id);
+    fixture.close();
+}
