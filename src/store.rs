@@ -74,9 +74,9 @@ pub use self::query::Found;
 pub use self::query::history::{End, Ending, Identity};
 pub(crate) use self::query::history::{HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord};
 pub use self::query::key_index::NotReady;
-pub use self::query::list::Filter;
-pub(crate) use self::query::list::by_broker::{BrokerSelection, BrokerTotals, PageOrder};
-pub(crate) use self::query::list::with_bodies::MessagePage;
+pub use self::query::scan::Filter;
+pub(crate) use self::query::scan::totals::BrokerTotals;
+pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{

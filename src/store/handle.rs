@@ -19,8 +19,7 @@ use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::query::history::{End, Ending, History, HistoryQuery, HistoryRecord, Identity};
 use super::query::key_index::NotReady;
-use super::query::list::Filter;
-use super::query::list::with_bodies::MessagePage;
+use super::query::scan::{Filter, MessagePage, Scan};
 use super::query::{Finder, Found, LookupError, OnCorrupt};
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
@@ -243,22 +242,30 @@ impl Store {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.shared.finder.list(&self.shared.queue, filter, after, limit).await
+        let mut found = Vec::new();
+        let mut cursor = after;
+        // Corrupt records are omitted, so repeat until the page is full.
+        while found.len() < limit {
+            let page = self.scan(Scan::new(filter, cursor, limit - found.len())).await?;
+            found.extend(page.messages.into_iter().map(|(lsn, held)| Found { lsn, held }));
+            let Some(next) = page.next else { break };
+            cursor = Some(next);
+        }
+        Ok(found)
     }
 
-    /// Like [`Store::list`], but includes the bodies and also limits the page's size in bytes.
-    /// `convert` runs on the same low-priority thread as the listing.
-    pub(crate) async fn list_with_bodies<T: Send + 'static>(
+    /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
+    pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
+        self.scan_and(scan, |page| page).await
+    }
+
+    /// Like [`Store::scan`]. `convert` runs on the scan's low-priority thread.
+    pub(crate) async fn scan_and<T: Send + 'static>(
         &self,
-        filter: &Filter,
-        after: Option<Place>,
-        limit: usize,
+        scan: Scan,
         convert: impl FnOnce(MessagePage) -> T + Send + 'static,
     ) -> Result<T, LookupError> {
-        self.shared
-            .finder
-            .list_with_bodies(&self.shared.queue, filter, (after, limit), convert)
-            .await
+        self.shared.finder.scan(&self.shared.queue, scan, convert).await
     }
 
     /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost

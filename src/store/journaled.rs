@@ -11,8 +11,7 @@ use super::handle::Store;
 use super::message::{LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
-use super::query::list::by_broker::{BrokerSelection, BrokerTotals};
-use super::query::list::with_bodies::MessagePage;
+use super::query::scan::totals::BrokerTotals;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::ChangeConfirmation;
@@ -24,14 +23,6 @@ impl Store {
         lane: &LaneKey,
     ) -> Result<Option<ChangeConfirmation>, String> {
         self.shared.replicator.as_ref().map(|it| it.begin_change(lane)).transpose()
-    }
-
-    /// Lists a page of the pending messages with one value of [`LaneKey::broker`].
-    pub(crate) async fn list_by_broker(
-        &self,
-        selection: BrokerSelection,
-    ) -> Result<MessagePage, LookupError> {
-        self.shared.finder.list_by_broker(&self.shared.queue, selection).await
     }
 
     /// Counts the pending messages by [`LaneKey::broker`], and those for which `select` is true.

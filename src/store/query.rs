@@ -9,11 +9,11 @@ mod bulk_lookup;
 pub(super) mod history;
 pub(super) mod key_index;
 pub(super) mod key_progress;
-pub(super) mod list;
 mod log_key_index;
 mod log_lookup;
 mod open_files;
 pub(super) mod page;
+pub(super) mod scan;
 mod slot_lookup;
 
 use std::collections::BTreeMap;

@@ -27,7 +27,7 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{
-    Filter, Held, HoldError, LookupError, Lsn, Place, Store, TimerId, WithdrawnMessage,
+    Filter, Held, HoldError, LookupError, Lsn, Place, Scan, Store, TimerId, WithdrawnMessage,
 };
 use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 use crate::util::background::run_in_background;
@@ -181,11 +181,8 @@ impl Evacuator {
         let ids: HashSet<_> = intent.ids.iter().collect();
         let (filter, mut after) = (Filter { topic: None, due_ms: intent.due_ms.clone() }, None);
         loop {
-            let mut page = self
-                .timers
-                .store
-                .list_with_bodies(&filter, after, MAX_MESSAGES, |page| page)
-                .await?;
+            let mut page =
+                self.timers.store.scan(Scan::for_export(&filter, after, MAX_MESSAGES)).await?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
             self.withdraw(page.messages, intent.started_ms, messages).await?;
@@ -232,11 +229,8 @@ impl Evacuator {
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
         self.unreported.warning = target.journal_warning(&self.peers);
         self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
-        let mut page = self
-            .timers
-            .store
-            .list_with_bodies(&Filter::default(), after, limit, |page| page)
-            .await?;
+        let mut page =
+            self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
         // An unreadable message is parked here at its due time.
         page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
         for (_, held) in &page.messages {

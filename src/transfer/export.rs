@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::acl::ProxyAccount;
 use crate::metrics::Metrics;
-use crate::store::{Filter, Held, LookupError, MessagePage, Place};
+use crate::store::{Filter, Held, LookupError, MessagePage, Place, Scan};
 use crate::timers::TimerService;
 use crate::timers::export_format;
 
@@ -26,7 +26,7 @@ pub(crate) async fn export(
         (encode(page.messages.iter().map(|(_, held)| held), account.as_deref()), page.next)
     };
     let (started, accepted) = (Instant::now(), metrics.store_accepted.get());
-    let page = timers.store.list_with_bodies(filter, after, limit, encode).await?;
+    let page = timers.store.scan_and(Scan::for_export(filter, after, limit), encode).await?;
     let elapsed = started.elapsed();
     if (metrics.store_accepted.get() - accepted) as f64 > BUSY_RATE * elapsed.as_secs_f64() {
         sleep(2 * elapsed).await;

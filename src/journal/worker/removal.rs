@@ -17,9 +17,7 @@ use crate::journal::connection::Connection;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::outbox::Mode;
 use crate::journal::twins::cancel_twins;
-use crate::store::{
-    BrokerSelection, Changed, End, Found, Held, Identity, Lsn, MessagePage, PageOrder,
-};
+use crate::store::{Changed, End, Found, Held, Identity, Lsn, MessagePage, PageOrder, Scan};
 use crate::timers::write_backup;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -118,12 +116,9 @@ impl Worker {
         store.sync().await?;
         counts.kept = 0;
         loop {
-            let selection = BrokerSelection {
-                broker: self.queue.lane_broker.clone(),
-                order: PageOrder::Due(after),
-                with_bodies: knowledge.needs_bodies(),
-            };
-            let MessagePage { messages, next } = store.list_by_broker(selection).await?;
+            let scan = Scan::of_broker(self.queue.lane_broker.clone(), PageOrder::Due(after));
+            let MessagePage { messages, next } =
+                store.scan(scan.with_bodies(knowledge.needs_bodies())).await?;
             let (mut removed, mut unknown, mut kept) = (Vec::new(), Vec::new(), Vec::new());
             for (lsn, held) in messages {
                 let journaled =

@@ -28,8 +28,7 @@ use crate::journal::header::{Base, EntryHeader};
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::store::{
-    BrokerSelection, CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place,
-    StoredRecord,
+    CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, Scan, StoredRecord,
 };
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
@@ -203,8 +202,7 @@ impl Worker {
         } else {
             return false;
         };
-        let selection =
-            BrokerSelection { broker: self.queue.lane_broker.clone(), order, with_bodies: true };
+        let selection = Scan::of_broker(self.queue.lane_broker.clone(), order).with_bodies(true);
         let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
         if is_catch_up {
             rewriter.not_before = rewriter.not_before.min(now + super::POLL_INTERVAL);
@@ -287,7 +285,7 @@ impl Worker {
 /// Lists a page after `delay`. With `guard`, fails unless that broker has room for it.
 async fn list(
     context: Arc<JournalContext>,
-    selection: BrokerSelection,
+    selection: Scan,
     delay: Duration,
     guard: Option<Connection>,
 ) -> anyhow::Result<Listed> {
@@ -298,7 +296,7 @@ async fn list(
         // The queue may have the only certain copies of those messages.
         context.store().check_none_set_aside(&(EpochMs::MIN..EpochMs::MAX))?;
     }
-    let page = context.store().list_by_broker(selection).await?;
+    let page = context.store().scan(selection).await?;
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
     if let Some(connection) = guard {

@@ -1,0 +1,184 @@
+//! Visits the messages that are pending at one moment.
+//!
+//! ```text
+//! writer ─► cut: a snapshot of the current end of the timerlog
+//! segments up to the cut, newest first ─► pending messages │ completions not yet checkpointed
+//! slot files of the latest checkpoint, by due time ─► pending messages
+//! ```
+//!
+//! The checkpoint assigns each message to exactly one of the two sources.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::Arc;
+
+use crate::clock::EpochMs;
+use crate::store::far::{Checkpoint, PendingReader, SlotEntry};
+use crate::store::log::completions::CompletionTracker;
+use crate::store::log::scan::contents_of;
+use crate::store::log::segment::Segment;
+use crate::store::log::segment_index::{LogSnapshot, SegmentContents};
+use crate::store::message::{LaneKey, Lsn, Place};
+use crate::store::query::key_index::QUERY_TIMEOUT;
+use crate::store::query::{Finder, LookupError, lookup_io_error};
+use crate::store::queues::to_writer::{CommitQueue, SnapshotPurpose};
+use crate::store::reader::RecordFiles;
+use crate::util::background::{run_in_background, yield_cpu};
+
+/// A scan restarts from the latest checkpoint if a file is removed while it runs.
+const MAX_SCAN_ATTEMPTS: usize = 5;
+
+/// Receives the pending messages found by a scan.
+pub(super) trait PendingVisitor {
+    /// The scan may skip messages at or after this key.
+    fn end(&self) -> Place;
+
+    /// Receives entries from a slot file, or from the timerlog if `file` is 0, with their lanes.
+    fn visit(&mut self, file: u32, lanes: &[LaneKey], pending: &[SlotEntry]);
+}
+
+impl Finder {
+    /// Runs a scan on a dedicated low-priority thread. Scans can take seconds and run one at a
+    /// time.
+    pub(super) async fn run_scan<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&Self) -> Result<T, LookupError> + Send + 'static,
+    ) -> Result<T, LookupError> {
+        let finder = self.clone();
+        let permit =
+            Arc::clone(&self.list_permits).acquire_owned().await.map_err(|_| LookupError::Busy)?;
+        let scan = move || {
+            let _permit = permit;
+            scan(&finder)
+        };
+        run_in_background(scan).await.unwrap_or_else(|err| Err(lookup_io_error(&err)))
+    }
+
+    /// Runs `scan` on a snapshot of the timerlog. Retries if a file is removed meanwhile, because
+    /// its messages may now be in other files.
+    pub(super) fn scan_with_retry<T>(
+        &self,
+        queue: &CommitQueue,
+        purpose: SnapshotPurpose,
+        scan: &dyn Fn(&LogSnapshot) -> io::Result<T>,
+    ) -> Result<T, LookupError> {
+        // Fails until recovery has published the first checkpoint.
+        self.key_index.latest()?;
+        for _ in 0..MAX_SCAN_ATTEMPTS {
+            let cut = queue.snapshot(purpose, QUERY_TIMEOUT).map_err(|_| LookupError::Busy)?;
+            match scan(&cut.unwrap_or_else(|| self.files.segments.snapshot())) {
+                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+                result => return result.map_err(|err| lookup_io_error(&err)),
+            }
+        }
+        Err(LookupError::Busy)
+    }
+
+    /// Visits every message at or after `from` that is pending at the cut.
+    pub(super) fn scan_pending(
+        &self,
+        cut: &LogSnapshot,
+        from: Place,
+        visitor: &mut dyn PendingVisitor,
+    ) -> io::Result<()> {
+        let segments = &self.files.segments;
+        let numbers = segments.numbers().into_iter().filter(|seq| *seq <= cut.seq);
+        let log: Vec<_> = numbers.filter_map(|seq| segments.get(seq)).collect();
+        // Get the checkpoint after the segments, so that it covers all removed segments.
+        let checkpoint = self.key_index.latest().map_err(io::Error::other)?;
+        let completed = self.scan_log(cut, &log, &checkpoint, from, visitor)?;
+        self.scan_files(cut, &checkpoint, &completed, from, visitor)
+    }
+
+    /// Scans the timerlog. Returns the completions that may be missing from the completed sets.
+    fn scan_log(
+        &self,
+        cut: &LogSnapshot,
+        log: &[Arc<Segment>],
+        checkpoint: &Checkpoint,
+        from: Place,
+        visitor: &mut dyn PendingVisitor,
+    ) -> io::Result<HashSet<Lsn>> {
+        let format = &self.files.format;
+        let mut completions =
+            CompletionTracker::new(*format, log.first().map_or(cut.seq, |oldest| oldest.seq));
+        let mut recent = HashSet::new();
+        for segment in log.iter().rev() {
+            let contents = self.contents(segment, cut)?;
+            yield_cpu();
+            if format.lsn(segment.seq, contents.end) > checkpoint.position {
+                // A completion without a due time is for a message that was never in a slot file.
+                let in_slots =
+                    contents.completions.iter().filter(|(_, due_ms)| *due_ms > EpochMs::MIN);
+                recent.extend(in_slots.map(|(lsn, _)| *lsn));
+            }
+            let pending = completions.classify(segment.seq, &contents).pending.into_iter();
+            yield_cpu();
+            let entries = pending.filter_map(|hold| {
+                let lsn = format.lsn(segment.seq, hold.offset.into());
+                let is_included = (hold.due_ms, lsn) >= from && !checkpoint.covers(lsn, hold.level);
+                let (due_ms, len, lane) = (hold.due_ms, hold.len, hold.lane);
+                is_included.then_some(SlotEntry {
+                    due_ms,
+                    lsn,
+                    offset_units: 0,
+                    len,
+                    lane,
+                    hash_count: 0,
+                })
+            });
+            visitor.visit(0, &contents.lanes, &entries.collect::<Vec<_>>());
+            yield_cpu();
+        }
+        Ok(recent)
+    }
+
+    /// Returns the contents of a segment as of the cut.
+    fn contents(&self, segment: &Segment, cut: &LogSnapshot) -> io::Result<SegmentContents> {
+        let is_active = segment.seq == cut.seq;
+        if is_active && let Some(contents) = self.files.segments.copy_open(cut) {
+            return Ok(contents);
+        }
+        let mut contents = contents_of(&self.files.log_dir, segment, None, &self.files.format)?;
+        if is_active {
+            contents.truncate_to(cut);
+        }
+        Ok(contents)
+    }
+
+    fn scan_files(
+        &self,
+        cut: &LogSnapshot,
+        checkpoint: &Checkpoint,
+        completed: &HashSet<Lsn>,
+        from: Place,
+        visitor: &mut dyn PendingVisitor,
+    ) -> io::Result<()> {
+        let RecordFiles { far_dir: dir, format, .. } = &self.files;
+        let reader = PendingReader {
+            dir,
+            format,
+            completions: completed,
+            before: format.lsn(cut.seq, cut.end),
+        };
+        let mut files: Vec<_> = checkpoint.files.iter().collect();
+        files.sort_unstable_by_key(|state| state.slot.start_ms);
+        for state in files {
+            if state.slot.end_ms() <= from.0 || (state.slot.start_ms, Lsn(0)) >= visitor.end() {
+                continue;
+            }
+            reader.read(state, from, &mut |lanes, entries| {
+                visitor.visit(state.number, lanes, entries);
+                yield_cpu();
+                entries.last().is_none_or(|last| last.key() < visitor.end())
+            })?;
+            // A file that is no longer in the checkpoint may have been partly removed during the
+            // read.
+            let last = self.key_index.latest().map_err(io::Error::other)?;
+            if last.files.iter().all(|other| other.number != state.number) {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+        }
+        Ok(())
+    }
+}
