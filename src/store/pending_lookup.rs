@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::handle::Store;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
+use super::query::scan::Filter;
 use super::query::{Found, KeyQuery, LookupError, insert_latest};
 
 /// A key with more completed records is examined incrementally, and those are not returned.
@@ -58,6 +59,20 @@ impl Store {
     /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.
     /// A later call continues where a failed or cancelled one has stopped.
     pub(crate) async fn find_candidates(
+        &self,
+        query: &KeyQuery,
+        limit: usize,
+        patience: Duration,
+    ) -> Result<Candidates, LookupError> {
+        let candidates = self.search_key(query, limit, patience).await?;
+        if candidates == Candidates::default() {
+            // The key index does not have their messages, which may still be delivered.
+            self.check_none_set_aside(&Filter::default().due_ms)?;
+        }
+        Ok(candidates)
+    }
+
+    async fn search_key(
         &self,
         query: &KeyQuery,
         limit: usize,

@@ -32,8 +32,9 @@ use crate::store::message::Lsn;
 const MIN_INGEST_ENTRIES: usize = 1 << 13;
 /// Size of a memtable. There can be two at a time.
 const MEMTABLE_BYTES: usize = 8 << 20;
-/// Size of the block cache, which includes index and filter blocks.
-const CACHE_BYTES: usize = 8 << 20;
+/// Size of the block cache, which includes index and filter blocks. Enough for those of ten million
+/// messages with two keys each. Only lookups fill it.
+const CACHE_BYTES: usize = 48 << 20;
 /// SST block size: the bytes read to look up one hash.
 const BLOCK_BYTES: usize = 4 << 10;
 const MAX_OPEN_FILES: i32 = 64;
