@@ -13,7 +13,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("config", &["clock"]),
     ("util", &["config", "sync"]),
     ("net", &["clock", "config", "metrics", "util"]),
-    ("api", &["config", "net"]),
+    ("api", &["config", "net", "sync"]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "util"]),
     ("store", &[]),
