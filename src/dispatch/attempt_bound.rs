@@ -73,12 +73,12 @@ impl AttemptBound {
         self.periods().filter(has_record).map(|period| period.until_ms).max()
     }
 
-    /// The same for all records together.
-    pub(crate) fn all_before_start_ms(&self) -> EpochMs {
-        self.earlier.iter().map(|period| period.until_ms).max().unwrap_or(EpochMs::MIN)
+    /// The current time, or the latest attempt of any process if that is later.
+    pub(crate) fn latest_ms(&self) -> EpochMs {
+        self.earlier.iter().map(|period| period.until_ms).fold(self.recent_ms(), EpochMs::max)
     }
 
-    /// The current time, or the latest attempt of this process or the previous one if that is later.
+    /// Like [`Self::latest_ms`], but only for this process and the previous one.
     pub(crate) fn recent_ms(&self) -> EpochMs {
         let previous_ms = self.earlier.last().map_or(EpochMs::MIN, |period| period.until_ms);
         self.clock.wall_ms().max(self.reached_ms.load(SeqCst)).max(previous_ms)

@@ -118,7 +118,7 @@ impl OverrideStore {
         controls.set_overrides(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {
             // The clock may have been further ahead.
-            let stopped_ms = self.attempts.recent_ms().max(self.attempts.all_before_start_ms());
+            let stopped_ms = self.attempts.latest_ms();
             for topic in overrides.paused.keys() {
                 overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }

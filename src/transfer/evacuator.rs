@@ -185,7 +185,7 @@ impl Evacuator {
                 self.timers.store.scan(Scan::for_export(&filter, after, MAX_MESSAGES)).await?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
-            self.withdraw(page.messages, intent.started_ms, messages).await?;
+            self.withdraw(page.messages, intent.last_attempt_ms(), messages).await?;
             after = page.next;
             if after.is_none() || messages.len() == ids.len() {
                 return Ok(());
@@ -270,6 +270,7 @@ impl Evacuator {
                 target: to.name.clone(),
                 target_store: target.store.clone(),
                 started_ms: self.timers.now_ms(),
+                attempted_until_ms: Some(self.timers.settings.attempts.latest_ms()),
                 ids: messages.iter().map(|it| it.held().id.0).collect(),
                 due_ms: first.held().hold.due_ms..last.held().hold.due_ms.saturating_add(1),
             };

@@ -41,9 +41,18 @@ pub(super) struct Intent {
     /// Unknown for a target of release 89519ed.
     pub(super) target_store: Option<String>,
     pub(super) started_ms: EpochMs,
+    /// Later than `started_ms` if the clock has been set back.
+    pub(super) attempted_until_ms: Option<EpochMs>,
     pub(super) ids: Vec<u64>,
     /// Lets recovery find the messages without the key index.
     pub(super) due_ms: Range<EpochMs>,
+}
+
+impl Intent {
+    /// No message of the handoff was attempted after this time.
+    pub(super) fn last_attempt_ms(&self) -> EpochMs {
+        self.attempted_until_ms.unwrap_or(self.started_ms)
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -332,6 +332,10 @@ fn parse(
                 message.hold.set_original_id(
                     message.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
                 );
+                if matches!(source, ImportSource::File { .. }) && message.hold.due_ms <= now_ms {
+                    // The proxy that exported it may have attempted it, before or after the export.
+                    message.hold.set_maybe_sent();
+                }
                 let id = message.id.clone();
                 lines.push((results.len(), message));
                 (id, ImportOutcome::Undecided)

@@ -383,8 +383,8 @@ pub(crate) async fn change_copies(
 
 fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
     if !call.is_forwarded() {
-        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to cancel a \
-             message on any proxy";
+        let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
+             cancel a message on any proxy";
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
     call.query::<NoQuery>().map(drop)

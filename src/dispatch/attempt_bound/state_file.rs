@@ -16,8 +16,8 @@ use crate::disk::{Disk, json_file};
 const FILE_BYTES: usize = 512;
 /// As many as fit. More than one remains only while the clock is behind an earlier bound.
 const MAX_PERIODS: usize = 4;
-/// The store writes a checkpoint when its near boundary advances, which is every ten minutes.
-const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(15 * 60);
+/// An estimate of how long a process without this file has run after its last write.
+const UNRECORDED_RUN_TIME: Duration = Duration::from_secs(15 * 60);
 /// File times on a network disk come from another clock.
 const FILE_TIME_TOLERANCE: Duration = Duration::from_secs(1);
 
@@ -86,7 +86,7 @@ impl State {
         let reached_ms = match json_file::try_read(file) {
             Ok(Some(state)) => return state,
             Ok(None) => {
-                let ahead = setback.map_or(Duration::ZERO, |it| it + MAX_WRITE_INTERVAL);
+                let ahead = setback.map_or(Duration::ZERO, |it| it + UNRECORDED_RUN_TIME);
                 now_ms.saturating_add(ahead.as_millis().try_into().unwrap_or(i64::MAX))
             }
             Err(err) => {

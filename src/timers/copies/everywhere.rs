@@ -127,8 +127,8 @@ fn include_copies(
 ) {
     if many {
         original.set_unconfirmed(&format!(
-            "it was changed, but more than {MAX_UNCONFIRMED} other messages have its unique key and \
-             delay, and were not; change them by topic and key"
+            "it was changed, but more than {MAX_UNCONFIRMED} other messages have its unique key \
+             and delay, and were not; change them by topic and key"
         ));
     }
     if copies.is_empty() {

@@ -113,6 +113,31 @@ async fn memory_pressure_does_not_forget_an_attempt() {
     proxy.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_does_not_forget_an_attempt() {
+    let cluster = Unconfirming::start().await;
+    let source = cluster.proxy_in(&cluster.dir).await;
+    let sends = vec![delayed("attempted", 0, MINUTE), delayed("later", 0, 60 * MINUTE)];
+    hold_all(&mut source.client().await, sends).await;
+    cluster.clock.advance(MINUTE);
+    until("the attempt", || cluster.received().contains("attempted")).await;
+    let (_, export) = source.get("/api/v1/export").await;
+
+    let target = cluster.proxy_in(&Arc::new(tempfile::tempdir().unwrap())).await;
+    assert_eq!(target.http("PUT", "/api/v1/pauses?topic=Orders", r#"{"for": "2h"}"#).await.0, 200);
+    with_timeout("the import", async {
+        while target.metrics.store_pending.get() < 2 {
+            target.http("POST", "/api/v1/import", &export).await;
+        }
+    })
+    .await;
+    let keys = ["attempted", "later"].map(str::to_owned);
+    assert_eq!(cancel_all(&target, &keys).await, ["maybe", "never"]);
+    cluster.fail_attempts(&source).await;
+    source.stop().await;
+    target.stop().await;
+}
+
 fn copy_of(dir: &TempDir) -> Arc<TempDir> {
     let copy = tempfile::tempdir().unwrap();
     let mut command = std::process::Command::new("cp");

@@ -180,7 +180,13 @@ async fn a_copy_that_only_the_history_has_still_counts() {
     assert_eq!(proxy.http("PUT", "/api/v1/pauses?topic=Orders", r#"{"for": "24h"}"#).await.0, 200);
     // Fills the segment that has the first record.
     let filler = send_v2("Other", 0, "TIMER_DELAY_SEC\u{1}864000", vec![0; 1 << 20]);
-    hold_all(&mut proxy.client().await, vec![filler; 66]).await;
+    let mut client = proxy.client().await;
+    for _ in 0..66 {
+        // A busy disk rejects the send, or leaves it unconfirmed.
+        let hold = async { while client.call(filler.clone(), 1).await.header.code == 2 {} };
+        with_timeout("a stored filler", hold).await;
+    }
+    drop(client);
     let path = format!("/api/v1/timers/{copy}");
     with_timeout("the removal of the record", async {
         while !proxy.json(&path).await.1["messages"][0]["uniqueKey"].is_null() {
