@@ -12,7 +12,8 @@
 //!
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
 //! the same key. A tombstone without a topic repeats a cancel record after a compaction, and its
-//! due time is the latest one that the message has had.
+//! due time is the latest one that the message has had. With a key of zeros, it says that cancels of
+//! messages due before that time are missing.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -75,13 +75,17 @@ impl CancelRecord {
         alias.into_iter().chain([record])
     }
 
-    /// For a message that has completed at a former owner of the lane's journal queue.
+    /// For a message that has completed at a former owner of the lane's journal queue. Without a
+    /// key, it stands for [`CancelRecord::forgotten`].
     pub(crate) fn from_journal(
         key: MessageKey,
         latest_due_ms: EpochMs,
         broker: &str,
         completion: Completion,
     ) -> Self {
+        if key == NO_KEY {
+            return Self::forgotten(latest_due_ms);
+        }
         let cause = CancelCause::Completed(completion);
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
@@ -123,6 +127,21 @@ impl CancelRecord {
     pub(super) fn has_broker(broker: &str) -> impl Fn(&Self) -> bool + use<> {
         let hash = lane_hash(broker);
         move |record| record.lane_hash == hash
+    }
+
+    /// The form in which an evacuation passes the record to another store.
+    pub(crate) fn export(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(CANCEL_RECORD_LEN);
+        Self { place: NO_PLACE, ..*self }.encode(&mut out);
+        out
+    }
+
+    /// Accepts only what [`crate::store::Store::list_cancels`] returns.
+    pub(crate) fn import(bytes: &[u8]) -> Option<Self> {
+        let record = Self::decode(bytes).filter(|_| bytes.len() == CANCEL_RECORD_LEN)?;
+        let is_listed = record.as_cancel().is_some() || record.cause == CancelCause::Forgotten;
+        let is_valid = record.place == NO_PLACE && record.key.id < TimerId::LIMIT;
+        (is_listed && is_valid).then_some(record)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

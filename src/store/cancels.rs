@@ -64,22 +64,26 @@ impl Store {
         Ok(!records.is_empty())
     }
 
-    /// Lists the cancels with one broker field by their latest due time, from `from_ms` on. Those
-    /// that were overdue when they were cancelled may be missing. Also returns where the next page starts.
+    /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current
+    /// time. `broker` selects one broker field. A [`CancelRecord::forgotten`] stands for those that
+    /// are lost. Also returns where the next page starts.
     pub(crate) async fn list_cancels(
         &self,
-        broker: &str,
+        broker: Option<&str>,
         from_ms: EpochMs,
     ) -> Result<(Vec<CancelRecord>, Option<EpochMs>), LookupError> {
         let next_ms = self.shared.finder.key_index.latest()?.cancels.next_end_ms(from_ms);
-        let has_broker = CancelRecord::has_broker(broker);
-        let select =
-            move |record: &CancelRecord| record.as_cancel().is_some() && has_broker(record);
+        let has_broker = broker.map(CancelRecord::has_broker);
+        let select = move |record: &CancelRecord| {
+            record.as_cancel().is_some() && has_broker.as_ref().is_none_or(|test| test(record))
+        };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
-        let (mut records, _) = self.scan_cancels(due_ms, select).await?;
+        let (mut records, horizon) = self.scan_cancels(due_ms, select).await?;
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| record.key);
         records.dedup_by_key(|record| record.key);
+        let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
+        records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));
         Ok((records, next_ms))
     }
 
@@ -129,6 +133,12 @@ impl Store {
     pub(crate) fn has_issued(&self, id: TimerId) -> bool {
         let format = &self.shared.finder.files().format;
         (format.lsn(format.first, 0).0..self.log_end().0).contains(&id.0)
+    }
+
+    /// Whether a release without cancel records has issued the id in this store.
+    pub(crate) fn predates_cancel_records(&self, id: TimerId) -> bool {
+        let checkpoint = self.shared.finder.key_index.latest();
+        self.has_issued(id) && checkpoint.is_ok_and(|it| id.0 < it.cancels.recorded_from.0)
     }
 
     /// Returns those of `wanted` that an earlier release has left for its compacted messages.

@@ -74,7 +74,12 @@ fn without_record(
 ) -> CancelEvidence {
     let due_ms = message.hold.due_ms;
     let is_own = message.origins.iter().any(|origin| store.has_issued(origin.id));
-    match due_ms < matches.horizon.imported_ms || (is_own && due_ms < matches.horizon.own_ms) {
+    let is_before_horizon =
+        due_ms < matches.horizon.imported_ms || (is_own && due_ms < matches.horizon.own_ms);
+    // If it has left this store since, it was pending then.
+    let is_unrecorded =
+        message.origins.last().is_some_and(|it| store.predates_cancel_records(it.id));
+    match is_before_horizon || is_unrecorded {
         true => CancelEvidence::Missing,
         false => CancelEvidence::NotCancelled,
     }

@@ -19,7 +19,7 @@ use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::remoting::message_id;
-use crate::store::{HoldError, LookupError, Origin, Outcome};
+use crate::store::{Filter, HoldError, LookupError, Origin, Outcome};
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
 use crate::upstream::cluster::Cluster;
@@ -110,6 +110,8 @@ impl Importer {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
+            // Nor can duplicates that are set aside.
+            self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
             if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
@@ -241,7 +243,7 @@ impl Importer {
         let allow_topic_creation = self.topic_creation.for_source(source.store());
         let messages: Vec<_> = lines.iter().map(|(_, message)| message).collect();
         let evidence = cancelled::find(&self.timers.store, &messages).await?;
-        for (((position, ImportedMessage { hold, .. }), matches), evidence) in
+        for (((position, ImportedMessage { mut hold, .. }), matches), evidence) in
             lines.into_iter().zip(matches).zip(evidence)
         {
             if let Some(outcome) = known_outcome(&matches, evidence, source) {
@@ -253,6 +255,10 @@ impl Importer {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 allow_topic_creation(&hold);
+                if source.is_file() && hold.due_ms <= self.timers.now_ms() {
+                    // Its owner may have delivered it since the export.
+                    hold.set_maybe_sent();
+                }
                 let original_id = hold.original_id();
                 submitted.push((position, original_id, self.timers.store.submit_async(hold)));
             }

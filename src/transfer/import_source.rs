@@ -24,6 +24,10 @@ impl ImportSource {
         }
     }
 
+    pub(super) fn is_file(self) -> bool {
+        matches!(self, Self::File { .. })
+    }
+
     /// A handoff's source owns the message, whatever this proxy did with it before.
     pub(super) fn may_hold_again(self) -> bool {
         matches!(self, Self::Handoff { .. } | Self::File { again: true })

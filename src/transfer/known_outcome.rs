@@ -58,8 +58,8 @@ fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, 
         CancelEvidence::Ended => ended(source),
         // The source of a handoff knows that the message is pending.
         CancelEvidence::Missing if source == (ImportSource::File { again: false }) => {
-            let cause = "it may have been cancelled or delivered: this proxy no longer has all \
-                         cancel records for its due time. To hold it anyway, repeat with --again";
+            let cause = "it may have been cancelled or delivered: this proxy lacks the cancel \
+                         records that would tell. To hold it anyway, repeat with --again";
             Some((Rank::MaybeCancelled, ImportOutcome::Refused(cause.to_owned())))
         }
         CancelEvidence::Missing | CancelEvidence::NotCancelled => None,

@@ -317,7 +317,7 @@ async fn list_cancels(
     }
     // A cancel whose tombstone precedes the new base may still be queued.
     context.store().sync().await?;
-    let (cancels, next_ms) = context.store().list_cancels(&broker, from_ms).await?;
+    let (cancels, next_ms) = context.store().list_cancels(Some(&broker), from_ms).await?;
     check_room(&context, &connection, 2 * size_of_val(cancels.as_slice())).await?;
     Ok(Listed::Cancels(cancels, next_ms))
 }

@@ -83,7 +83,7 @@ pub(in super::super) struct CancelFiles {
     /// What has been lost by expiry.
     pub(super) horizon: CancelHorizon,
     /// An earlier release wrote the log before this position, without cancel records.
-    pub(super) recorded_from: Lsn,
+    pub(in super::super) recorded_from: Lsn,
 }
 
 /// Where and when records are appended.

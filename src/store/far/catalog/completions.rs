@@ -52,6 +52,9 @@ impl Catalog {
                 continue;
             };
             let Some(ordinal) = ordinal.flatten() else { continue };
+            if sealed.has_lost_completions {
+                return Err(io::Error::other("its slot file is corrupt; restart the proxy"));
+            }
             return Ok(
                 if sealed.completed.contains(ordinal) || self.completions.contains(number, key) {
                     SlotWithdrawal::Completed
