@@ -12,6 +12,7 @@
 //! restart. It retries the import until it has results, and the receipt makes retries idempotent. A
 //! message therefore has at most one owner that may deliver it.
 
+mod cancel_copies;
 mod cancelled;
 mod dedup;
 mod destination;
@@ -25,6 +26,7 @@ mod target;
 
 use std::io;
 
+pub(crate) use self::cancel_copies::receive as import_cancels;
 pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;

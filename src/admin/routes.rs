@@ -109,6 +109,10 @@ fn transfer_routes() -> Vec<Route> {
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
+        Route::new(Post, path::IMPORT_CANCELS, transfer::cancels, "take an evacuation's cancels")
+            .text_body(TEXT)
+            .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::EVACUATE, transfer::evacuate, "transfer a page to another proxy")
             .query::<EvacuateQuery>()
             .returns::<Evacuated>(),

@@ -1,6 +1,7 @@
 //! The source's side of a handoff. One task owns it, and has at most one handoff open.
 
 mod handle;
+mod handoff;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,11 +15,12 @@ use tokio::time::{Instant, sleep};
 
 use self::handle::EvacuatorCommand;
 pub(crate) use self::handle::EvacuatorHandle;
+use self::handoff::Handoff;
 use super::TransferError;
+use super::cancel_copies;
 use super::export::encode;
 use super::handoff_files::{HandoffFiles, Intent, Outgoing};
 use super::target::{EvacuationTarget, TargetClient};
-use crate::api::changes::Transferred;
 use crate::api::client::ClientError;
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
@@ -27,47 +29,13 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{
-    Filter, Held, HoldError, LookupError, Lsn, Place, Scan, Store, TimerId, WithdrawnMessage,
+    Filter, Held, HoldError, LookupError, Lsn, Place, Scan, TimerId, WithdrawnMessage,
 };
 use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 use crate::util::background::run_in_background;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
-const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
-const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// A handoff whose intent is on disk.
-struct Handoff {
-    intent: Intent,
-    to: EvacuationTarget,
-    messages: Vec<WithdrawnMessage>,
-    /// The outcomes of `messages`, if they are decided but could not be recorded yet.
-    decided: Option<Vec<ImportOutcome>>,
-}
-
-impl Handoff {
-    /// Waits until the transferred messages are completed here, which may wait for a journal.
-    async fn wait_for_completions(&self, store: &Store) -> Result<(), TransferError> {
-        let kept: HashSet<_> = self.messages.iter().map(|it| it.held().id).collect();
-        let deadline = Instant::now() + COMPLETION_TIMEOUT;
-        store.sync().await?;
-        for id in self.intent.ids.iter().copied().map(TimerId).filter(|id| !kept.contains(id)) {
-            while store.is_withdrawn(id) {
-                if Instant::now() >= deadline {
-                    let cause = "the journal has not recorded the transfer";
-                    return Err(TransferError::NotJournaled(cause.to_owned()));
-                }
-                sleep(COMPLETION_POLL_INTERVAL).await;
-            }
-        }
-        Ok(())
-    }
-
-    fn owner(&self) -> String {
-        Transferred::owner(&self.to.name, self.intent.target_store.as_deref())
-    }
-}
 
 pub(crate) struct Evacuator {
     timers: Arc<TimerService>,
@@ -231,6 +199,10 @@ impl Evacuator {
         self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
         let mut page =
             self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
+        if page.next.is_none() {
+            let warning = cancel_copies::send(&self.timers, &target).await.map_err(rejected)?;
+            self.unreported.warning = self.unreported.warning.take().or(warning);
+        }
         // An unreadable message is parked here at its due time.
         page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
         for (_, held) in &page.messages {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -98,6 +98,17 @@ impl TargetClient {
                 Err(ClientError::NoEffect(problem.into()))
             }
             Err(problem) => Err(ClientError::NoResponse(problem.into())),
+        }
+    }
+
+    /// Returns `false` if the target's release does not know the request.
+    pub(super) async fn import_cancels(&self, lines: String) -> anyhow::Result<bool> {
+        let request = Request::new(Method::POST, path::IMPORT_CANCELS).token(self.token.as_deref());
+        let request = request.forwarded().body(lines.into_bytes());
+        match self.client.send(&request, REQUEST_TIMEOUT).await?.bytes() {
+            Ok(_) => Ok(true),
+            Err(problem) if problem.status() == StatusCode::NOT_FOUND => Ok(false),
+            Err(problem) => Err(problem).context("cannot copy the cancel records"),
         }
     }
 

@@ -38,4 +38,5 @@ mod tls;
 mod topics;
 mod transactions;
 mod transfer;
+mod transfer_cancels;
 mod validation;

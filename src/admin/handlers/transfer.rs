@@ -89,6 +89,11 @@ pub(crate) async fn import(
         .collect())
 }
 
+pub(crate) async fn cancels(State(api): Api, body: Bytes) -> Result<String, Problem> {
+    transfer::import_cancels(&api.timers, &body).await?;
+    Ok(String::new())
+}
+
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {
     let EvacuateQuery { to, after, limit } = call.query()?;
     if !is_address(&to) {

@@ -1,0 +1,52 @@
+//! Copies the cancel records of an evacuating proxy to its target, so that importing an older
+//! export there restores no cancelled message. Each line of a request is one record in Base64.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::TransferError;
+use super::target::TargetClient;
+use crate::store::CancelRecord;
+use crate::timers::TimerService;
+
+const MAX_RECORDS_PER_REQUEST: usize = 50_000;
+
+/// Returns a warning if the target is of a release that has no cancel records.
+pub(super) async fn send(
+    timers: &TimerService,
+    target: &TargetClient,
+) -> anyhow::Result<Option<String>> {
+    let now_ms = timers.now_ms();
+    let mut unsent = vec![CancelRecord::forgotten(now_ms)];
+    let mut cursor = Some(now_ms);
+    while let Some(from_ms) = cursor {
+        let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
+        let has_cancels = !records.is_empty();
+        unsent.extend(records);
+        for chunk in unsent.chunks(MAX_RECORDS_PER_REQUEST) {
+            let lines: String =
+                chunk.iter().map(|it| STANDARD.encode(it.export()) + "\n").collect();
+            if !target.import_cancels(lines).await? && has_cancels {
+                let warning = "the target's release keeps no cancel records: importing an older \
+                               export there restores the messages that were cancelled here";
+                return Ok(Some(warning.to_owned()));
+            }
+        }
+        unsent.clear();
+        cursor = next_ms;
+    }
+    Ok(None)
+}
+
+/// Returns when the records are durable.
+pub(crate) async fn receive(timers: &TimerService, body: &[u8]) -> Result<(), TransferError> {
+    let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let parse = |line| CancelRecord::import(&STANDARD.decode(line).ok()?);
+    let records: Option<Vec<_>> = lines.take(MAX_RECORDS_PER_REQUEST + 1).map(parse).collect();
+    let records = records.filter(|records| records.len() <= MAX_RECORDS_PER_REQUEST).ok_or(
+        TransferError::Conflict(
+            "expected at most 50000 cancel records, as an evacuation sends them",
+        ),
+    )?;
+    Ok(timers.store.add_cancels(records).await?)
+}

@@ -1,0 +1,65 @@
+//! What an import knows about cancels at a message's former owner.
+
+use super::harness::{Proxy, START, TestClock, hold_all};
+use super::timer_api::order;
+use crate::support::peer::ScriptedPeer;
+
+const HOUR: u32 = 3_600_000;
+
+async fn import(proxy: &Proxy, query: &str, file: &str) -> Vec<String> {
+    let (status, results) = proxy.http("POST", &format!("/api/v1/import{query}"), file).await;
+    assert_eq!(status, 200, "{results}");
+    results.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+}
+
+/// Cancels the message of an export line, and returns the outcome.
+async fn cancel(proxy: &Proxy, line: &str) -> String {
+    let line: serde_json::Value = serde_json::from_str(line).unwrap();
+    let id = line["id"].as_str().unwrap();
+    let (_, result) = proxy.http("POST", "/api/v1/timers/cancel", id).await;
+    result.split(' ').next().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_passes_the_cancels_on() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let source = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let target = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let delays = [1_000, 60_000, 50 * HOUR, 51 * HOUR];
+    let orders = (0..).zip(delays).map(|(n, delay)| order(n, "close", delay)).collect();
+    hold_all(&mut source.client().await, orders).await;
+    let (_, file) = source.get("/api/v1/export").await;
+    for line in file.lines().take(3) {
+        assert_eq!(cancel(&source, line).await, "never");
+    }
+    clock.set(START + 2_000);
+    let evacuate = format!("/api/v1/evacuate?to={}", target.app.admin);
+    assert_eq!(source.http("POST", &evacuate, "").await.0, 200);
+    // The first one was overdue by then, so its record has stayed behind.
+    assert_eq!(import(&target, "", &file).await, ["refused", "known", "known", "known"]);
+    target.pending(1).await;
+    for body in ["x", "AAAA", &"A".repeat(64)] {
+        assert_eq!(target.http("POST", "/api/v1/import/cancels", body).await.0, 409, "{body}");
+    }
+    source.stop().await;
+    target.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overdue_import_may_have_been_delivered_by_its_former_owner() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let source = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    hold_all(&mut source.client().await, vec![order(0, "close", 1_000), order(1, "close", HOUR)])
+        .await;
+    let (_, file) = source.get("/api/v1/export").await;
+    clock.set(START + 2_000);
+    source.delivered(1).await;
+    source.stop().await;
+    let target = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    assert_eq!(target.http("PUT", "/api/v1/pauses?topic=Orders", "{}").await.0, 200);
+    assert_eq!(import(&target, "", &file).await, ["held", "held"]);
+    for (line, expected) in file.lines().zip(["maybe", "never"]) {
+        assert_eq!(cancel(&target, line).await, expected);
+    }
+    target.stop().await;
+}
