@@ -71,8 +71,10 @@ pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Wi
 pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;
 pub use self::query::Found;
+pub(crate) use self::query::history::{
+    Completed, HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord,
+};
 pub use self::query::history::{End, Ending, Identity};
-pub(crate) use self::query::history::{HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord};
 pub use self::query::key_index::NotReady;
 pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::totals::BrokerTotals;

@@ -9,7 +9,9 @@ use super::coverage::Coverage;
 use super::record::{put_hold, put_tombstone};
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
-use crate::store::{End, HistoryRecord, MessageKey, Replicated, ReplicatedCallback, StoredRecord};
+use crate::store::{
+    Completion, HistoryRecord, MessageKey, Replicated, ReplicatedCallback, StoredRecord,
+};
 
 /// Beyond this, holds are dropped from memory and later read from the store.
 const MAX_BUFFERED_BYTES: usize = 64 << 20;
@@ -217,7 +219,7 @@ impl Outbox {
             return then(replicated);
         }
         let (mut encoded, is_delivery) =
-            (Vec::with_capacity(256), record.ending.end == End::Delivered);
+            (Vec::with_capacity(256), record.completion() == Completion::Delivered);
         put_tombstone(&mut encoded, key, &record);
         self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
     }

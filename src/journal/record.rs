@@ -19,8 +19,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::dispatch::overrides::Overrides;
 use crate::store::{
-    CancelRecord, Completion, End, Ending, HistoryDetails, HistoryRecord, Hold, LaneKey,
-    MessageKey, TimerId,
+    CancelRecord, Completed, Completion, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey,
+    TimerId,
 };
 
 const HOLD: u8 = 1;
@@ -63,12 +63,9 @@ pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
 }
 
 pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
-    let details = HistoryDetails {
-        due_ms: cancel.latest_due_ms,
-        maybe_sent: cancel.as_cancel() != Some(Completion::Cancelled),
-        ..HistoryDetails::default()
-    };
-    let ending = Ending { id: cancel.key.foreign_id(), at_ms: 0, end: End::Cancelled };
+    let details = HistoryDetails { due_ms: cancel.latest_due_ms, ..HistoryDetails::default() };
+    let completion = cancel.as_cancel().unwrap_or(Completion::MaybeDelivered);
+    let ending = Completed { id: cancel.key.foreign_id(), at_ms: 0, completion };
     let record = HistoryRecord { ending, keys: Vec::new(), details: Some(details) };
     put_tombstone(out, cancel.key, &record);
 }
@@ -141,7 +138,7 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
     let key = MessageKey { id: take_id(rest)?, hash: rest.try_get_u64().ok()? };
     let (id, at_ms) = (take_id(rest)?, rest.try_get_i64().ok()?);
     let (due_ms, accepted_ms) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
-    let state = rest.try_get_u8().ok().filter(|state| *state <= 3)?;
+    let completion = Completion::from_code(rest.try_get_u8().ok()?)?;
     let details = HistoryDetails {
         due_ms,
         accepted_ms,
@@ -151,12 +148,9 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
         topic: take_field(rest)?,
         client: take_field(rest)?,
         broker: take_field(rest)?,
-        maybe_sent: state == 2,
-        transferred: state == 3,
     };
     let keys = take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
-    let ending =
-        Ending { id, at_ms, end: if state == 0 { End::Delivered } else { End::Cancelled } };
+    let ending = Completed { id, at_ms, completion };
     Some(Record::Tombstone(key, HistoryRecord { ending, keys, details: Some(details) }))
 }
 

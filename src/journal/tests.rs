@@ -27,7 +27,7 @@ use super::keys::Keyring;
 use super::record::{Record, decode_all};
 use crate::acl::ProxyAccount;
 use crate::store::{
-    End, Ending, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,
+    Completed, Completion, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey, TimerId,
 };
 
 const NOW_MS: i64 = 1_800_000_000_000;
@@ -113,7 +113,7 @@ fn key(number: u64) -> MessageKey {
     MessageKey::of(TimerId(number), &hold(number))
 }
 
-fn completion(end: End) -> HistoryRecord {
+fn completion(completion: Completion) -> HistoryRecord {
     let details = HistoryDetails {
         due_ms: NOW_MS + 60_000,
         accepted_ms: NOW_MS,
@@ -121,19 +121,14 @@ fn completion(end: End) -> HistoryRecord {
         client: "10.0.0.9:4711".into(),
         broker: "broker-a".into(),
         queue: 3,
-        offset: (end == End::Delivered).then_some(0),
+        offset: (completion == Completion::Delivered).then_some(0),
         rejections: 2,
-        maybe_sent: false,
-        transferred: false,
     };
-    let ending = Ending { id: TimerId(77), at_ms: NOW_MS + 60_001, end };
+    let ending = Completed { id: TimerId(77), at_ms: NOW_MS + 60_001, completion };
     HistoryRecord { ending, keys: vec![21, u64::MAX - 22], details: Some(details) }
 }
 
 /// Delivered, cancelled, possibly delivered and transferred.
 fn completions() -> [HistoryRecord; 4] {
-    let mut all = [End::Delivered, End::Cancelled, End::Cancelled, End::Cancelled].map(completion);
-    all[2].details.as_mut().unwrap().maybe_sent = true;
-    all[3].details.as_mut().unwrap().transferred = true;
-    all
+    [0, 1, 2, 3].map(|code| completion(Completion::from_code(code).unwrap()))
 }

@@ -13,7 +13,7 @@ use crate::api::client::Request;
 use crate::api::messages::{KeyQuery, Message, MessageState, Messages};
 use crate::api::path;
 use crate::config::times::parse_time;
-use crate::store::{End, Found, Hold, Identity};
+use crate::store::{Completion, Found, Hold, Identity};
 use crate::timers::text;
 
 /// Far more than can be in flight at a crash.
@@ -38,7 +38,7 @@ pub(super) async fn cancel_twins(context: &JournalContext, mut kept: Vec<Found>)
         let messages = responses.iter().filter_map(|(_, it)| it.json::<Messages>().ok());
         if messages.flat_map(|it| it.messages).any(|it| is_cancelled_retry(&it, hold)) {
             let identity = Identity::of(&found.held);
-            let (_, record) = identity.completion(End::Cancelled, context.wall_ms());
+            let (_, record) = identity.completion(Completion::Cancelled, context.wall_ms());
             // After a failure of the store, nothing is delivered anyway.
             drop(context.store().discard(&found, record).await);
             tracing::info!(id = found.held.id.0, "cancelled a message whose retry was cancelled");

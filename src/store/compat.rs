@@ -1,9 +1,11 @@
-//! The released form of a hold's result, which reports an unconfirmed hold as an error.
+//! The released forms of results: an unconfirmed hold is an error, and a transfer is a cancel.
 
+use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::hold_outcome::Outcome;
 use super::message::{Hold, Receipt, TimerId};
+use super::query::history::{Completed, End, Ending};
 
 impl Store {
     /// Like [`Store::submit`], but an error does not tell whether the message may be stored.
@@ -24,5 +26,12 @@ impl From<Outcome> for Result<TimerId, HoldError> {
 impl From<Result<TimerId, HoldError>> for Outcome {
     fn from(outcome: Result<TimerId, HoldError>) -> Self {
         outcome.map_or_else(Self::Refused, Self::Held)
+    }
+}
+
+impl From<Completed> for Ending {
+    fn from(Completed { id, at_ms, completion }: Completed) -> Self {
+        let end = if completion == Completion::Delivered { End::Delivered } else { End::Cancelled };
+        Self { id, at_ms, end }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{SetOnce, oneshot, watch};
 
+use super::completion::Completion;
 use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
@@ -17,7 +18,7 @@ use super::log::record;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::query::history::{End, Ending, History, HistoryQuery, HistoryRecord, Identity};
+use super::query::history::{Ending, History, HistoryQuery, HistoryRecord, Identity};
 use super::query::key_index::NotReady;
 use super::query::scan::{Filter, MessagePage, Scan};
 use super::query::{Finder, Found, LookupError, OnCorrupt};
@@ -308,7 +309,7 @@ impl Store {
         let journaled = replicator.as_ref().and_then(|it| Some((it, self.lane(due.lane)?)));
         let Some((replicator, lane)) = journaled else { return self.complete(due) };
         let (completion, queue) =
-            (identity.completion(End::Delivered, history.now_ms()), Arc::clone(queue));
+            (identity.completion(Completion::Delivered, history.now_ms()), Arc::clone(queue));
         replicator.on_completion(&lane, completion, Box::new(move |_| queue.complete(due)));
         delivery_waiters.notify(due.lsn);
     }
@@ -335,12 +336,16 @@ impl Store {
 
     /// Records a delivery in the history, for [`Store::closed`].
     pub fn delivered(&self, identity: &Identity) {
-        self.shared.history.record(identity, End::Delivered);
+        self.shared.history.record(identity, Completion::Delivered);
     }
 
     /// Returns how a message completed, if it is still in the history.
     pub async fn ended(&self, id: TimerId) -> Result<Option<Ending>, NotReady> {
-        Ok(self.query_history(HistoryQuery::ids([id]), 1).await?.pop().map(|record| record.ending))
+        Ok(self
+            .query_history(HistoryQuery::ids([id]), 1)
+            .await?
+            .pop()
+            .map(|record| record.ending.into()))
     }
 
     /// Like [`Store::closed`] for up to `limit` messages, most recently completed first. `key` is
@@ -352,7 +357,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Ending>, NotReady> {
         let records = self.query_history(HistoryQuery::default().or_key(topic, key), limit).await?;
-        Ok(records.into_iter().map(|record| record.ending).collect())
+        Ok(records.into_iter().map(|record| record.ending.into()).collect())
     }
 
     /// Returns up to `limit` matching history records with all their details.

@@ -9,7 +9,7 @@ use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, LaneKey, Lsn};
 use super::message_key::{KeyFields, MessageKey};
-use super::query::history::{End, History, HistoryRecord, Identity};
+use super::query::history::{History, HistoryRecord, Identity};
 use super::queues::to_writer::{CommitQueue, QueuedCancel};
 use super::replication::{Replicated, Replicator};
 
@@ -43,8 +43,8 @@ impl Store {
 
 impl Removal {
     /// Sets the new owner for [`Completion::Transferred`].
-    pub(super) fn set_transferred(&mut self, proxy: &str) {
-        self.identity.set_transferred(proxy);
+    pub(super) fn set_new_owner(&mut self, proxy: &str) {
+        self.identity.set_new_owner(proxy);
     }
 
     pub(super) fn complete(
@@ -53,17 +53,17 @@ impl Removal {
         completion: Completion,
         done: impl FnOnce(Result<(), HoldError>, Replicated) + Send + 'static,
     ) {
-        if completion == Completion::MaybeDelivered {
-            self.identity.set_maybe_sent();
-        }
-        let journal = self.journal.take().map(|journal| (journal, self.history_record()));
+        let journal = self.journal.take().map(|it| (it, self.history_record(completion)));
         let write = move |replicated: Replicated| {
-            match &replicated {
-                Replicated::Done => {}
-                Replicated::Bypassed => self.identity.set_maybe_sent(),
-                Replicated::OwnerChanged(owner) => self.identity.set_transferred(owner),
-            }
-            let (_, record) = self.history_record();
+            let completion = match &replicated {
+                Replicated::Bypassed if completion.is_cancel() => Completion::MaybeDelivered,
+                Replicated::Done | Replicated::Bypassed => completion,
+                Replicated::OwnerChanged(owner) => {
+                    self.set_new_owner(owner);
+                    Completion::Transferred
+                }
+            };
+            let (_, record) = self.history_record(completion);
             self.complete_locally(due, record, move |outcome| done(outcome, replicated));
         };
         match journal {
@@ -100,7 +100,7 @@ impl Removal {
         queue.complete_durably(cancels, Box::new(on_durable));
     }
 
-    fn history_record(&self) -> (MessageKey, HistoryRecord) {
-        self.identity.completion(End::Cancelled, self.history.now_ms())
+    fn history_record(&self, completion: Completion) -> (MessageKey, HistoryRecord) {
+        self.identity.completion(completion, self.history.now_ms())
     }
 }

@@ -9,7 +9,7 @@ use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, Lsn};
-use super::query::history::{End, Identity};
+use super::query::history::Identity;
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
 use super::removal::Removal;
 use super::withdrawn::WithdrawnGuard;
@@ -56,8 +56,8 @@ impl Store {
     /// Writes the history entry of [`WithdrawnMessage::transferred_to`] again.
     pub(crate) fn record_transfer(&self, held: &Held, proxy: &str) {
         let mut identity = Identity::of(held);
-        identity.set_transferred(proxy);
-        self.shared.history.record(&identity, End::Cancelled);
+        identity.set_new_owner(proxy);
+        self.shared.history.record(&identity, Completion::Transferred);
     }
 }
 
@@ -69,7 +69,7 @@ impl WithdrawnMessage {
     /// Completes the message here. It is durable once [`Store::is_withdrawn`] is false.
     pub(crate) fn transferred_to(self, proxy: &str) {
         let Self { mut removal, due, guard, .. } = self;
-        removal.set_transferred(proxy);
+        removal.set_new_owner(proxy);
         removal.complete(due, Completion::Transferred, move |_, _| drop(guard));
     }
 

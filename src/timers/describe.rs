@@ -38,8 +38,9 @@ impl Timer {
                 }
             }
         };
+        let is_transferred = matches!(self.state, TimerState::Transferred(_));
         let former_broker =
-            || details.map(|it| if it.transferred { String::new() } else { text(&it.broker) });
+            || details.map(|it| if is_transferred { String::new() } else { text(&it.broker) });
         Message {
             id: message_id::short(self.id.0),
             state,

@@ -1,7 +1,7 @@
 //! A message and its state at this proxy.
 
 use crate::clock::EpochMs;
-use crate::store::{End, Found, HistoryRecord, TimerId};
+use crate::store::{Completion, Found, HistoryRecord, TimerId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TimerState {
@@ -26,13 +26,14 @@ pub(crate) enum TimerState {
 
 impl TimerState {
     pub(super) fn of(history: &HistoryRecord) -> Self {
-        match (history.ending.end, &history.details) {
-            (End::Delivered, _) => Self::Delivered,
-            (End::Cancelled, Some(it)) if it.transferred => {
-                Self::Transferred(String::from_utf8_lossy(&it.broker).into())
+        match history.completion() {
+            Completion::Delivered => Self::Delivered,
+            Completion::Cancelled => Self::Cancelled,
+            Completion::MaybeDelivered => Self::MaybeDelivered,
+            Completion::Transferred => {
+                let owner = history.details.as_ref().map(|it| String::from_utf8_lossy(&it.broker));
+                Self::Transferred(owner.unwrap_or_default().into())
             }
-            (End::Cancelled, Some(it)) if it.maybe_sent => Self::MaybeDelivered,
-            (End::Cancelled, _) => Self::Cancelled,
         }
     }
 
@@ -120,7 +121,7 @@ impl Timer {
 
     /// A crash can make a delivered message pending again, so there may be several entries.
     pub(super) fn complete(&mut self, history: HistoryRecord) {
-        if self.history.is_none() || history.ending.end == End::Delivered {
+        if self.history.is_none() || history.completion() == Completion::Delivered {
             self.state = TimerState::of(&history);
             self.history = Some(Box::new(history));
         }

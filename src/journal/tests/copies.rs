@@ -18,7 +18,7 @@ fn due(number: u64, due_ms: i64) -> Record {
 }
 
 fn cancelled(number: u64) -> Record {
-    Record::Tombstone(key(number), completion(End::Cancelled))
+    Record::Tombstone(key(number), completion(Completion::Cancelled))
 }
 
 fn apply(copies: &Copies, records: &[Record]) {

@@ -49,7 +49,7 @@ fn wait(outbox: &mut Outbox, lsn: u64) -> Receiver<Confirmation> {
     receiver
 }
 
-fn complete(outbox: &mut Outbox, id: u64, end: End) -> Receiver<Replicated> {
+fn complete(outbox: &mut Outbox, id: u64, end: Completion) -> Receiver<Replicated> {
     let (sender, receiver) = channel();
     outbox.add_completion((key(id), completion(end)), Box::new(move |it| drop(sender.send(it))));
     receiver
@@ -63,11 +63,11 @@ fn result<T>(receiver: &Receiver<T>) -> Option<T> {
 fn a_batch_has_the_changes_in_order_until_it_is_confirmed() {
     let mut outbox = owner();
     store(&mut outbox, 10);
-    complete(&mut outbox, 10, End::Cancelled);
+    complete(&mut outbox, 10, Completion::Cancelled);
     store(&mut outbox, 20);
     let expected = vec![
         Record::Hold(key(10), hold(10)),
-        Record::Tombstone(key(10), completion(End::Cancelled)),
+        Record::Tombstone(key(10), completion(Completion::Cancelled)),
         Record::Hold(key(20), hold(20)),
     ];
     for _attempt in 0..2 {
@@ -88,7 +88,7 @@ fn a_batch_never_splits_a_commit_and_covers_only_its_own_records() {
         hold,
     });
     outbox.add_stored(&commit);
-    let cancel = complete(&mut outbox, 10, End::Cancelled);
+    let cancel = complete(&mut outbox, 10, Completion::Cancelled);
     store(&mut outbox, 30);
     let waiters = [20, 30].map(|lsn| wait(&mut outbox, lsn));
     let batch = outbox.batch(0, 1).unwrap();
@@ -187,7 +187,7 @@ fn a_reset_forgets_what_was_replicated() {
 #[test]
 fn an_overflow_drops_holds_but_keeps_completions_and_stops_deliveries() {
     let mut outbox = owner();
-    let cancel = complete(&mut outbox, 1, End::Cancelled);
+    let cancel = complete(&mut outbox, 1, Completion::Cancelled);
     let large = Hold { body: vec![0; 33 << 20].into(), ..hold(0) };
     store_record(&mut outbox, 10, 10, &large);
     store_record(&mut outbox, 20, 20, &large);
@@ -269,10 +269,10 @@ fn leaving_the_queue_settles_waiting_and_later_requests() {
     ] {
         let mut outbox = owner();
         store(&mut outbox, 10);
-        let before = (wait(&mut outbox, 10), complete(&mut outbox, 1, End::Cancelled));
+        let before = (wait(&mut outbox, 10), complete(&mut outbox, 1, Completion::Cancelled));
         outbox.set_mode(mode.clone());
         store(&mut outbox, 20);
-        let after = (wait(&mut outbox, 20), complete(&mut outbox, 2, End::Cancelled));
+        let after = (wait(&mut outbox, 20), complete(&mut outbox, 2, Completion::Cancelled));
         for (hold, cancel) in [before, after] {
             assert_eq!(result(&hold), confirmation, "{mode:?}");
             assert_eq!(result(&cancel).as_ref(), Some(&replicated), "{mode:?}");
@@ -299,11 +299,11 @@ fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
 fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
     let mut outbox = owner();
     assert_eq!(outbox.next_append(), None);
-    complete(&mut outbox, 1, End::Delivered);
+    complete(&mut outbox, 1, Completion::Delivered);
     let lingering = outbox.next_append().unwrap();
-    complete(&mut outbox, 2, End::Delivered);
+    complete(&mut outbox, 2, Completion::Delivered);
     assert_eq!(outbox.next_append(), Some(lingering));
-    complete(&mut outbox, 3, End::Cancelled);
+    complete(&mut outbox, 3, Completion::Cancelled);
     let urgent = outbox.next_append().unwrap();
     assert!(urgent < lingering && urgent <= since_boot(), "{urgent:?} {lingering:?}");
 }

@@ -8,7 +8,7 @@ fn one_of_each_kind() -> [Record; 3] {
     overrides.set("orders", Override::Rate(Some(5)), NOW_MS);
     [
         Record::Hold(key(1), hold(1)),
-        Record::Tombstone(key(2), completion(End::Delivered)),
+        Record::Tombstone(key(2), completion(Completion::Delivered)),
         Record::Overrides(overrides),
     ]
 }

@@ -18,7 +18,7 @@ use crate::journal::copies::{CANCEL_TTL_MS, Copies, MESSAGES, TOMBSTONES, cancel
 use crate::journal::header::EntryHeader;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
-use crate::store::{CancelRecord, Completion, End, Held, Hold, Identity, MessageKey, Outcome};
+use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -175,11 +175,7 @@ impl Loader {
     /// Completes a message in the queue instead of loading it.
     fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) {
         let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
-        let mut identity = Identity::of(&held);
-        if completion == Completion::MaybeDelivered {
-            identity.set_maybe_sent();
-        }
-        let tombstone = identity.completion(End::Cancelled, self.context.wall_ms());
+        let tombstone = Identity::of(&held).completion(completion, self.context.wall_ms());
         self.queue.outbox.lock().add_completion(tombstone, Box::new(drop));
         self.queue.wakeup.notify_one();
     }

@@ -17,7 +17,7 @@ use crate::journal::connection::Connection;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::outbox::Mode;
 use crate::journal::twins::cancel_twins;
-use crate::store::{Changed, End, Found, Held, Identity, Lsn, MessagePage, PageOrder, Scan};
+use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, Scan};
 use crate::timers::write_backup;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,8 +131,11 @@ impl Worker {
             self.set_aside(unknown, knowledge.needs_bodies()).await?;
             let discards = removed.iter().map(|found| {
                 let mut identity = Identity::of(&found.held);
-                identity.set_transferred(owner);
-                store.discard(found, identity.completion(End::Cancelled, context.wall_ms()).1)
+                identity.set_new_owner(owner);
+                store.discard(
+                    found,
+                    identity.completion(Completion::Transferred, context.wall_ms()).1,
+                )
             });
             let outcomes = try_join_all(discards).await?;
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();

@@ -172,7 +172,7 @@ fn is_delivery_of(history: &HistoryRecord, message: &BrokerMessage) -> bool {
 mod tests {
     use super::*;
     use crate::remoting::broker_message::tests::sample;
-    use crate::store::{End, Ending, HistoryDetails};
+    use crate::store::{Completed, Completion, HistoryDetails};
 
     #[test]
     fn a_delivery_is_recognized_by_position_and_identity() {
@@ -184,7 +184,7 @@ mod tests {
             ..Default::default()
         };
         let history = HistoryRecord {
-            ending: Ending { id: TimerId(1), at_ms: 7_001, end: End::Delivered },
+            ending: Completed { id: TimerId(1), at_ms: 7_001, completion: Completion::Delivered },
             keys: HistoryQuery::hashes_of(None, b"A1").collect(),
             details: Some(details.clone()),
         };

@@ -28,12 +28,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::file_filters::FileFilters;
+pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
 use self::record::{HistoryBlock, RecordPredicate, read_v1};
-pub(crate) use self::record::{HistoryDetails, HistoryRecord};
 pub(crate) use self::writer::HistoryWriter;
 use self::writer::path_of;
 use crate::clock::{Clock, EpochMs};
+use crate::store::completion::Completion;
 use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
@@ -91,26 +92,23 @@ impl Identity {
                 queue: hold.lane.queue,
                 offset: None,
                 rejections: 0,
-                maybe_sent: false,
-                transferred: false,
             }),
         }
     }
 
     /// The message's key in a journal, and its history record for a completion at `at_ms`.
-    pub(crate) fn completion(&self, end: End, at_ms: EpochMs) -> (MessageKey, HistoryRecord) {
-        let (keys, details) = (self.keys.clone(), Some(HistoryDetails::clone(&self.details)));
-        (self.key, HistoryRecord { ending: Ending { id: self.id, at_ms, end }, keys, details })
+    pub(crate) fn completion(
+        &self,
+        completion: Completion,
+        at_ms: EpochMs,
+    ) -> (MessageKey, HistoryRecord) {
+        let ending = Completed { id: self.id, at_ms, completion };
+        let details = Some(HistoryDetails::clone(&self.details));
+        (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
     }
 
-    /// Records that a delivery attempt got no response, so the broker may have the message.
-    pub(crate) fn set_maybe_sent(&mut self) {
-        self.details.maybe_sent = true;
-    }
-
-    /// Records that the message was transferred to `proxy`.
-    pub(crate) fn set_transferred(&mut self, proxy: &str) {
-        self.details.transferred = true;
+    /// Records the new owner for [`Completion::Transferred`].
+    pub(crate) fn set_new_owner(&mut self, proxy: &str) {
         self.details.broker = Bytes::copy_from_slice(proxy.as_bytes());
     }
 
@@ -148,11 +146,14 @@ pub(crate) struct HistoryFilter {
 
 impl HistoryFilter {
     fn matches(&self, record: &HistoryRecord) -> bool {
-        let Ending { id, at_ms, end } = record.ending;
+        let Completed { id, at_ms, completion } = record.ending;
+        let has_end = match self.end {
+            End::Delivered => completion == Completion::Delivered,
+            End::Cancelled => completion.is_cancel(),
+        };
         let has_topic =
             |topic: &Bytes| record.details.as_ref().is_some_and(|details| details.topic == *topic);
-        end == self.end
-            && !record.is_transferred()
+        has_end
             && self.at_ms.contains(&at_ms)
             && self.before.is_none_or(|before| (at_ms, id) < before)
             && self.topic.as_ref().is_none_or(has_topic)
@@ -303,8 +304,8 @@ impl History {
     }
 
     /// Records that a message has just completed.
-    pub(crate) fn record(&self, identity: &Identity, end: End) {
-        let ending = Ending { id: identity.id, at_ms: self.now_ms(), end };
+    pub(crate) fn record(&self, identity: &Identity, completion: Completion) {
+        let ending = Completed { id: identity.id, at_ms: self.now_ms(), completion };
         self.add(ending, &identity.details, &identity.keys);
     }
 
@@ -319,7 +320,7 @@ impl History {
         self.clock.wall_ms()
     }
 
-    fn add(&self, ending: Ending, details: &HistoryDetails, keys: &[u64]) {
+    fn add(&self, ending: Completed, details: &HistoryDetails, keys: &[u64]) {
         let mut buffer = self.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {

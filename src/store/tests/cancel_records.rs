@@ -240,7 +240,7 @@ fn damaged_completions_are_reported_and_rebuilt() {
             let fixture = store.start();
             assert_eq!(fixture.metrics.store_damaged.get(), 1);
             fixture.close();
-            assert_eq!(store.damaged_files(), [PathBuf::new(); 0]);
+            assert_eq!(store.damaged_files(), Vec::<PathBuf>::new());
             assert_eq!(deliver_all(store.start(), 2), [store.rescheduled, store.pending].into());
         }
     }
@@ -276,7 +276,7 @@ fn a_slot_without_completions_or_cancel_records_is_set_aside_until_restored_or_r
         }
         store.start().close();
         let fixture = store.start();
-        assert_eq!(far_files(store.dir.path(), "release"), [PathBuf::new(); 0]);
+        assert_eq!(far_files(store.dir.path(), "release"), Vec::<PathBuf>::new());
         assert_eq!(fixture.find(store.pending).unwrap().held.id, store.pending);
         assert!(deliver_all(fixture, if is_restored { 2 } else { 4 }).contains(&store.pending));
     }

@@ -72,7 +72,7 @@ fn finds_completions_by_id_and_by_key() {
                 fixture.store.query_history(HistoryQuery::default().or_key_in_any_topic(word), 9),
             )
             .unwrap();
-            records.into_iter().map(|record| record.ending).collect::<Vec<_>>()
+            records.into_iter().map(|record| Ending::from(record.ending)).collect::<Vec<_>>()
         };
         assert_eq!(in_any_topic(b"order-2"), [was_delivered, was_cancelled]);
         assert_eq!(in_any_topic(b"order"), []);

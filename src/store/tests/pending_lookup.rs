@@ -222,7 +222,7 @@ fn discards_many_messages_but_only_those_with_the_given_identity() {
     fixture.flush_to_slots(1);
     let found = ids.map(|id| fixture.find(id).unwrap());
     let mut completions =
-        found.each_ref().map(|it| Identity::of(&it.held).completion(End::Delivered, NOW));
+        found.each_ref().map(|it| Identity::of(&it.held).completion(Completion::Delivered, NOW));
     completions[3].0.hash += 1;
     let withdraw = fixture.store.withdraw_for_transfer(found[4].lsn, found[4].held.clone(), false);
     let withdrawn = block_on(withdraw).unwrap().unwrap();

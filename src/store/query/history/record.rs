@@ -50,10 +50,18 @@ pub struct Ending {
     pub end: End,
 }
 
+/// The crate's own form of [`Ending`], which cannot tell all completions apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Completed {
+    pub(crate) id: TimerId,
+    pub(crate) at_ms: EpochMs,
+    pub(crate) completion: Completion,
+}
+
 /// The history of one completed message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HistoryRecord {
-    pub(crate) ending: Ending,
+    pub(crate) ending: Completed,
     /// Key hashes.
     pub(crate) keys: Vec<u64>,
     /// `None` for version 1 records.
@@ -70,7 +78,7 @@ impl HistoryRecord {
     }
 
     pub(crate) fn completion(&self) -> Completion {
-        self.details.as_ref().unwrap_or(&HistoryDetails::default()).completion(self.ending.end)
+        self.ending.completion
     }
 
     /// The latest due time that the message has had. `None` for version 1 records.
@@ -96,11 +104,6 @@ impl HistoryRecord {
         self.ending.id = key.foreign_id();
         self
     }
-
-    /// Whether the message was transferred to another proxy.
-    pub(crate) fn is_transferred(&self) -> bool {
-        self.details.as_ref().is_some_and(|details| details.transferred)
-    }
 }
 
 /// The origin, schedule and destination of a completed message.
@@ -110,7 +113,8 @@ pub(crate) struct HistoryDetails {
     pub(crate) accepted_ms: EpochMs,
     pub(crate) topic: Bytes,
     pub(crate) client: Bytes,
-    /// The broker that stored the message, or else the intended one.
+    /// The broker that stored the message, the proxy that it was transferred to, or else the
+    /// intended broker.
     pub(crate) broker: Bytes,
     /// The queue that the message was stored in, or else the intended one.
     pub(crate) queue: i32,
@@ -118,21 +122,6 @@ pub(crate) struct HistoryDetails {
     pub(crate) offset: Option<u64>,
     /// How many times a broker rejected the message.
     pub(crate) rejections: u32,
-    /// Whether it was cancelled after a delivery attempt that got no response.
-    pub(crate) maybe_sent: bool,
-    /// Whether it was transferred. If so, `broker` is the address of the target proxy.
-    pub(crate) transferred: bool,
-}
-
-impl HistoryDetails {
-    fn completion(&self, end: End) -> Completion {
-        match end {
-            End::Delivered => Completion::Delivered,
-            End::Cancelled if self.transferred => Completion::Transferred,
-            End::Cancelled if self.maybe_sent => Completion::MaybeDelivered,
-            End::Cancelled => Completion::Cancelled,
-        }
-    }
 }
 
 /// A block of records under construction.
@@ -158,7 +147,7 @@ impl HistoryBlock {
     /// Appends a record. Its completion time is stored relative to `base_ms`.
     pub(super) fn add(
         &mut self,
-        ending: Ending,
+        ending: Completed,
         details: &HistoryDetails,
         keys: &[u64],
         base_ms: EpochMs,
@@ -171,7 +160,7 @@ impl HistoryBlock {
         put_signed(out, ending.at_ms.wrapping_sub(base_ms));
         put_signed(out, ending.at_ms.wrapping_sub(details.due_ms));
         put_signed(out, details.due_ms.wrapping_sub(details.accepted_ms));
-        put_varint(out, details.completion(ending.end) as u64);
+        put_varint(out, ending.completion as u64);
         strings.into_iter().for_each(|text| put_varint(out, text));
         put_signed(out, details.queue.into());
         put_varint(out, details.offset.map_or(0, |offset| offset.wrapping_add(1)));
@@ -266,8 +255,7 @@ pub(super) fn read(
         let at_ms = base_ms.wrapping_add(take_signed(&mut rest)?);
         let due_ms = at_ms.wrapping_sub(take_signed(&mut rest)?);
         let accepted_ms = due_ms.wrapping_sub(take_signed(&mut rest)?);
-        let state = take_varint(&mut rest)?;
-        let end = if state == 0 { End::Delivered } else { End::Cancelled };
+        let completion = Completion::from_code(u8::try_from(take_varint(&mut rest)?).ok()?)?;
         let [topic, client, broker] =
             [take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?];
         let queue = i32::try_from(take_signed(&mut rest)?).ok()?;
@@ -287,10 +275,8 @@ pub(super) fn read(
                 queue,
                 offset,
                 rejections,
-                maybe_sent: state == 2,
-                transferred: state == 3,
             };
-            let ending = Ending { id: TimerId(id), at_ms, end };
+            let ending = Completed { id: TimerId(id), at_ms, completion };
             visit(HistoryRecord { ending, keys: decode_hashes(keys), details: Some(details) });
         }
     }
@@ -305,14 +291,19 @@ pub(super) fn read_v1(
 ) -> Option<()> {
     while !rest.is_empty() {
         let (id, packed) = (TimerId(u64_at(rest, 0)?), u64_at(rest, 8)?);
-        let end = if packed & 1 == 0 { End::Delivered } else { End::Cancelled };
+        let completion =
+            if packed & 1 == 0 { Completion::Delivered } else { Completion::Cancelled };
         let at_ms = EpochMs::try_from(packed >> 16).ok()?;
         let keys = (packed >> 1 & 0x7FFF) as usize * 8;
         let (message, tail) = rest.split_at_checked(16 + keys)?;
         rest = tail;
         if matches(id, &message[16..]) {
             let keys = decode_hashes(&message[16..]);
-            visit(HistoryRecord { ending: Ending { id, at_ms, end }, keys, details: None });
+            visit(HistoryRecord {
+                ending: Completed { id, at_ms, completion },
+                keys,
+                details: None,
+            });
         }
     }
     Some(())
@@ -332,22 +323,19 @@ mod tests {
             queue: 3,
             offset: Some(0),
             rejections: 0,
-            maybe_sent: false,
-            transferred: false,
         };
-        let ending = |id, at_ms, end| Ending { id: TimerId(id), at_ms, end };
-        let first = ending(9 << 50, 1_700_000_000_001, End::Delivered);
+        let ending = |id, at_ms, completion| Completed { id: TimerId(id), at_ms, completion };
+        let first = ending(9 << 50, 1_700_000_000_001, Completion::Delivered);
         let odd = HistoryDetails {
             due_ms: i64::MAX,
             accepted_ms: 0,
             queue: -1,
             offset: None,
             rejections: u32::MAX,
-            maybe_sent: true,
             ..HistoryDetails::default()
         };
-        let earlier = ending(5, 0, End::Cancelled);
-        let last = ending(u64::MAX >> 2, 7, End::Delivered);
+        let earlier = ending(5, 0, Completion::MaybeDelivered);
+        let last = ending(u64::MAX >> 2, 7, Completion::Delivered);
         vec![
             HistoryRecord {
                 ending: first,
@@ -393,9 +381,9 @@ mod tests {
         let mut found = Vec::new();
         read_v1(&block, &|_, _| true, &mut |record| found.push((record.ending, record.keys)))
             .unwrap();
-        let ending = |id, at_ms, end| Ending { id: TimerId(id), at_ms, end };
-        let cancelled = ending(7, 1_700_000_000_000, End::Cancelled);
-        let delivered = ending(8, 1_700_000_000_001, End::Delivered);
+        let ending = |id, at_ms, completion| Completed { id: TimerId(id), at_ms, completion };
+        let cancelled = ending(7, 1_700_000_000_000, Completion::Cancelled);
+        let delivered = ending(8, 1_700_000_000_001, Completion::Delivered);
         assert_eq!(found, [(cancelled, vec![11, 12]), (delivered, vec![])]);
     }
 }
