@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# The long forms (about 80 minutes): the public items beside those of the last release, a store that crashes 2,000 times in a
+# The long forms (about 110 minutes): the public items beside those of the last release, a store that crashes 2,000 times in a
 # row, a proxy that is killed 200 times under load, feature combinations against stock brokers and for 30 minutes against the
-# model broker, two proxies for 10 minutes, lost machines with the journal,
+# model broker, cancels under store faults for 30 minutes, two proxies for 10 minutes, lost machines with the journal,
 # and what ten million far messages and a full near level cost, with a start after
 # kill -9. Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
+#
+# `tests/soak.sh cancels` runs only the cancels, with one proxy, a pair and a journal side by side.
 set -euo pipefail
 shopt -s extglob
 
@@ -13,13 +15,28 @@ for part in report cache install; do
     source "$ROOT/deploy/lib/$part.sh"
 done
 
+# soak_cancels SECONDS FILTER...: the combination tests that have the timeout workload.
+soak_cancels() {
+    local seconds=$1
+    shift
+    say "Running cancels with retries, imports and faults for $seconds s from seed $ROCKETMQ_TIMER_PROXY_TEST_SEED"
+    ROCKETMQ_TIMER_PROXY_TEST_SECONDS=$seconds cargo test --locked --test combination -- --nocapture --test-threads $# "$@"
+}
+
 main() {
+    [[ $* == @(|cancels) ]] || fail "usage: tests/soak.sh [cancels]"
     prepare_cache
     install_needed
     claim_target
     cd "$ROOT"
-    tests/semver.sh
     local seed=${ROCKETMQ_TIMER_PROXY_TEST_SEED:-$SRANDOM} round
+    if [[ $* == cancels ]]; then
+        export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed ROCKETMQ_TIMER_PROXY_TEST_JOBS=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-2}
+        soak_cancels "${ROCKETMQ_TIMER_PROXY_TEST_SECONDS:-1800}" random::store pair::seeded:: journal::seeded::
+        say "OK"
+        return
+    fi
+    tests/semver.sh
     for round in 0 1 2; do
         say "Running the tests that need no Java with ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round))"
         ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round)) cargo test --locked --lib --test suite --test crash
@@ -32,7 +49,8 @@ main() {
     say "Running all pairs of features against stock brokers"
     ROCKETMQ_TIMER_PROXY_TEST_PAIRWISE=full tests/run.sh --test combination stock:: -- --nocapture
     say "Running random combinations of features and faults for 30 minutes"
-    ROCKETMQ_TIMER_PROXY_TEST_SECONDS=1800 cargo test --locked --test combination random:: -- --nocapture
+    ROCKETMQ_TIMER_PROXY_TEST_SECONDS=1800 cargo test --locked --test combination random::generated -- --nocapture
+    soak_cancels 1800 random::store
     say "Running two proxies with evacuations, pauses and kills for 10 minutes"
     ROCKETMQ_TIMER_PROXY_TEST_SECONDS=600 cargo test --locked --test combination pair::seeded:: -- --nocapture
     say "Running two standbys with random outages for 10 minutes"

@@ -1,6 +1,8 @@
 //! Combinations that have broken a guarantee before. The contract and the ledger make the
 //! assertions, as they do for generated scenarios.
 
+mod cancels;
+
 use crate::accounts::Account;
 use crate::accounts::Sender::{Partner, Publisher, UnknownKey, Unsigned};
 use crate::report::run_all;
@@ -19,6 +21,7 @@ const NO_ACL: Setup = Setup {
     acl: AclMode::None,
     account: false,
     observe: false,
+    store: None,
 };
 const ACL_NONE: Setup = Setup { broker_acl: true, ..NO_ACL };
 const ACL_PROBE: Setup = Setup { acl: AclMode::Probe, account: true, ..ACL_NONE };
@@ -31,11 +34,15 @@ const SLOW_CONFIG: Step =
 
 /// Builds a scenario named after the calling test, and runs it.
 fn check(setup: Setup, build: impl FnOnce(&mut Scenario)) {
+    check_covering(setup, &[], build);
+}
+
+fn check_covering(setup: Setup, required: &[&str], build: impl FnOnce(&mut Scenario)) {
     let thread = std::thread::current();
     let name = thread.name().and_then(|name| name.rsplit("::").next()).unwrap();
     let mut scenario = Scenario::new(name, setup);
     build(&mut scenario);
-    run_all(std::iter::once(scenario), &[], run_on_model);
+    run_all(std::iter::once(scenario), required, run_on_model);
 }
 
 fn single(message: Message) -> Send {

@@ -3,6 +3,8 @@
 //! Each seed enables only a random subset of the actions (swarm testing). A few actions that meet
 //! repeatedly reach deeper states than all of them used once.
 
+pub(crate) mod store;
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -109,6 +111,7 @@ fn setup(rng: &mut StdRng) -> Setup {
         acl,
         account: rng.random_bool(if acl == AclMode::None { 0.25 } else { 0.75 }),
         observe: rng.random_bool(0.08),
+        store: None,
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod audit;
 mod directed;
+mod imports;
 mod producer;
 mod released;
 mod seeded;
@@ -27,6 +28,7 @@ use tempfile::TempDir;
 use self::producer::Producer;
 use crate::accounts::Account;
 use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::endpoint::Endpoint;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
 use crate::raw_http::{self, Response};
@@ -52,21 +54,8 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 
-/// A proxy's addresses, which stay the same when its machine is replaced.
-#[derive(Clone)]
-struct Endpoint {
-    namesrv: String,
-    admin: String,
-}
-
-impl Endpoint {
-    /// Calls `/api/v1/{path}`. Status 0 means no response.
-    fn api(&self, method: &str, path: &str, body: &str) -> Response {
-        raw_http::request(&self.admin, method, &format!("/api/v1/{path}"), body).unwrap_or_default()
-    }
-}
-
 struct Member {
+    /// Stays the same when the machine is replaced.
     endpoint: Endpoint,
     settings: Settings,
     process: Option<ProxyProcess>,

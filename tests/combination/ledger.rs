@@ -8,12 +8,13 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::accounts::{Account, Sender};
+use crate::clock::Timeline;
 use crate::contract::Signer;
 use crate::scenario::{Decision, Kind, Message, MessageId};
 use crate::wire::Record;
 use crate::wire::response::{OK, UNCONFIRMED};
 
-/// One message. All times are wall-clock milliseconds.
+/// One message. Times are milliseconds: due times by the proxy's clock, and others by the real one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Entry {
     pub(crate) sent: Record,
@@ -29,6 +30,8 @@ pub(crate) struct Entry {
     /// The response code, if there was a response.
     pub(crate) code: Option<i32>,
     pub(crate) responded_ms: i64,
+    /// When the request that set the due time began.
+    pub(crate) scheduled_ms: i64,
     /// Possible due times; empty without a delay. A relative delay starts between request and
     /// response, and a reschedule with an unknown outcome adds an alternative.
     pub(crate) due: Vec<RangeInclusive<i64>>,
@@ -36,6 +39,8 @@ pub(crate) struct Entry {
     pub(crate) held_ms: Option<i64>,
     pub(crate) rescheduled: bool,
     pub(crate) cancelled: bool,
+    /// An import held it again after it had completed. No later outcome covers the first delivery.
+    pub(crate) restored: bool,
     /// Why the message may be missing although it was acknowledged.
     pub(crate) may_be_missing: Option<&'static str>,
     pub(crate) transaction: TransactionState,
@@ -106,6 +111,22 @@ impl Entry {
         self.held_ms = (!self.relayed && now + 1 < self.earliest_due()).then_some(now);
     }
 
+    pub(crate) fn confirm_cancel(&mut self) {
+        if self.restored {
+            self.may_be_missing = Some("cancelled after an import");
+        } else {
+            self.cancelled = true;
+        }
+    }
+
+    /// An import may have held the message again, with the due time that it once had.
+    pub(crate) fn record_import(&mut self, due_ms: i64) {
+        self.restored = true;
+        self.held_ms = None;
+        self.scheduled_ms = 0;
+        self.due.push(due_ms..=due_ms);
+    }
+
     /// Whether the proxy certainly holds the message, and it is not yet due.
     pub(crate) fn is_pending(&self, now: i64) -> bool {
         self.obligation() == Obligation::Must
@@ -141,6 +162,7 @@ impl fmt::Display for Entry {
 pub(crate) struct Ledger {
     /// Indexed by [`MessageId`].
     pub(crate) entries: Vec<Entry>,
+    pub(crate) clock: Timeline,
     /// A response may have been lost to a fault or a crash, which permits duplicates.
     pub(crate) responses_lost: bool,
     /// The broker may have rejected a delivery, which lets later messages overtake it.

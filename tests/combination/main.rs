@@ -13,6 +13,10 @@
 //! in `pair`, which has its own steps. `journal` runs proxies that lose their machines,
 //! and `console` drives a browser.
 //!
+//! `generator::store` adds clock steps, tiny budgets, compaction, imports and corrupt files to a
+//! scenario. `timeouts` is a workload with producer retries and mass cancels, which runs there, in
+//! `pair` and in `journal`.
+//!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!
 //! | name | effect |
@@ -37,9 +41,11 @@ mod backend;
 #[allow(dead_code, reason = "shared with the interop tests")]
 mod browser;
 mod client;
+mod clock;
 mod console;
 mod contract;
 mod directed;
+mod endpoint;
 mod generator;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]
@@ -60,6 +66,7 @@ mod report;
 mod runner;
 mod scenario;
 mod stock;
+mod timeouts;
 mod wire;
 
 use interop::{child_guard, cluster};

@@ -114,9 +114,12 @@ impl Model {
 
     /// Ends all faults. Stalled connections are closed, to spare the proxy's 60 s timeout.
     pub(crate) fn heal(&self) {
-        let mut state = self.state();
-        state.faults.clear();
-        state.stalled.drain(..).for_each(|socket| socket.close());
+        self.state().faults.clear();
+        self.close_stalled_connections();
+    }
+
+    pub(crate) fn close_stalled_connections(&self) {
+        self.state().stalled.drain(..).for_each(|socket| socket.close());
     }
 
     /// Lists the broker of `other` as `broker-b`, with the same topics.

@@ -19,6 +19,7 @@ mod seeded;
 mod sends;
 mod step;
 mod transfers;
+mod workload;
 
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -34,6 +35,7 @@ use crate::process::Settings;
 use crate::raw_http::{self, Response};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
+use crate::timeouts::Timeouts;
 
 /// An index into [`Pair::nodes`].
 type Side = usize;
@@ -64,6 +66,7 @@ struct Pair {
     ledger: Ledger,
     /// Indexed like the ledger.
     receipts: Vec<Receipt>,
+    timeouts: Timeouts,
     pauses: Vec<Pause>,
     /// Every exported line, with the proxy that wrote it and the message's unique key.
     exported: Vec<(Side, String, String)>,
@@ -99,6 +102,7 @@ impl Pair {
             // Two proxies promise no order between them.
             ledger: Ledger { deliveries_rejected: true, ..Ledger::default() },
             receipts: Vec::new(),
+            timeouts: Timeouts::default(),
             pauses: Vec::new(),
             exported: Vec::new(),
             delayed_imports: Vec::new(),
@@ -126,6 +130,7 @@ impl Pair {
             Step::DeliverDelayedImports => self.deliver_delayed_imports(),
             Step::Export(at) => drop(self.export(at)),
             Step::Reimport(at) => self.reimport(at),
+            Step::Timeout(at, step) => self.timeout(at, step),
             Step::Pause(at) => self.pause(at),
             Step::Resume(at) => self.resume(at),
             Step::Idle(ms) => sleep(Duration::from_millis(ms)),

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::accounts::{Account, acl_file};
+use crate::clock::{Clock, Timeline};
 use crate::process::{ProxyProcess, Settings};
 use crate::raw_http;
 use crate::scenario::{AclMode, Setup};
@@ -33,6 +34,7 @@ pub(crate) fn metric_of(process: &ProxyProcess, name: &str) -> Option<i64> {
 
 pub(crate) struct Proxy {
     pub(crate) process: ProxyProcess,
+    pub(crate) clock: Option<Clock>,
     _dir: TempDir,
 }
 
@@ -53,7 +55,7 @@ impl Timer {
 }
 
 impl Proxy {
-    pub(crate) fn start(setup: Setup, namesrv: &str) -> Self {
+    pub(crate) fn start(setup: Setup, namesrv: &str) -> (Self, Timeline) {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let (path, key) = (dir.path().to_str().unwrap(), Account::Proxy.key());
         let secret_file = format!("{path}/secret");
@@ -71,12 +73,21 @@ impl Proxy {
         if setup.observe {
             flags.extend(["--mode", "observe"]);
         }
+        if setup.store.is_some_and(|store| !store.has_history) {
+            flags.extend(["--history", "0s"]);
+        }
+        if setup.store.is_some_and(|store| store.has_tiny_memory) {
+            flags.extend(["--near-memory", "64KiB"]);
+        }
         let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(&flags);
+        let (clock, timeline) =
+            setup.store.map(|store| Clock::install(&mut settings, store.time_of_day_ms)).unzip();
         create_store(&settings.data_dir, 0);
         if let Some(binary) = crate::variable("BINARY") {
             settings.binary = binary;
         }
-        Self { process: ProxyProcess::start(settings), _dir: dir }
+        let proxy = Self { process: ProxyProcess::start(settings), clock, _dir: dir };
+        (proxy, timeline.unwrap_or_default())
     }
 
     /// Restarts on new ports, because a parallel scenario may take the old ones.

@@ -3,11 +3,14 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::generator::generate;
+use crate::generator::{generate, store};
 use crate::report::{Case, Report, run_all};
 use crate::runner::run_on_model;
 use crate::seed::{seed, seed_override};
 use crate::variable;
+
+/// A timed run of this length must reach the required coverage too.
+const FULL_COVERAGE_SECONDS: u64 = 600;
 
 const FIXED_SEEDS: Range<u64> = 0..50;
 /// Seeds that reach rare combinations: forged markers with an account, a commit after the account
@@ -44,9 +47,39 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "withheld: unauthorized",
 ];
 
+/// Together they reach each of the events below. Choose them anew when a generator changes.
+const STORE_SEEDS: [u64; 6] = [2, 10, 17, 34, 35, 36];
+const REQUIRED_STORE_COVERAGE: &[&str] = &[
+    "clock: hours back across a restart",
+    "clock: hours back while running",
+    "clock: hours forward across a restart",
+    "clock: hours forward while running",
+    "clock: minutes back across a restart",
+    "clock: minutes back while running",
+    "clock: minutes forward across a restart",
+    "clock: minutes forward while running",
+    "store: backlog spilled",
+    "store: below --min-free",
+    "store: damaged Done",
+    "store: damaged Ends",
+    "store: slot file compacted",
+    "timeouts: bulk cancel: never",
+    "timeouts: cancel of a retried send: never",
+    "timeouts: delivered",
+    "timeouts: import: known",
+    "timeouts: reschedule of a retried send: moved",
+    "timeouts: sent again with another delay",
+    "timeouts: withheld",
+];
+
 #[test]
 fn generated_scenarios_keep_the_guarantees() {
     run_seeds(FIXED_SEEDS.chain(RARE_SEEDS), REQUIRED_COVERAGE, generate, run_on_model);
+}
+
+#[test]
+fn store_faults_keep_the_guarantees() {
+    run_seeds(STORE_SEEDS.into_iter(), REQUIRED_STORE_COVERAGE, store::generate, run_on_model);
 }
 
 /// Runs the `fixed` seeds, unless the variables `SEED` and `SECONDS` select others.
@@ -62,7 +95,8 @@ pub(crate) fn run_seeds<S: Case + Send>(
         (_, Some(seconds)) => {
             let deadline = Instant::now() + Duration::from_secs(seconds);
             let seeds = (seed()..).take_while(|_| Instant::now() < deadline);
-            run_all(seeds.map(generate), &[], run);
+            let required = if seconds >= FULL_COVERAGE_SECONDS { required } else { &[] };
+            run_all(seeds.map(generate), required, run);
         }
     }
 }

@@ -8,6 +8,8 @@ use std::sync::Mutex;
 
 use crate::scenario::Scenario;
 
+const PRINTED_VIOLATIONS: usize = 10;
+
 /// A scenario of any kind, as a failure report describes it.
 pub(crate) trait Case {
     fn name(&self) -> &str;
@@ -36,7 +38,9 @@ pub(crate) enum Violation {
     OutOfOrder,
     WrongDueTime,
     Duplicate,
-    /// A cancelled, rejected, unauthorized or uncommitted message was delivered or left a trace.
+    /// A message was delivered although it was reported as cancelled.
+    FalseCancel,
+    /// A rejected, unauthorized or uncommitted message was delivered or left a trace.
     ForbiddenEffect,
     /// The proxy held a message in observe mode or on a skipped topic.
     NotRelayed,
@@ -79,9 +83,12 @@ impl Report {
     /// Prints the violations and saves the trace.
     pub(crate) fn publish(&mut self, name: &str, setup: impl Debug) {
         let mut text = format!("FAILED {name}: {setup:?}\n");
-        text.extend(self.violations.iter().map(|(kind, why)| format!("  {kind:?}: {why}\n")));
+        let lines: Vec<_> =
+            self.violations.iter().map(|(kind, why)| format!("  {kind:?}: {why}\n")).collect();
+        let first_lines = lines[..lines.len().min(PRINTED_VIOLATIONS)].concat();
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("combination-{name}.log"));
-        eprintln!("{text}  trace and proxy log: {}", path.display());
+        eprintln!("{text}{first_lines}  all {}, trace and log: {}", lines.len(), path.display());
+        text.extend(lines);
         self.trace.sort_by_key(|(time, _)| *time);
         text.extend(self.trace.iter().map(|(time, line)| format!("{time} {line}\n")));
         std::fs::write(path, text + &self.proxy_log).unwrap();

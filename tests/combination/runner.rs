@@ -3,6 +3,7 @@
 mod faults;
 mod send;
 mod settle;
+mod store;
 mod timers;
 mod transactions;
 
@@ -15,11 +16,13 @@ use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
 use crate::contract::{Conditions, Expected};
+use crate::endpoint::Exported;
 use crate::ledger::Ledger;
 use crate::model::{INJECTED, Model};
 use crate::proxy::Proxy;
 use crate::report::{Report, Violation};
 use crate::scenario::{Caller, Fault, MessageId, Scenario, Setup, Step, Topic};
+use crate::timeouts::{self, Timeouts};
 use crate::wire::Packet;
 use crate::wire::response::{BUSY, OK, UNCONFIRMED};
 
@@ -35,16 +38,20 @@ pub(crate) fn run(scenario: &Scenario, backend: &dyn Backend) -> Report {
     for topic in [Topic::Held, Topic::Skipped] {
         backend.create_topic(&scenario.topic_name(topic, 0));
     }
+    if scenario.setup.store.is_some() {
+        backend.create_topic(timeouts::TOPIC);
+    }
     for step in &scenario.steps {
         let (Step::Inject(codes, fault), Some(model)) = (step, backend.model()) else { break };
         model.inject(codes, *fault);
     }
+    let (proxy, clock) = Proxy::start(scenario.setup, &backend.namesrv());
     let mut runner = Runner {
         scenario,
         setup: scenario.setup,
         backend,
         client: None,
-        proxy: Proxy::start(scenario.setup, &backend.namesrv()),
+        proxy,
         broker_address: None,
         transactions: Transactions::default(),
         receipts: BTreeMap::new(),
@@ -53,7 +60,10 @@ pub(crate) fn run(scenario: &Scenario, backend: &dyn Backend) -> Report {
         dying: false,
         broker_known: false,
         timed_out: false,
-        ledger: Ledger::default(),
+        is_disk_full: false,
+        exports: Vec::new(),
+        timeouts: Timeouts::default(),
+        ledger: Ledger { clock, ..Ledger::default() },
         report: Report::default(),
     };
     for step in &scenario.steps {
@@ -81,6 +91,10 @@ struct Runner<'a> {
     broker_known: bool,
     /// A wait has timed out. The scenario has failed, so later waits are kept short.
     timed_out: bool,
+    /// Free space is below `--min-free`.
+    is_disk_full: bool,
+    exports: Vec<Vec<Exported>>,
+    timeouts: Timeouts,
     ledger: Ledger,
     report: Report,
 }
@@ -100,6 +114,7 @@ impl Runner<'_> {
             Step::Idle(ms) => sleep(Duration::from_millis(ms)),
             Step::Inject(codes, fault) => self.inject(codes, fault),
             Step::Heal => self.heal(),
+            Step::CloseStalledConnections => self.close_stalled_connections(),
             Step::ReplaceBroker => self.replace_broker(),
             Step::ExhaustCheckBacks => self.exhaust_check_backs(),
             Step::ChangeSecret(account) => self.change_secret(account),
@@ -107,6 +122,18 @@ impl Runner<'_> {
             Step::KillDuring(micros, ref step) => self.kill_during(micros, step),
             Step::BreakIndex => self.break_index(),
             Step::RepairIndex => self.repair_index(),
+            Step::Export => self.export(),
+            Step::Import(choice) => self.import(choice),
+            Step::Timeout(step) => self.timeout(step),
+            Step::ShiftClock(by_ms) => self.step_clock(by_ms),
+            Step::RestartWithClock(by_ms) => self.restart_with_clock(by_ms),
+            Step::CrossBoundary => self.cross_boundary(),
+            Step::Checkpoint => self.checkpoint(),
+            Step::AwaitCompaction => self.await_compaction(),
+            Step::AwaitSpill => self.await_spill(),
+            Step::FillDisk => self.fill_disk(),
+            Step::FreeDisk => self.free_disk(),
+            Step::Damage(kind, damage) => self.damage(kind, damage),
         }
     }
 
@@ -116,7 +143,7 @@ impl Runner<'_> {
 
     /// Whether no fault is active, so that valid requests must succeed.
     fn is_healthy(&self) -> bool {
-        self.faults.is_empty() && !self.dying && !self.conditions.index_broken
+        self.faults.is_empty() && !self.dying && !self.conditions.index_broken && !self.is_disk_full
     }
 
     /// Repeats `done` until it returns true. A timeout is a violation.

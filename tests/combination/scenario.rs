@@ -1,6 +1,7 @@
 //! A scenario as data: one configuration and a sequence of steps.
 
 use crate::accounts::{Account, Sender};
+use crate::timeouts;
 
 /// A delay that never elapses during a test. At the end the runner checks the due time that the
 /// proxy reports for such a message and reschedules it, so its delivery is checked too.
@@ -21,6 +22,21 @@ pub(crate) struct Setup {
     pub(crate) account: bool,
     /// `--mode observe`.
     pub(crate) observe: bool,
+    /// Needed by the steps from [`Step::Timeout`] on.
+    pub(crate) store: Option<StoreSetup>,
+}
+
+/// A proxy whose clock the scenario controls.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoreSetup {
+    /// Where its clock starts.
+    pub(crate) time_of_day_ms: i64,
+    /// Otherwise `--history 0s`.
+    pub(crate) has_history: bool,
+    /// `--near-memory 64KiB`.
+    pub(crate) has_tiny_memory: bool,
+    /// Each awaited event is certain to occur, so a step does not give up after a few seconds.
+    pub(crate) is_patient: bool,
 }
 
 /// The broker's release, with its number in headers.
@@ -62,6 +78,8 @@ pub(crate) enum Step {
     /// scenario are in place before the proxy starts.
     Inject(&'static [i32], Fault),
     Heal,
+    /// Closes the connections on which a fault has dropped something. The fault stays.
+    CloseStalledConnections,
     /// Replaces the broker with an empty one of the same name and address.
     ReplaceBroker,
     /// The broker reaches its check-back limit for every open half message.
@@ -77,6 +95,52 @@ pub(crate) enum Step {
     BreakIndex,
     /// Removes that file, without a restart.
     RepairIndex,
+    /// Exports the held topic.
+    Export,
+    /// Imports one of the earlier exports, chosen by this number.
+    Import(usize),
+    Timeout(timeouts::step::Step),
+    /// Steps the proxy's clock by this many milliseconds.
+    ShiftClock(i64),
+    /// The same between kill -9 and a restart.
+    RestartWithClock(i64),
+    /// Steps the clock forward to just after the next move of the near boundary.
+    CrossBoundary,
+    /// Steps the clock forward by seconds, until far messages and completions are in slot files.
+    Checkpoint,
+    /// Steps it forward by minutes, until a slot file has been compacted.
+    AwaitCompaction,
+    /// Steps it forward by seconds, until overdue messages have been spilled to disk.
+    AwaitSpill,
+    /// Restarts the proxy with `--min-free` above the free space.
+    FillDisk,
+    /// Restarts it without.
+    FreeDisk,
+    /// Damages every such file between kill -9 and a restart.
+    Damage(Completions, Damage),
+}
+
+/// The files that say which messages of a slot file have completed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Completions {
+    /// Before it is sealed.
+    Ends,
+    Done,
+}
+
+impl Completions {
+    pub(crate) fn extension(self) -> &'static str {
+        match self {
+            Self::Ends => "ends",
+            Self::Done => "done",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Damage {
+    Delete,
+    FlipBit,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Runs the proxy binary as a child process that can be killed, shut down gracefully and restarted.
 //! It uses only the command line and the ready line, not the library. All calls block.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 
@@ -31,6 +32,8 @@ pub struct Settings {
     pub log: PathBuf,
     /// Additional command-line flags.
     pub flags: Vec<String>,
+    /// Additional environment variables.
+    pub env: Vec<(&'static str, OsString)>,
 }
 
 impl Settings {
@@ -48,6 +51,7 @@ impl Settings {
             min_free: "0B".to_owned(),
             log: dir.join("stderr.log"),
             flags: Vec::new(),
+            env: Vec::new(),
         }
     }
 
@@ -65,6 +69,7 @@ impl Settings {
             }
         }
         command.env_remove("RUST_LOG").stdin(Stdio::null());
+        command.envs(self.env.clone());
         command.args(["serve", "--namesrv", &self.upstream, "--listen", &self.listen]);
         command.args(["--admin", &self.admin, "--broker-ports", &self.broker_ports]);
         command.args(["--min-free", &self.min_free]);

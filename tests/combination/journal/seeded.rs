@@ -1,6 +1,7 @@
 //! Random faults of two mutual standbys and their broker, under load.
 
 mod damage;
+mod workload;
 
 use std::fmt::Debug;
 use std::thread::sleep;
@@ -11,6 +12,7 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use self::damage::Damage;
+use self::workload::Workload;
 use super::producer::Load;
 use super::{A, B, Group, NAMES, SHORT_LEASE, Side, TOPIC};
 use crate::backend::Backend;
@@ -38,6 +40,8 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "refills",
     "reschedule: moved",
     "takeovers",
+    "timeouts: cancel of a retried send: never",
+    "timeouts: import: known",
     "withheld: Cancelled",
     "withheld: RolledBack",
 ];
@@ -121,6 +125,7 @@ fn generate_step(rng: &mut StdRng, outage: Outage) -> Step {
 fn run(scenario: &Scenario) -> Report {
     let broker = Model::start(Setup::default());
     broker.create_topic(TOPIC);
+    let mut workload = Workload::new(scenario.seed, &broker);
     let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
     group.start_pair();
     let interval = Duration::from_millis(40);
@@ -129,13 +134,17 @@ fn run(scenario: &Scenario) -> Report {
     let producer = group.under_load(load, |group| {
         for step in &scenario.steps {
             sleep(Duration::from_millis(step.after_ms));
+            workload.take_turn(group);
             trace.push((now_ms(), format!("{step:?}")));
-            apply(group, &broker, step);
+            apply(group, &broker, step, &mut workload);
             trace.push((now_ms(), "the outage is over".into()));
         }
         group.await_pair();
+        workload.take_turn(group);
     });
+    let timeouts = workload.audit(&group, &broker);
     let mut report = group.audit(producer, || broker.read_topic(TOPIC));
+    report.merge(timeouts);
     report.trace.extend(trace);
     let delivery = |it: crate::wire::Record| (it.stored_ms, format!("  stored {}", it.key()));
     report.trace.extend(broker.read_topic(TOPIC).into_iter().map(delivery));
@@ -153,7 +162,7 @@ fn run(scenario: &Scenario) -> Report {
     report
 }
 
-fn apply(group: &mut Group, broker: &Model, step: &Step) {
+fn apply(group: &mut Group, broker: &Model, step: &Step, workload: &mut Workload) {
     if let Outage::Damage(..) = step.outage {
         // The guarantees cover damage only while the owner has its directory and the journal.
         group.await_pair();
@@ -185,6 +194,9 @@ fn apply(group: &mut Group, broker: &Model, step: &Step) {
             group.has_returning_directory = true;
             group.note_fault(start_ms);
         }
-        _ => [A, B].into_iter().for_each(|side| group.start(side)),
+        _ => {
+            workload.take_turn(group);
+            [A, B].into_iter().for_each(|side| group.start(side));
+        }
     }
 }

@@ -55,7 +55,7 @@ impl Ledger {
             } else if !self.may_duplicate(entry) {
                 report.add(Violation::Duplicate, entry.to_string());
             }
-            check_not_early(entry, record, report);
+            self.check_not_early(entry, record, report);
             self.check_intact(entry, record, report);
             self.check_reported_due(entry, record, report);
         }
@@ -75,10 +75,23 @@ impl Ledger {
         }
     }
 
+    /// The latest time that the proxy's clock had shown when the broker stored the message.
+    fn reached_ms(&self, entry: &Entry, record: &Record) -> i64 {
+        self.clock.peak_between(entry.scheduled_ms, record.stored_ms)
+    }
+
+    fn check_not_early(&self, entry: &Entry, record: &Record, report: &mut Report) {
+        let before_due_ms = entry.earliest_due() - self.reached_ms(entry, record);
+        let early_ms = before_due_ms.max(entry.transaction.decided_ms - record.stored_ms);
+        if early_ms > 0 {
+            report.add(Violation::Early, format!("{entry}: by {early_ms} ms"));
+        }
+    }
+
     fn may_duplicate(&self, entry: &Entry) -> bool {
         // A broker delivers once for each commit that reaches it.
         let was_held = entry.held_ms.is_some() || (entry.rescheduled && entry.due.len() == 1);
-        self.responses_lost || (entry.transaction.repeated && !was_held)
+        self.responses_lost || entry.restored || (entry.transaction.repeated && !was_held)
     }
 
     /// Whether message `a`, first stored as `stored`, has to come before message `b`.
@@ -99,7 +112,8 @@ impl Ledger {
         first.held_ms.is_some()
             && second.held_ms.is_some()
             && (due.end() < other_due.start() || (same_due && a < b))
-            && stored.stored_ms < due.start() + REORDER_AFTER_MS
+            && self.reached_ms(first, stored) < due.start() + REORDER_AFTER_MS
+            && !self.clock.was_set_back()
             && !self.deliveries_rejected
     }
 
@@ -160,7 +174,7 @@ impl Ledger {
         }
         let absolute = record.number(property.name()).filter(|_| property.is_absolute());
         match record.number(DUE_TIMESTAMP).or(absolute) {
-            Some(time) if entry.may_be_due_at(time) && time <= record.stored_ms => {
+            Some(time) if entry.may_be_due_at(time) && time <= self.reached_ms(entry, record) => {
                 report.count("due times reported");
             }
             reported => {
@@ -177,17 +191,13 @@ fn is_stored_on_ack(entry: &Entry) -> bool {
     entry.message == Message::Plain && entry.kind != Kind::Half && entry.code == Some(OK)
 }
 
-fn check_not_early(entry: &Entry, record: &Record, report: &mut Report) {
-    let early_ms = entry.earliest_due().max(entry.transaction.decided_ms) - record.stored_ms;
-    if early_ms > 0 {
-        report.add(Violation::Early, format!("{entry}: by {early_ms} ms"));
-    }
-}
-
 fn check_obligation(entry: &Entry, evidence: &Evidence, report: &mut Report) {
     let delivered = evidence.delivered.iter().find(|record| record.key() == entry.sent.key());
     match (entry.obligation(), delivered) {
         (Obligation::Must, None) => report.add(Violation::Lost, entry.to_string()),
+        (Obligation::MustNot("cancelled"), Some(_)) => {
+            report.add(Violation::FalseCancel, entry.to_string());
+        }
         (Obligation::MustNot(why), Some(_)) => {
             report.add(Violation::ForbiddenEffect, format!("{entry}: {why}, but delivered"));
         }

@@ -48,7 +48,7 @@ fn detects_wrong_deliveries() {
 #[test]
 fn detects_forbidden_deliveries() {
     let forbidden = [Violation::ForbiddenEffect];
-    assert_eq!(audit(|entry, _| entry.cancelled = true), forbidden);
+    assert_eq!(audit(|entry, _| entry.cancelled = true), [Violation::FalseCancel]);
     assert_eq!(audit(|entry, _| entry.unauthorized = true), forbidden);
     assert_eq!(audit(|entry, _| entry.code = Some(2)), forbidden);
     assert_eq!(audit(|entry, _| entry.kind = Kind::Half), forbidden);

@@ -21,6 +21,7 @@ impl Pair {
             self.connect(side);
             self.wait_for("check-backs", |this| this.nodes[side].broker.open_halves().is_empty());
         }
+        self.finish_timeouts();
         // Without a handoff in progress, a proxy that is empty stays empty.
         self.wait_for("all deliveries", |this| [A, B].map(|side| this.drain(side)) == [true; 2]);
         for node in &self.nodes {

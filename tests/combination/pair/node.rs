@@ -38,6 +38,7 @@ impl Node {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let broker = Model::start(Setup::default());
         broker.create_topic(TOPIC);
+        broker.create_topic(crate::timeouts::TOPIC);
         let mut settings =
             Settings::new(crate::BINARY, broker.namesrv(), dir.path()).flags(&["--scrub-rate=0B"]);
         settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);

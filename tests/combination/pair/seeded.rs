@@ -13,6 +13,7 @@ use super::{A, B, Pair, Peers, Side, other};
 use crate::random::run_seeds;
 use crate::report::{Case, Report};
 use crate::scenario::{HOUR, Kind, Message, MessageId, Property, QUEUES, Send};
+use crate::timeouts;
 
 const FIXED_SEEDS: Range<u64> = 0..30;
 const ACTIONS_PER_SCENARIO: usize = 40;
@@ -42,6 +43,10 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "recall: never",
     "repeated commits",
     "reschedule: moved",
+    "timeouts: cancel of a retried send: never",
+    "timeouts: import: known",
+    "timeouts: reschedule of a retried send: moved",
+    "timeouts: sent again with another delay",
 ];
 
 type Action = fn(&mut Generator, Side) -> Step;
@@ -99,7 +104,25 @@ fn generate(seed: u64) -> Scenario {
         let side = generator.pick(&[A, B]);
         steps.push(action(&mut generator, side));
     }
+    if peers != Peers::None {
+        steps = add_timeouts(seed, steps);
+    }
     Scenario { name: format!("pair-seed-{seed}"), peers, steps }
+}
+
+/// Each step of the workload goes to either proxy, so a retry may reach the other one.
+fn add_timeouts(seed: u64, steps: Vec<Step>) -> Vec<Step> {
+    let mut generator = timeouts::generator::Generator::new(seed);
+    let mut mixed = Vec::new();
+    for step in steps {
+        mixed.push(step);
+        if generator.rng().random_bool(0.5) {
+            for step in generator.next_steps() {
+                mixed.push(Step::Timeout(generator.pick(&[A, B]), step));
+            }
+        }
+    }
+    mixed
 }
 
 struct Generator {

@@ -4,6 +4,7 @@
 use super::Side;
 use super::relay::Mode;
 use crate::scenario::{MessageId, Send};
+use crate::timeouts;
 
 #[derive(Debug, Clone)]
 pub(super) enum Step {
@@ -23,6 +24,8 @@ pub(super) enum Step {
     Export(Side),
     /// Imports every exported line that this proxy must recognize.
     Reimport(Side),
+    /// Needs `--peers`.
+    Timeout(Side, timeouts::step::Step),
     Pause(Side),
     Resume(Side),
     /// Lets time pass, so that later steps meet messages as they fall due. No check relies on it.

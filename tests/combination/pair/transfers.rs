@@ -101,7 +101,10 @@ impl Pair {
         for line in response.body.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
             if let Some((_, rest)) = line.split_once(r"UNIQ_KEY\u0001") {
                 let key = rest.split(['\\', '"']).next().unwrap();
-                self.exported.push((at, key.into(), line.into()));
+                // The timeout workload has its own imports.
+                if self.ledger.id_of(key).is_some() {
+                    self.exported.push((at, key.into(), line.into()));
+                }
             }
         }
         response.body

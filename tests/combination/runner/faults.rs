@@ -34,6 +34,11 @@ impl<'a> Runner<'a> {
         }
     }
 
+    pub(super) fn close_stalled_connections(&mut self) {
+        self.model().close_stalled_connections();
+        self.client = None;
+    }
+
     pub(super) fn replace_broker(&mut self) {
         let (open_halves, scheduled) = self.model().replace_broker();
         self.ledger.broker_replaced(&open_halves, &scheduled);
@@ -62,6 +67,7 @@ impl<'a> Runner<'a> {
     pub(super) fn restart(&mut self) {
         self.proxy.restart();
         self.ledger.proxy_killed();
+        self.timeouts.proxy_killed();
         (self.client, self.broker_address) = (None, None);
         (self.broker_known, self.conditions.publisher_seen) = (false, false);
         if self.conditions.index_broken {

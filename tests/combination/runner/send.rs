@@ -18,11 +18,12 @@ impl Runner<'_> {
         let targets = if self.setup.relays(send.topic) { vec![] } else { send.cancel_targets() };
         let is_lone_cancel = send.kind == Kind::Single && !targets.is_empty();
         let (mut records, mut response, mut was_busy) = (Vec::new(), None, false);
+        let scheduled_ms = now_ms();
         // Code 2 can occur on a loaded machine, but must pass. If an attempt was stored in spite
         // of it, the ledger sees a duplicate.
         self.wait_for("a send to be accepted", |this| {
             this.connect();
-            let now = now_ms();
+            let now = this.ledger.clock.now();
             let build = |(index, inherited)| this.record(send, first, index, inherited, now);
             records = inherited.iter().enumerate().map(build).collect();
             let request = producer::send_request(&this.scenario.name, send, &records);
@@ -31,7 +32,9 @@ impl Runner<'_> {
             was_busy |= busy;
             !(busy && strict)
         });
-        let (code, now) = (response.as_ref().map(|response| response.code), now_ms());
+        let code = response.as_ref().map(|response| response.code);
+        let responded_ms = now_ms();
+        let now = self.ledger.clock.now();
         let elapsed_ms = if code.is_some() { now - records[0].born_ms } else { HOUR / 2 };
         let mut expected = self.setup.expect_send(send, &self.conditions, elapsed_ms);
         for (sent, &message) in records.into_iter().zip(&send.messages) {
@@ -45,7 +48,8 @@ impl Runner<'_> {
                 relayed: self.setup.relays(send.topic),
                 unauthorized: expected.is_unauthorized(),
                 code,
-                responded_ms: now,
+                responded_ms,
+                scheduled_ms,
                 ..Entry::default()
             };
             self.add_to_ledger(entry, elapsed_ms);
@@ -72,7 +76,7 @@ impl Runner<'_> {
     /// A slow broker that is known to have no ACL is no reason to reject a hold.
     fn must_hold_despite_faults(&self, send: &Send) -> bool {
         self.broker_known
-            && !(self.setup.broker_acl || self.dying)
+            && !(self.setup.broker_acl || self.dying || self.is_disk_full)
             && self.faults.iter().all(|fault| matches!(fault, Fault::Slow(_)))
             && send.kind == Kind::Single
             && send.messages[0].delay().is_some()
@@ -93,7 +97,7 @@ impl Runner<'_> {
             }
         }
         if entry.code == Some(OK) && entry.kind != Kind::Half {
-            entry.confirm_held(entry.responded_ms);
+            entry.confirm_held(self.ledger.clock.peak_between(0, entry.responded_ms));
         }
         self.ledger.entries.push(entry);
     }
@@ -107,6 +111,7 @@ impl Runner<'_> {
             || original.obligation() != Obligation::Must
             || original.due.len() != 1
             || original.rescheduled
+            || self.ledger.clock.was_set_back()
             || original.may_be_sender_signed(false)
         {
             return Fields::new();

@@ -3,24 +3,28 @@
 use std::collections::BTreeSet;
 
 use super::Runner;
-use crate::child_guard::now_ms;
 use crate::ledger::Obligation;
 use crate::ledger::audit::Evidence;
 use crate::model::Model;
 use crate::proxy::Timer;
 use crate::report::{Report, Violation};
 use crate::scenario::{HOUR, Step, Topic};
+use crate::timeouts::AWAITED_MS;
 use crate::wire::Record;
 
 impl Runner<'_> {
     pub(super) fn finish(mut self) -> Report {
         self.step(&Step::Heal);
         self.step(&Step::RepairIndex);
+        self.step(&Step::FreeDisk);
         if !self.conditions.changed_secrets.is_empty() {
             self.settle("deliveries that need no changed secret");
             self.restore_secrets();
         }
         let timers = self.settle("all deliveries");
+        if self.setup.store.is_some() {
+            self.finish_timeouts();
+        }
         for (key, decided) in self.transactions.lock().unwrap().iter() {
             let transaction = &mut self.ledger.by_key(key).transaction;
             transaction.checked_back = decided.check_backs > 0;
@@ -107,12 +111,18 @@ impl Runner<'_> {
         unfinished
     }
 
-    /// Checks the due time of each message that is an hour away, then makes it due.
+    /// Checks the due time of each message that is not due soon, then makes it due.
     fn advance_far_timers(&mut self, timers: &[Timer]) {
-        for timer in timers.iter().filter(|one| one.is_held() && one.due_ms > now_ms() + HOUR / 2) {
+        // After clock steps, any time may remain.
+        let awaited_ms = if self.setup.store.is_some() { AWAITED_MS } else { HOUR / 2 };
+        let limit_ms = self.ledger.clock.now() + awaited_ms;
+        for timer in timers.iter().filter(|one| one.is_held() && one.due_ms > limit_ms) {
             let id = self.ledger.id_of(&timer.unique_key).expect("a message that a client sent");
             let entry = &self.ledger.entries[id];
-            if !entry.relayed && !entry.may_be_due_at(timer.due_ms) {
+            // A message that is due on arrival is listed with that time, which may be ahead again.
+            let clock = &self.ledger.clock;
+            let is_known = !clock.was_set_back() || clock.peak() < entry.earliest_due();
+            if !entry.relayed && is_known && !entry.may_be_due_at(timer.due_ms) {
                 let details = format!("{entry}: due at {:?}, listed as {timer:?}", entry.due);
                 self.report.add(Violation::WrongDueTime, details);
             }

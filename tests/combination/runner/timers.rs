@@ -52,7 +52,7 @@ impl Runner<'_> {
             let found = records
                 .iter()
                 .any(|record| record.key() == entry.sent.key() && record.body == entry.sent.body);
-            found || !strict || !entry.is_pending(now_ms())
+            found || !strict || !entry.is_pending(this.ledger.clock.peak())
         });
     }
 
@@ -89,11 +89,11 @@ impl Runner<'_> {
         code: Option<i32>,
         was_busy: bool,
     ) -> Expected {
-        let (entry, now) = (&mut self.ledger.entries[target], now_ms());
-        let was_pending = entry.is_pending(now);
+        let entry = &mut self.ledger.entries[target];
+        let was_pending = entry.is_pending(self.ledger.clock.peak());
         let is_valid = matches!(access, Expected::Accept | Expected::Either);
         if code == Some(OK) {
-            entry.cancelled = true;
+            entry.confirm_cancel();
             self.report.count("cancelled: by a client");
         } else if is_valid && (code.is_none() || was_busy || !was_pending) {
             // "Too late" also stops the retries of a delivery that the broker never confirmed.
@@ -105,8 +105,8 @@ impl Runner<'_> {
     /// Code 0 for a batch confirms a cancel only if its target was pending.
     pub(super) fn record_batch_cancel(&mut self, target: MessageId, code: Option<i32>) {
         let entry = &mut self.ledger.entries[target];
-        if code == Some(OK) && entry.is_pending(now_ms()) {
-            entry.cancelled = true;
+        if code == Some(OK) && entry.is_pending(self.ledger.clock.peak()) {
+            entry.confirm_cancel();
             self.report.count("cancelled: in a batch");
         } else {
             entry.may_be_missing = CANCEL_UNDECIDED;
@@ -118,7 +118,7 @@ impl Runner<'_> {
             let outcome = this.change(id, "DELETE", "", "never");
             match &*outcome {
                 "never" => {
-                    this.ledger.entries[id].cancelled = true;
+                    this.ledger.entries[id].confirm_cancel();
                     this.report.count("cancelled: by an operator");
                 }
                 "delivered" | "unknown" => {}
@@ -131,22 +131,30 @@ impl Runner<'_> {
     pub(super) fn reschedule(&mut self, id: MessageId, delay_ms: i64) {
         let body = format!(r#"{{"due": "{delay_ms}ms"}}"#);
         self.wait_for("a reschedule to be decided", |this| {
-            let started = now_ms();
+            let scheduled_ms = now_ms();
+            let started = this.ledger.clock.now();
             let outcome = this.change(id, "PATCH", &body, "moved");
             if !matches!(&*outcome, "never" | "unknown" | "delivered") {
-                let due = started + delay_ms..=now_ms() + delay_ms + 1;
-                this.record_reschedule(id, due, outcome == "moved");
+                let due = started + delay_ms..=this.ledger.clock.now() + delay_ms + 1;
+                this.record_reschedule(id, due, (outcome == "moved").then_some(scheduled_ms));
             }
             outcome != "undecided" || !this.is_healthy()
         });
     }
 
-    fn record_reschedule(&mut self, id: MessageId, due: RangeInclusive<i64>, confirmed: bool) {
+    /// `confirmed` is the real time of the request, if it succeeded.
+    fn record_reschedule(
+        &mut self,
+        id: MessageId,
+        due: RangeInclusive<i64>,
+        confirmed: Option<i64>,
+    ) {
         let entry = &mut self.ledger.entries[id];
         entry.rescheduled = true;
-        if confirmed {
+        if let Some(scheduled_ms) = confirmed.filter(|_| !entry.restored) {
             entry.due = vec![due];
-            entry.confirm_held(now_ms());
+            entry.scheduled_ms = scheduled_ms;
+            entry.confirm_held(self.ledger.clock.peak());
             self.report.count("rescheduled");
         } else if !entry.due.is_empty() {
             entry.due.push(due);
@@ -164,7 +172,10 @@ impl Runner<'_> {
     fn change(&mut self, id: MessageId, method: &str, body: &str, success: &str) -> String {
         let entry = &self.ledger.entries[id];
         let outcome = self.proxy.change(method, entry.sent.key(), body);
-        if entry.is_pending(now_ms()) && outcome != success && outcome != "undecided" {
+        if entry.is_pending(self.ledger.clock.peak())
+            && outcome != success
+            && outcome != "undecided"
+        {
             let details = format!("{method} of {entry}: pending, but reported as {outcome}");
             self.report.add(Violation::WrongResponse, details);
         }

@@ -54,7 +54,8 @@ impl Runner<'_> {
         // Code 2 leaves the commit open; the ledger then demands that it completes.
         self.check_response(&what, Expected::Accept, response.as_ref(), false);
         let Some(response) = response.filter(|_| decision == Decision::Commit) else { return };
-        let (entry, now) = (&mut self.ledger.entries[id], now_ms());
+        let now = self.ledger.clock.peak();
+        let entry = &mut self.ledger.entries[id];
         if response.code == OK {
             entry.transaction.confirmed = true;
             entry.confirm_held(now);

@@ -1,0 +1,63 @@
+//! The addresses of a proxy, and its exports.
+
+use serde_json::Value;
+
+use crate::process::ProxyProcess;
+use crate::raw_http::{self, Response};
+
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) namesrv: String,
+    pub(crate) admin: String,
+}
+
+/// One message of an export.
+#[derive(Debug, Clone)]
+pub(crate) struct Exported {
+    pub(crate) unique_key: String,
+    pub(crate) due_ms: i64,
+    line: String,
+}
+
+impl Endpoint {
+    pub(crate) fn of(process: &ProxyProcess) -> Self {
+        Self { namesrv: process.namesrv.clone(), admin: process.admin.clone() }
+    }
+
+    /// Calls `/api/v1/{path}`. Status 0 means no response.
+    pub(crate) fn api(&self, method: &str, path: &str, body: &str) -> Response {
+        raw_http::request(&self.admin, method, &format!("/api/v1/{path}"), body).unwrap_or_default()
+    }
+
+    /// The messages that are due within four days. Empty if the proxy cannot export now.
+    pub(crate) fn export(&self, topic: &str) -> Vec<Exported> {
+        let response = self.api("GET", &format!("export?topic={topic}&to=4d"), "");
+        response.body.lines().filter_map(Exported::parse).collect()
+    }
+
+    /// Returns the result for each message. Those without a response have `undecided`.
+    pub(crate) fn import(&self, messages: &[Exported]) -> Vec<String> {
+        let file: String = messages.iter().map(|message| message.line.clone() + "\n").collect();
+        let response = self.api("POST", "import", &file);
+        if response.status != 200 {
+            return vec!["undecided".into(); messages.len()];
+        }
+        let results: Vec<String> = response.body.lines().map(String::from).collect();
+        assert_eq!(results.len(), messages.len(), "{response:?}");
+        results.iter().map(|line| line.split(' ').next().unwrap().into()).collect()
+    }
+}
+
+impl Exported {
+    fn parse(line: &str) -> Option<Self> {
+        let due_ms = serde_json::from_str::<Value>(line).ok()?["dueMs"].as_i64()?;
+        let (_, rest) = line.split_once(r"UNIQ_KEY\u0001")?;
+        let unique_key = rest.split(['\\', '"']).next()?.into();
+        Some(Self { unique_key, due_ms, line: line.into() })
+    }
+}
+
+/// Whether an import with this result may have stored the message.
+pub(crate) fn may_have_restored(result: &str) -> bool {
+    !matches!(result, "known" | "refused")
+}
