@@ -49,6 +49,7 @@ pub(crate) mod response {
     pub(crate) const PULL_AGAIN: i32 = 20;
     pub(crate) const OFFSET_MOVED: i32 = 21;
     pub(crate) const NOT_FOUND: i32 = 22;
+    pub(crate) const NOT_CANCELLED: i32 = 604;
 }
 
 pub(crate) const RESPONSE: i32 = 1;

@@ -7,8 +7,8 @@ use crate::ledger::audit::DUE_TIMESTAMP;
 use crate::ledger::{Entry, Obligation};
 use crate::producer;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Message, MessageId, Property, Send};
-use crate::wire::response::{BUSY, OK};
-use crate::wire::{Fields, Record};
+use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
+use crate::wire::{Fields, Packet, Record};
 
 impl Runner<'_> {
     pub(super) fn send(&mut self, send: &Send) {
@@ -32,6 +32,9 @@ impl Runner<'_> {
             was_busy |= busy;
             !(busy && strict)
         });
+        if let Some(response) = response.as_mut().filter(|_| send.kind == Kind::Batch) {
+            self.excuse_failed_cancel(&targets, response);
+        }
         let code = response.as_ref().map(|response| response.code);
         let responded_ms = now_ms();
         let now = self.ledger.clock.now();
@@ -70,6 +73,16 @@ impl Runner<'_> {
             Some(receipt) => drop(self.receipts.insert(first, receipt)),
             None if send.kind == Kind::Half => self.decide(first, Decision::Rollback),
             None => {}
+        }
+    }
+
+    /// A batch whose cancel came too late is stored all the same, so it counts like one with code
+    /// 10. If every target was pending, the code stays and is a violation.
+    fn excuse_failed_cancel(&self, targets: &[MessageId], response: &mut Packet) {
+        let now = self.ledger.clock.peak();
+        let may_fail = targets.iter().any(|&target| !self.ledger.entries[target].is_pending(now));
+        if response.code == NOT_CANCELLED && may_fail {
+            response.code = UNCONFIRMED;
         }
     }
 

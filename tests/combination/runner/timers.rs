@@ -102,10 +102,9 @@ impl Runner<'_> {
         if is_valid && !was_pending { Expected::Either } else { access }
     }
 
-    /// Code 0 for a batch confirms a cancel only if its target was pending.
     pub(super) fn record_batch_cancel(&mut self, target: MessageId, code: Option<i32>) {
         let entry = &mut self.ledger.entries[target];
-        if code == Some(OK) && entry.is_pending(self.ledger.clock.peak()) {
+        if code == Some(OK) {
             entry.confirm_cancel();
             self.report.count("cancelled: in a batch");
         } else {
