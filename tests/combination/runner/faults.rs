@@ -40,6 +40,13 @@ impl<'a> Runner<'a> {
     }
 
     pub(super) fn replace_broker(&mut self) {
+        if self.setup.store.is_some() {
+            // The proxy would create the topics again only if their messages seem older than the
+            // broker, and here the two clocks differ.
+            for topic in self.topics().iter().filter(|topic| self.backend.has_topic(topic)) {
+                self.backend.create_topic(topic);
+            }
+        }
         let (open_halves, scheduled) = self.model().replace_broker();
         self.ledger.broker_replaced(&open_halves, &scheduled);
         (self.client, self.broker_known) = (None, false);

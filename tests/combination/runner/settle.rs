@@ -130,7 +130,7 @@ impl Runner<'_> {
         }
     }
 
-    fn topics(&self) -> BTreeSet<String> {
+    pub(super) fn topics(&self) -> BTreeSet<String> {
         self.ledger.entries.iter().map(|entry| entry.sent.topic.clone()).collect()
     }
 
