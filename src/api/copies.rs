@@ -1,8 +1,10 @@
 //! Identifies the copies that a producer's retries have left of one message.
 //!
 //! A unique key is not unique: a retry repeats it, but so does an application that sends the same
-//! message again. Only a send with the same due time, or with the same delay shortly afterwards,
-//! counts as a retry.
+//! message again, or reuses its object for another one. Only a send with the same content counts as
+//! a retry, and only with the same due time, or with the same delay shortly afterwards.
+
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -22,6 +24,9 @@ pub(crate) struct SendIdentity {
     /// Unknown if only the history has the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unique_key: Option<String>,
+    /// The hash of the body, keys and tag. Unknown for a recall, or without a record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) content_hash: Option<u64>,
     pub(crate) accepted_ms: i64,
     pub(crate) due_ms: i64,
     /// The due time before any reschedule. Unknown if only the history has the message.
@@ -58,6 +63,13 @@ impl SendIdentity {
         }
     }
 
+    /// Includes the due times of the copies, unless one was rescheduled alone.
+    pub(crate) fn copy_due_times(&self) -> Range<i64> {
+        let sent_ms = self.sent_due_ms.unwrap_or(self.due_ms);
+        let start_ms = sent_ms.min(self.due_ms).saturating_sub(RETRY_WINDOW_MS);
+        start_ms..sent_ms.max(self.due_ms).saturating_add(RETRY_WINDOW_MS + 1)
+    }
+
     /// Whether both are the same message, at this proxy or another.
     pub(crate) fn is_same_message(&self, other: &Self) -> bool {
         self.id == other.id && self.accepted_ms == other.accepted_ms
@@ -66,6 +78,9 @@ impl SendIdentity {
     /// Whether both come from the same send, in either order.
     pub(crate) fn is_same_send(&self, other: &Self) -> bool {
         if self.key_hash.is_none() || self.key_hash != other.key_hash || self.topic != other.topic {
+            return false;
+        }
+        if self.content_hash.zip(other.content_hash).is_some_and(|(own, other)| own != other) {
             return false;
         }
         let later_ms = other.accepted_ms.saturating_sub(self.accepted_ms);
@@ -105,6 +120,10 @@ mod tests {
         SendIdentity { due_ms: 9_000_000, ..send }
     }
 
+    fn with_content(hash: u64) -> SendIdentity {
+        SendIdentity { content_hash: Some(hash), ..sent(0, 500_000) }
+    }
+
     fn with_level(level: &str, send: SendIdentity) -> SendIdentity {
         SendIdentity { level: Some(level.into()), ..send }
     }
@@ -121,6 +140,9 @@ mod tests {
             (first(), SendIdentity { key_hash: Some(8), ..first() }, false),
             (first(), SendIdentity { topic: "other".into(), ..first() }, false),
             (keyless(), keyless(), false),
+            (with_content(1), with_content(1), true),
+            (with_content(1), with_content(2), false),
+            (with_content(1), first(), true),
             (rescheduled(first()), sent(3_000, 503_000), true),
             (rescheduled(first()), rescheduled(sent(3_000, 600_000)), false),
             (rescheduled(first()), in_history(3_000, 503_000), true),

@@ -9,7 +9,7 @@ use super::select::is_ambiguous;
 use super::timer::Timer;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
-use crate::store::{HistoryQuery, LookupError, TimerId};
+use crate::store::{Filter, HistoryQuery, LookupError, TimerId};
 
 /// The distinct names of a request.
 struct Names<'a> {
@@ -17,6 +17,12 @@ struct Names<'a> {
     keys: Vec<&'a [u8]>,
     /// Each key parsed as a message id, if it is one.
     ids: Vec<Option<TimerId>>,
+}
+
+impl Names<'_> {
+    fn is_id_of(&self, at: usize, timer: &Timer) -> bool {
+        self.ids[at].is_some_and(|id| [timer.id, timer.local_id].contains(&id))
+    }
 }
 
 /// Messages, and for each the positions of the names that it matches.
@@ -63,16 +69,26 @@ impl TimerService {
         if repeats.len() < lines.len() && size > 2 * MAX_BULK_RECORDS {
             return Err(LookupError::TooMany.into());
         }
+        let all = matches.timers.iter_mut().zip(&matches.names);
+        let by_id = all.filter(|(timer, own)| own.iter().any(|at| names.is_id_of(*at, timer)));
+        let by_id = by_id.map(|(timer, _)| timer).collect();
+        with_deadline(deadline, self.read_content_hashes(by_id)).await?;
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
         let mut results: Vec<_> =
             too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
         for (timer, positions) in matches.timers.iter().zip(&matches.names) {
             for &at in positions {
                 let results = &mut results[at].results;
-                match names.ids[at].is_some_and(|id| [timer.id, timer.local_id].contains(&id)) {
+                match names.is_id_of(at, timer) {
                     true => self.add_result_with_send(timer, Operation::Cancel, results),
                     false => self.add_result(timer, results),
                 }
+            }
+        }
+        if let Some(undecided) = self.result_for_set_aside(&Filter::default().due_ms) {
+            for NameResult { results, .. } in &mut results {
+                let is_by_id = results.messages.iter().any(|it| it.send.is_some());
+                results.messages.extend((!is_by_id).then(|| undecided.clone()));
             }
         }
         for at in committing {

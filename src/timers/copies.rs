@@ -1,5 +1,6 @@
 //! Finds and changes this proxy's copies of a message, which a producer's retries have left.
 
+mod content;
 mod everywhere;
 mod older_peers;
 
@@ -35,6 +36,7 @@ impl Timer {
     pub(super) fn send_identity(&self) -> SendIdentity {
         let mut send = SendIdentity {
             id: message_id::short(self.id.0),
+            content_hash: self.content_hash,
             accepted_ms: self.accepted_ms,
             ..SendIdentity::default()
         };
@@ -105,7 +107,9 @@ impl TimerService {
         let sends = &request.of;
         let limit = if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT } else { CHANGE_TIMEOUT };
         let deadline = Instant::now() + limit;
-        let candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
+        let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
+        let compared = possible_copies(&mut candidates, sends);
+        with_deadline(deadline, self.read_content_hashes(compared)).await?;
         let Copies { mut timers, of_each } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
         self.apply(&mut timers, operation, deadline).await;
@@ -157,6 +161,20 @@ impl TimerService {
         }
         self.whole_history(HistoryQuery::new([], hashes), MAX_BULK_RECORDS).await
     }
+}
+
+/// The candidates that share their unique key with another message of the request. Usually there
+/// are none.
+fn possible_copies<'a>(candidates: &'a mut [Timer], sends: &[SendIdentity]) -> Vec<&'a mut Timer> {
+    let mut by_hash: HashMap<_, Vec<_>> = HashMap::new();
+    for send in sends.iter().filter(|it| it.content_hash.is_some()) {
+        by_hash.entry(send.key_hash).or_default().push(send);
+    }
+    let has_other = |candidate: &Timer| {
+        let own = candidate.send_identity();
+        by_hash.get(&own.key_hash).into_iter().flatten().any(|it| !it.is_same_message(&own))
+    };
+    candidates.iter_mut().filter(|it| has_other(it)).collect()
 }
 
 /// The copies of several messages.

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::resolve::Operation;
+use super::resolve::{Operation, with_deadline};
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
@@ -68,6 +68,7 @@ impl TimerService {
         query: &CancelRangeQuery,
         filter: &Filter,
     ) -> Result<Changed, TimerError> {
+        self.store.check_none_set_aside(&filter.due_ms)?;
         let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
             return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set).await;
@@ -122,6 +123,8 @@ impl TimerService {
         let is_held =
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
         let (mut held, others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
+        let read = self.read_content_hashes(held.iter_mut().collect());
+        with_deadline(Instant::now() + BULK_TIMEOUT, read).await?;
         let mut saved = None;
         if !held.is_empty() {
             let save = timeout(BACKUP_TIMEOUT, self.save(&held, &token));

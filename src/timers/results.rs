@@ -1,8 +1,11 @@
 //! Turns the states of messages after a cancel or reschedule into the outcomes that users get.
 
+use std::ops::Range;
+
 use super::TimerService;
 use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
+use crate::clock::EpochMs;
 use crate::remoting::message_id;
 
 impl TimerService {
@@ -38,7 +41,7 @@ impl TimerService {
         };
         // A bulk cancel has one list per name, nearly always with one entry.
         results.messages.reserve_exact(usize::from(results.messages.is_empty()));
-        results.messages.push(MessageResult {
+        let mut result = MessageResult {
             id,
             outcome,
             at: timer.ended_at(),
@@ -47,6 +50,24 @@ impl TimerService {
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
             ..MessageResult::default()
-        });
+        };
+        if !self.store.set_aside_slots().is_empty()
+            && let Some(copies) = self.result_for_set_aside(&timer.send_identity().copy_due_times())
+        {
+            result.include_copy(&copies);
+        }
+        results.messages.push(result);
+    }
+
+    /// Stands for the messages with these due times that no lookup finds, because their slot is set
+    /// aside. They are delivered if it is restored.
+    pub(super) fn result_for_set_aside(&self, due_ms: &Range<EpochMs>) -> Option<MessageResult> {
+        let cause = self.store.check_none_set_aside(due_ms).err()?;
+        Some(MessageResult {
+            outcome: Outcome::Undecided,
+            why: Some(format!("further messages may match: {cause}")),
+            accepted_ms: Some(0),
+            ..MessageResult::default()
+        })
     }
 }

@@ -13,7 +13,7 @@ use crate::api::messages::MatchedBy;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{
-    Candidates, Found, HistoryQuery, HistoryRecord, KeyQuery, LookupError, TimerId,
+    Candidates, Filter, Found, HistoryQuery, HistoryRecord, KeyQuery, LookupError, TimerId,
 };
 
 /// Outcomes that are still unknown after this time are reported as undecided.
@@ -125,7 +125,10 @@ impl TimerService {
         }
         let candidates = with_deadline(deadline, self.untagged_imports(selector)).await?;
         let more = is_truncated(&timers).then_some(true);
-        if by != MatchedBy::Id {
+        if by == MatchedBy::Id {
+            let read = self.read_content_hashes(timers.iter_mut().collect());
+            Box::pin(with_deadline(deadline, read)).await?;
+        } else {
             let copies = with_deadline(deadline, self.delivered_copies(&timers)).await?;
             timers.extend(copies.timers);
         }
@@ -137,6 +140,9 @@ impl TimerService {
                 MatchedBy::Id => self.add_result_with_send(timer, operation, &mut results),
                 _ => self.add_result(timer, &mut results),
             }
+        }
+        if by == MatchedBy::Key {
+            results.messages.extend(self.result_for_set_aside(&Filter::default().due_ms));
         }
         if !results.is_empty() {
             return Ok(Changed { more, ..Changed::new(by, results) });

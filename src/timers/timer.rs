@@ -73,6 +73,8 @@ pub(crate) struct Timer {
     /// Records outlive their messages until the disk space is reclaimed.
     pub(crate) record: Option<Found>,
     pub(crate) history: Option<Box<HistoryRecord>>,
+    /// Read only where it is needed to recognize copies, because a record has no body.
+    pub(super) content_hash: Option<u64>,
 }
 
 impl From<Found> for Timer {
@@ -84,6 +86,7 @@ impl From<Found> for Timer {
             state: TimerState::Held,
             record: Some(record),
             history: None,
+            content_hash: None,
         }
     }
 }
@@ -97,6 +100,7 @@ impl From<HistoryRecord> for Timer {
             state: TimerState::of(&history),
             record: None,
             history: Some(Box::new(history)),
+            content_hash: None,
         }
     }
 }

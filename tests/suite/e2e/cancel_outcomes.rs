@@ -1,6 +1,7 @@
 //! A cancel reports success only if nothing was attempted and nothing remains.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -207,4 +208,53 @@ async fn a_request_that_reaches_its_limit_is_incomplete() {
     }
     other.stop().await;
     owner.stop().await;
+}
+
+fn far_files(dir: &TempDir, extension: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir.path().join("data/far")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancel_is_undecided_if_it_may_match_a_message_that_is_set_aside() {
+    let test = Unconfirming::start().await;
+    let proxy = test.proxy_in(&test.dir).await;
+    let sends = [("A", 60), ("B", 60), ("C", 60), ("D", 300), ("E", 300)];
+    let sends = sends.map(|(key, minutes)| delayed(key, 0, minutes * MINUTE));
+    hold_all(&mut proxy.client().await, sends.into()).await;
+    // A start moves everything from the log to the slot files.
+    let restart = async |proxy: Proxy, extension| {
+        proxy.stop().await;
+        let proxy = test.proxy_in(&test.dir).await;
+        let is_written = || !far_files(&test.dir, extension).is_empty();
+        until("a checkpoint", || is_written() && proxy.metrics.store_checkpoints.get() >= 2).await;
+        proxy
+    };
+    let proxy = restart(proxy, "slot").await;
+    assert_eq!(cancel_all(&proxy, &["A".into()]).await, ["never"]);
+    restart(proxy, "cancels").await.stop().await;
+    for path in [far_files(&test.dir, "ends"), far_files(&test.dir, "cancels")].concat() {
+        std::fs::remove_file(path).unwrap();
+    }
+
+    let proxy = test.proxy_in(&test.dir).await;
+    let send = send_v2("Orders", 0, "KEYS\u{1}later\u{2}TIMER_DELAY_SEC\u{1}90000", "x");
+    hold_all(&mut proxy.client().await, vec![send]).await;
+    let decided = async |path: &str| loop {
+        let (status, response) = proxy.http_json("DELETE", path, "").await;
+        if status == 200 {
+            return response;
+        }
+    };
+    // No copy of this one can be in that slot.
+    assert_eq!(outcomes(&with_timeout("a cancel", decided("/api/v1/timers/D")).await), ["never"]);
+    let by_key = with_timeout("a cancel", decided("/api/v1/timers?topic=Orders&key=later")).await;
+    assert_eq!(outcomes(&by_key), ["never", "undecided"]);
+    assert_eq!(by_key["complete"], false);
+    let (_, text) = proxy.http("POST", "/api/v1/timers/cancel?topic=Orders", "later\nnone").await;
+    assert_eq!(text, "undecided later\nundecided none\n");
+    let (_, text) = proxy.http("DELETE", "/api/v1/timers?topic=Orders&to=10h", "").await;
+    assert!(text.contains("are set aside"), "{text}");
+    proxy.stop().await;
 }

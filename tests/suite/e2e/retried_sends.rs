@@ -253,3 +253,26 @@ async fn more_messages_than_retries_can_leave_are_not_cancelled_as_copies() {
     proxies.pending(&[101]).await;
     proxies.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reused_message_object_with_other_content_is_not_a_copy() {
+    let proxies = Proxies::start(2).await;
+    for (key, is_bulk) in [("A", false), ("B", true)] {
+        let [copy, id] = proxies.send_twice([0, 1], key, HOUR).await;
+        let common = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_MS\u{1}{HOUR}");
+        let others = [("", "y"), ("\u{2}KEYS\u{1}other", "x"), ("\u{2}TAGS\u{1}other", "x")];
+        for proxy in &proxies.all {
+            let send =
+                |(property, body)| send_v2("Orders", 0, &format!("{common}{property}"), body);
+            hold_all(&mut proxy.client().await, others.map(send).into()).await;
+        }
+        if is_bulk {
+            let (_, text) = proxies.last().http("POST", "/api/v1/timers/cancel", &id).await;
+            assert_eq!(text, format!("never {id}\n"));
+        } else {
+            assert_eq!(proxies.cancel(&id).await["messages"][0]["copies"], json!([copy]));
+        }
+    }
+    proxies.pending(&[6, 6]).await;
+    proxies.stop().await;
+}
