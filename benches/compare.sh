@@ -41,7 +41,7 @@ usage() {
 		  --help          this text
 
 		Data is written to, and removed from, $CACHE
-		(ROCKETMQ_TIMER_PROXY_CACHE names another place), which must be on a disk.
+		(ROCKETMQ_TIMER_PROXY_CACHE names another place), which must be on a disk. Stock $ROCKSDB rejects sends once that is 90% full.
 
 		Exit code: 0 measured, 1 something failed, or the proxy delivered a message early or not at all, 64 bad options, 75 the
 		machine was not quiet.

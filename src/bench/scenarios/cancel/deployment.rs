@@ -41,6 +41,8 @@ pub(super) struct Deployment<'a> {
     /// Messages sent, which is also the number of the next one.
     sent: usize,
     cancelled: usize,
+    /// Sends that a target has rejected since the last slice.
+    rejected: usize,
     /// The messages of the last fill, and how many of them have been cancelled.
     selection: Selection,
     selected: usize,
@@ -103,6 +105,7 @@ impl<'a> Deployment<'a> {
             start_ms: SystemClock::new().wall_ms(),
             sent: 0,
             cancelled: 0,
+            rejected: 0,
             selection: Selection { first: 0, count: 0 },
             selected: 0,
         }
@@ -172,7 +175,7 @@ impl<'a> Deployment<'a> {
         self.selected += share;
         if admin.is_none() {
             self.await_idle_target();
-            return Ok(sample);
+            return Ok(sample.counted("refused", std::mem::take(&mut self.rejected)));
         }
         let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
         let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
@@ -261,12 +264,17 @@ impl<'a> Deployment<'a> {
     }
 
     /// A stock broker rejects sends while it is busy, which only lowers its rate.
-    fn check_accepted(&self, ledger: &TimingLedger, kind: &str) -> anyhow::Result<()> {
+    fn check_accepted(&mut self, ledger: &TimingLedger, kind: &str) -> anyhow::Result<()> {
         let rejected = ledger.rejected_count();
         ensure!(
             rejected == 0 || self.proxies.is_empty(),
             "the proxy rejected {rejected} {kind} sends; check for a busy or full disk"
         );
+        ensure!(
+            rejected == 0 || ledger.accepted_count() > 0,
+            "the target rejected all {kind} sends; check its log and its free disk space"
+        );
+        self.rejected += rejected;
         Ok(())
     }
 }
