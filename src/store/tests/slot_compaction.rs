@@ -17,8 +17,10 @@ fn keyed(due_ms: EpochMs, number: usize) -> Hold {
     Hold { unique_key, keys, ..hold(due_ms, &BODY) }
 }
 
+/// Omits the cancel files, which a compaction does not change.
 fn dir_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).unwrap().flatten();
+    let entries = entries.filter(|it| it.path().extension().is_none_or(|kind| kind != "cancels"));
     entries.filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
 }
 

@@ -60,7 +60,12 @@ fn signed(mut request: Command) -> Command {
 
 /// Holds the message with unique key A1, and returns its id.
 async fn hold(client: &mut RawClient) -> String {
-    let properties = format!("UNIQ_KEY\u{1}A1\u{2}KEYS\u{1}order-1\u{2}TIMER_DELIVER_MS\u{1}{DUE}");
+    hold_as(client, "A1").await
+}
+
+async fn hold_as(client: &mut RawClient, unique_key: &str) -> String {
+    let properties =
+        format!("UNIQ_KEY\u{1}{unique_key}\u{2}KEYS\u{1}order-1\u{2}TIMER_DELIVER_MS\u{1}{DUE}");
     let response = client.call(signed(send_v2("Orders", 3, &properties, "hello")), 1).await;
     String::from_utf8(response.header.ext.get("msgId").unwrap().to_vec()).unwrap()
 }
@@ -90,7 +95,8 @@ async fn a_held_id_is_pushed_only_after_delivery_and_only_as_its_own_message() {
     let (clock, broker) = (TestClock::new(), ScriptedPeer::start(broker_with("A1")).await);
     let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
-    let (id, cancelled) = (hold(&mut client).await, hold(&mut client).await);
+    let id = hold(&mut client).await;
+    let cancelled = hold_as(&mut client, "A2").await;
     assert_eq!(proxy.http("DELETE", &format!("/api/v1/timers/{cancelled}"), "").await.0, 200);
 
     let queue_offset = client.call(view(&id), 2).await.body.slice(20..28);
