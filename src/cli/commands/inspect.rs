@@ -64,7 +64,8 @@ fn verdict(report: &InspectReport) -> ExitCode {
             let advice = match report.refused {
                 true => "The proxy will not start until the problems above are fixed",
                 false => {
-                    "The proxy can still start: it skips them and delivers the intact messages"
+                    "The proxy can still start: it skips them and delivers the intact messages, \
+                     except those that are set aside"
                 }
             };
             note!("error: corrupt regions: {count}. {advice}");
