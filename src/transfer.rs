@@ -54,6 +54,8 @@ pub(crate) enum TransferError {
     NotJournaled(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
+    #[error("the messages are transferred, but not the cancel records; evacuate again: {0}")]
+    CancelsNotCopied(String),
     #[error(
         "{to} has not confirmed a transfer ({cause}). Messages in doubt: {count}. This proxy does \
          not deliver them and keeps retrying; if the target is permanently lost, see handoff \

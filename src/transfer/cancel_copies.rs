@@ -16,6 +16,8 @@ pub(super) async fn send(
     timers: &TimerService,
     target: &TargetClient,
 ) -> anyhow::Result<Option<String>> {
+    // Cancels that are still queued count too.
+    timers.store.sync().await?;
     let now_ms = timers.now_ms();
     let mut unsent = vec![CancelRecord::forgotten(now_ms)];
     let mut cursor = Some(now_ms);

@@ -29,7 +29,7 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{
-    Filter, Held, HoldError, LookupError, Lsn, Place, Scan, TimerId, WithdrawnMessage,
+    Filter, Held, HoldError, LookupError, Lsn, MessagePage, Place, Scan, TimerId, WithdrawnMessage,
 };
 use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 use crate::util::background::run_in_background;
@@ -187,32 +187,43 @@ impl Evacuator {
         (after, limit): (Option<Place>, usize),
     ) -> Result<Option<Place>, TransferError> {
         self.retry(Some(to)).await?;
-        let rejected = |err: anyhow::Error| TransferError::Rejected {
-            to: to.name.clone(),
-            cause: format!("{err:#}"),
-        };
+        let rejected = |err| rejection(to, &err);
         let target = TargetClient::connect(&self.peers, to, None).await.map_err(rejected)?;
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
         self.unreported.warning = target.journal_warning(&self.peers);
         self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
-        let mut page =
+        let page =
             self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
-        if page.next.is_none() {
-            let warning = cancel_copies::send(&self.timers, &target).await.map_err(rejected)?;
+        let next = self.hand_off(page, to, &target).await?;
+        if next.is_none() {
+            // Only now, because a cancel may have come before the withdrawal of the last page.
+            let copied = cancel_copies::send(&self.timers, &target).await;
+            let warning =
+                copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             self.unreported.warning = self.unreported.warning.take().or(warning);
         }
+        Ok(next)
+    }
+
+    /// Returns where the next page starts.
+    async fn hand_off(
+        &mut self,
+        mut page: MessagePage,
+        to: &EvacuationTarget,
+        target: &TargetClient,
+    ) -> Result<Option<Place>, TransferError> {
         // An unreadable message is parked here at its due time.
         page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
         for (_, held) in &page.messages {
             let change = self.timers.store.begin_change(&held.hold.lane);
             change.map(drop).map_err(TransferError::JournalUnavailable)?;
         }
-        let Some(handoff) = self.begin(page.messages, to, &target).await? else {
+        let Some(handoff) = self.begin(page.messages, to, target).await? else {
             return Ok(page.next);
         };
-        match self.send(&handoff, &target).await {
+        match self.send(&handoff, target).await {
             Ok(outcomes) => {
                 // Rejected messages get new records after the cursor and would be listed forever.
                 if outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
@@ -221,7 +232,9 @@ impl Evacuator {
                 self.settle(handoff, outcomes).await.map(|()| page.next)
             }
             // Only on the first attempt does this prove that the target has nothing.
-            Err(ClientError::NoEffect(err)) => self.close(handoff).await.and(Err(rejected(err))),
+            Err(ClientError::NoEffect(err)) => {
+                self.close(handoff).await.and(Err(rejection(to, &err)))
+            }
             Err(err) => Err(self.mark_in_doubt(handoff, &err.into())),
         }
     }
@@ -463,4 +476,8 @@ impl Evacuator {
         tracing::info!(transferred = self.unreported.moved, to = to.name, "evacuation complete");
         Ok(())
     }
+}
+
+fn rejection(to: &EvacuationTarget, err: &anyhow::Error) -> TransferError {
+    TransferError::Rejected { to: to.name.clone(), cause: format!("{err:#}") }
 }

@@ -243,7 +243,7 @@ impl Importer {
         let allow_topic_creation = self.topic_creation.for_source(source.store());
         let messages: Vec<_> = lines.iter().map(|(_, message)| message).collect();
         let evidence = cancelled::find(&self.timers.store, &messages).await?;
-        for (((position, ImportedMessage { mut hold, .. }), matches), evidence) in
+        for (((position, ImportedMessage { hold, .. }), matches), evidence) in
             lines.into_iter().zip(matches).zip(evidence)
         {
             if let Some(outcome) = known_outcome(&matches, evidence, source) {
@@ -255,10 +255,6 @@ impl Importer {
                 results[position].outcome = ImportOutcome::Refused(cause);
             } else {
                 allow_topic_creation(&hold);
-                if source.is_file() && hold.due_ms <= self.timers.now_ms() {
-                    // Its owner may have delivered it since the export.
-                    hold.set_maybe_sent();
-                }
                 let original_id = hold.original_id();
                 submitted.push((position, original_id, self.timers.store.submit_async(hold)));
             }
@@ -338,7 +334,7 @@ fn parse(
                 message.hold.set_original_id(
                     message.origins.iter().map(|it| it.id).find(|id| id.is_unique()),
                 );
-                if matches!(source, ImportSource::File { .. }) && message.hold.due_ms <= now_ms {
+                if source.is_file() && message.hold.due_ms <= now_ms {
                     // The proxy that exported it may have attempted it, before or after the export.
                     message.hold.set_maybe_sent();
                 }

@@ -108,7 +108,7 @@ impl TargetClient {
         match self.client.send(&request, REQUEST_TIMEOUT).await?.bytes() {
             Ok(_) => Ok(true),
             Err(problem) if problem.status() == StatusCode::NOT_FOUND => Ok(false),
-            Err(problem) => Err(problem).context("cannot copy the cancel records"),
+            Err(problem) => Err(problem.into()),
         }
     }
 

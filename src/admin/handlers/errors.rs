@@ -51,7 +51,9 @@ impl From<TransferError> for Problem {
             TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
                 StatusCode::CONFLICT
             }
-            TransferError::Rejected { .. } => StatusCode::BAD_GATEWAY,
+            TransferError::Rejected { .. } | TransferError::CancelsNotCopied(_) => {
+                StatusCode::BAD_GATEWAY
+            }
             TransferError::InDoubt { .. } => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, err)
