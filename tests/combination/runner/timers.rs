@@ -171,9 +171,15 @@ impl Runner<'_> {
     fn change(&mut self, id: MessageId, method: &str, body: &str, success: &str) -> String {
         let entry = &self.ledger.entries[id];
         let outcome = self.proxy.change(method, entry.sent.key(), body);
-        if entry.is_pending(self.ledger.clock.peak())
+        let clock = &self.ledger.clock;
+        // For all that a proxy knows, a killed process ran on its old clock until the next start.
+        let is_possible = outcome == "maybe"
+            && clock.was_set_back()
+            && !entry.is_pending(clock.peak() + super::TIMEOUT.as_millis() as i64);
+        if entry.is_pending(clock.peak())
             && outcome != success
             && outcome != "undecided"
+            && !is_possible
         {
             let details = format!("{method} of {entry}: pending, but reported as {outcome}");
             self.report.add(Violation::WrongResponse, details);
