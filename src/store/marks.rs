@@ -7,6 +7,7 @@
 //! 0x01 j {id}                      journal id; not indexed
 //! 0x01 s                           a delivery was attempted and its result is unknown
 //! 0x01 d {epoch ms}                the latest due time that it has had; not indexed
+//! 0x01 r                           imported from a backup, which may have undone a cancel
 //! 0x01 m {id}.{accepted}.{hash}    origin
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
@@ -32,6 +33,7 @@ pub(crate) enum Mark<'a> {
     OriginalId(TimerId),
     JournalId(TimerId),
     MaybeSent,
+    Restored,
     /// Set by a reschedule to an earlier time. An older export has a due time up to this one.
     LatestDue(EpochMs),
     Origin(Origin),
@@ -70,6 +72,7 @@ impl<'a> Mark<'a> {
             "i" => id().map(Self::OriginalId),
             "j" => id().map(Self::JournalId),
             "s" if value.is_empty() => Some(Self::MaybeSent),
+            "r" if value.is_empty() => Some(Self::Restored),
             "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
             "m" => {
                 let mut parts = value.split('.').map(number);
@@ -121,6 +124,7 @@ impl fmt::Display for Mark<'_> {
             Self::OriginalId(id) => write!(f, "{prefix}i{:x}", id.0),
             Self::JournalId(id) => write!(f, "{prefix}j{:x}", id.0),
             Self::MaybeSent => write!(f, "{prefix}s"),
+            Self::Restored => write!(f, "{prefix}r"),
             Self::LatestDue(due_ms) => write!(f, "{prefix}d{due_ms:x}"),
             Self::Origin(Origin { id, accepted_ms, key_hash, .. }) => {
                 write!(f, "{prefix}m{:x}.{accepted_ms:x}.{key_hash:x}", id.0)
@@ -214,6 +218,17 @@ impl Hold {
     pub(crate) fn set_maybe_sent(&mut self) {
         if !self.is_maybe_sent() {
             self.add_mark(&Mark::MaybeSent);
+        }
+    }
+
+    /// If so, an earlier cancel of the message must not drop it.
+    pub(crate) fn is_restored(&self) -> bool {
+        Mark::all(&self.keys).any(|mark| mark == Mark::Restored)
+    }
+
+    pub(crate) fn set_restored(&mut self) {
+        if !self.is_restored() {
+            self.add_mark(&Mark::Restored);
         }
     }
 

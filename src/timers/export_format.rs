@@ -127,9 +127,9 @@ pub(crate) fn read(
     account: Option<&ProxyAccount>,
     now_ms: EpochMs,
 ) -> Result<ImportedMessage, String> {
-    let (ExportEntry::Export(record) | ExportEntry::Backup(record)) =
-        ExportEntry::parse(line, now_ms)?
-    else {
+    let entry = ExportEntry::parse(line, now_ms)?;
+    let is_backup = matches!(entry, ExportEntry::Backup(_));
+    let (ExportEntry::Export(record) | ExportEntry::Backup(record)) = entry else {
         return Err("this is the last line of an export, not a message".to_owned());
     };
     let ExportRecord { mut send, due_ms: Some(due_ms), source: Some(source) } = record else {
@@ -157,6 +157,9 @@ pub(crate) fn read(
         marks.fold(hold.keys.to_vec(), |keys, mark| [&keys, &b" "[..], mark.as_bytes()].concat());
     hold.keys = keys.into();
     hold.set_journal_id(None);
+    if is_backup {
+        hold.set_restored();
+    }
     if hold.lane.broker_name() != hold.lane.broker {
         return Err("broker: not a broker name".to_owned());
     }
@@ -243,7 +246,9 @@ mod tests {
         let (mut line, mut backup) = (Vec::new(), Vec::new());
         write(&held, Some(&own), &mut line).unwrap();
         write_backup(&held, Some(&own), &mut backup).unwrap();
-        assert_eq!(read(&backup, Some(&own), NOW), read(&line, Some(&own), NOW));
+        let mut restored = read(&line, Some(&own), NOW).unwrap();
+        restored.hold.set_restored();
+        assert_eq!(read(&backup, Some(&own), NOW), Ok(restored));
         let backup = String::from_utf8(backup).unwrap();
         let line = String::from_utf8(line).unwrap();
         let read = |line: &str, own| read(line.as_bytes(), own, NOW).map(|one| one.hold.due_ms);

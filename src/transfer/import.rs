@@ -246,7 +246,7 @@ impl Importer {
         for (((position, ImportedMessage { hold, .. }), matches), evidence) in
             lines.into_iter().zip(matches).zip(evidence)
         {
-            if let Some(outcome) = known_outcome(&matches, evidence, source) {
+            if let Some(outcome) = known_outcome(&hold, &matches, evidence, source) {
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =

@@ -5,6 +5,7 @@ use super::dedup::DuplicateMatch;
 use super::import_source::ImportSource;
 use crate::api::transfer::ImportOutcome;
 use crate::remoting::message_id;
+use crate::store::Hold;
 use crate::timers::TimerState;
 
 /// The first in this order decides.
@@ -21,13 +22,21 @@ enum Rank {
 
 /// The outcome for a message that must not be held again; `None` if it is to be held.
 pub(super) fn known_outcome(
+    hold: &Hold,
     matches: &[DuplicateMatch],
     evidence: CancelEvidence,
     source: ImportSource,
 ) -> Option<ImportOutcome> {
     let of_matches = matches.iter().filter_map(|it| of_match(it, source));
     let ranked = of_matches.chain(of_evidence(evidence, source));
-    ranked.min_by_key(|(rank, _)| *rank).map(|(_, outcome)| outcome)
+    let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
+    if rank == Rank::Completed && hold.is_restored() && !source.is_file() {
+        // "Known" would make the source drop a message that an operator has brought back.
+        let cause = "it has completed here, and was then imported from a backup: cancel it at \
+                     the source, or evacuate it to another proxy";
+        return Some(ImportOutcome::Refused(cause.to_owned()));
+    }
+    Some(outcome)
 }
 
 fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, ImportOutcome)> {

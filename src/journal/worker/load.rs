@@ -125,13 +125,15 @@ impl Loader {
         let (mut page, mut cursor) = self.read_page(vec![MESSAGES]).await?;
         while !page.is_empty() {
             let holds = page.into_iter().filter_map(|record| match record {
-                Record::Hold(key, hold) => match cancelled.get(&key) {
-                    Some(completion) => {
-                        self.append_tombstone(key, hold, *completion);
-                        None
+                Record::Hold(key, hold) => {
+                    match cancelled.get(&key).filter(|_| !hold.is_restored()) {
+                        Some(completion) => {
+                            self.append_tombstone(key, hold, *completion);
+                            None
+                        }
+                        None => Some(self.localize(key, hold)),
                     }
-                    None => Some(self.localize(key, hold)),
-                },
+                }
                 _ => None,
             });
             let (stored, next) =

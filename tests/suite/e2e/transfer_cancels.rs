@@ -63,3 +63,26 @@ async fn an_overdue_import_may_have_been_delivered_by_its_former_owner() {
     }
     target.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_does_not_drop_a_message_that_was_restored_from_a_backup() {
+    let (broker, clock) = (ScriptedPeer::broker().await, TestClock::new());
+    let first = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    let second = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    hold_all(&mut first.client().await, vec![order(0, "close", HOUR)]).await;
+    let cancel = "/api/v1/timers?topic=Orders&to=2h";
+    let (_, preview) = first.http_json("DELETE", cancel, "").await;
+    let confirm = format!("{cancel}&confirm={}", preview["confirm"].as_str().unwrap());
+    let (_, result) = first.http_json("DELETE", &confirm, "").await;
+    let saved = first.dir().path().join("data").join(result["saved"].as_str().unwrap());
+    let backup = std::fs::read_to_string(saved).unwrap();
+    assert_eq!(import(&first, "", &backup).await, ["known"]);
+    assert_eq!(import(&second, "", &backup).await, ["held"]);
+    let evacuate = format!("/api/v1/evacuate?to={}", first.app.admin);
+    let (_, result) = second.http("POST", &evacuate, "").await;
+    assert!(result.contains("imported from a backup"), "{result}");
+    clock.set(START + i64::from(HOUR));
+    second.delivered(1).await;
+    first.stop().await;
+    second.stop().await;
+}
