@@ -21,6 +21,8 @@ const END_OF_TIME_MS: i64 = FILLER_DELAY_MS + HOUR;
 
 impl Runner<'_> {
     pub(super) fn timeout(&mut self, step: Step) {
+        // The workload signs as the publisher, so `--acl probe` may have verified that key.
+        self.conditions.publisher_seen = true;
         let endpoint = Endpoint::of(&self.proxy.process);
         self.timeouts.step(&Target { number: 0, endpoint, clock: &self.ledger.clock }, step);
     }
