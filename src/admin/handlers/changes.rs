@@ -17,7 +17,7 @@ use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
 use crate::api::overrides::OptionalTopicQuery;
-use crate::api::problem::Problem;
+use crate::api::problem::{Preview, Problem};
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
@@ -26,6 +26,8 @@ use crate::store::Filter;
 use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerError, check_count};
 
 const MAX_NAMES: usize = 100_000;
+/// Part of the token of a preview that some peer has missed. No proxy confirms it.
+const MISSING_TOKEN: &str = "0000000000000000";
 
 pub(crate) async fn cancel_one(
     State(api): Api,
@@ -208,6 +210,10 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
         && all.bodies.iter().all(|(_, it)| it.results.is_empty())
     {
+        if !all.unanswered.is_empty() {
+            let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
+            all.errors.push((String::new(), missing.into()));
+        }
         let mut problem = all.into_problem();
         if query.confirm.is_some() && problem.is_preview() {
             problem.detail.insert_str(0, "the token has expired or is for another request; ");

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rocketmq_timer_proxy::config::Config;
+use rocketmq_timer_proxy::config::{Config, Settings};
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
 use super::harness::{Proxy, START, TestClock, body_of, hold_all, namesrv_for, until};
+use super::peers::until_peers_respond;
 use super::timer_api::{outcomes, run_cli};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, Reply, ScriptedPeer, without_acl};
@@ -208,6 +209,35 @@ async fn a_request_that_reaches_its_limit_is_incomplete() {
     }
     other.stop().await;
     owner.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_range_is_incomplete_if_a_peer_missed_its_preview() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    // No other test uses this address, so it can be in the peer list before its proxy starts.
+    let address = "127.31.7.51:9878";
+    let start = async |change: &(dyn Fn(&mut Settings) + Sync)| {
+        let dir = Arc::new(tempfile::tempdir().unwrap());
+        let servers = vec![namesrv.address()];
+        let mut proxy = Proxy::with_settings(dir, servers, TestClock::new(), change).await;
+        proxy.ready().await;
+        hold_all(&mut proxy.client().await, vec![delayed("", 0, MINUTE)]).await;
+        proxy
+    };
+    let proxy = start(&|it| it.peers = vec![address.to_owned()]).await;
+    let range = "/api/v1/timers?topic=Orders&to=2h";
+    let (_, preview) = proxy.http_json("DELETE", range, "").await;
+    assert_eq!(preview["count"], 1, "{preview}");
+
+    let peer = start(&|it| it.config.admin = address.parse().unwrap()).await;
+    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+    let response = until_peers_respond(&proxy, "DELETE", &confirm, "").await;
+    assert_eq!(outcomes(&response), ["never"]);
+    assert_eq!(response["complete"], false, "{response}");
+    peer.pending(1).await;
+    proxy.stop().await;
+    peer.stop().await;
 }
 
 fn far_files(dir: &TempDir, extension: &str) -> Vec<PathBuf> {
