@@ -78,7 +78,7 @@ pub(crate) struct TimerSettings {
     pub(crate) backup_dir: PathBuf,
     /// Seals the exported messages that the proxy signs.
     pub(crate) account: Option<Arc<ProxyAccount>>,
-    /// The topics that were paused when the previous process ended, and since when.
+    /// For each topic that is still paused, the latest due time that this proxy may have attempted.
     pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
     pub(crate) attempts: Arc<AttemptBound>,
 }
@@ -122,9 +122,9 @@ impl TimerService {
 
     /// Whether an earlier process may have delivered this record and died before logging that.
     pub(crate) fn maybe_sent_before_start(&self, lsn: Lsn, hold: &Hold) -> bool {
-        let paused_ms = || self.settings.paused_at_start.get(&text(&hold.lane.topic));
+        let stopped_ms = || self.settings.paused_at_start.get(&text(&hold.lane.topic));
         self.settings.attempts.before_start_ms(lsn).is_some_and(|until_ms| hold.due_ms <= until_ms)
-            && paused_ms().is_none_or(|since_ms| hold.due_ms <= *since_ms)
+            && stopped_ms().is_none_or(|stopped_ms| hold.due_ms <= *stopped_ms)
     }
 
     /// Fails instead of returning only the newest matches.

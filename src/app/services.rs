@@ -42,7 +42,7 @@ impl SharedServices {
             backup_dir: data_dir.join("cancelled"),
             account: credentials.acl.account.clone(),
             // A pause may have expired while the clock was further ahead.
-            paused_at_start: overrides.current().pruned(attempts.recent_ms()).stopped_ms,
+            paused_at_start: overrides.current().pruned(attempts.latest_ms()).stopped_ms,
             attempts,
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));

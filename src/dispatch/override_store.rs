@@ -99,9 +99,13 @@ impl OverrideStore {
 
     async fn apply(&self, change: impl FnOnce(&mut Overrides)) -> io::Result<()> {
         let _permit = self.write_lock.acquire().await.map_err(io::Error::other)?;
-        let mut overrides = self.current();
+        let previous = self.current();
+        let mut overrides = previous.clone();
         change(&mut overrides);
         let mut overrides = overrides.pruned(self.now_ms());
+        // A pause may expire before the dispatcher has the one that replaces it.
+        let Overrides { stopped_ms, paused, .. } = &mut overrides;
+        stopped_ms.retain(|topic, _| previous.paused.get(topic) == paused.get(topic));
         if overrides.entry_count() > MAX_ENTRIES {
             return Err(io::Error::other(format!(
                 "too many overrides: at most {MAX_ENTRIES} may be active or removed within 30 \
@@ -117,9 +121,11 @@ impl OverrideStore {
         let Some(controls) = self.controls.get() else { return Ok(()) };
         controls.set_overrides(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {
-            // The clock may have been further ahead.
-            let stopped_ms = self.attempts.latest_ms();
+            // The clock may have been further ahead, even beyond the end of the previous pause.
+            let latest_ms = self.attempts.latest_ms();
+            let uninterrupted = previous.pruned(latest_ms).stopped_ms;
             for topic in overrides.paused.keys() {
+                let stopped_ms = uninterrupted.get(topic).copied().unwrap_or(latest_ms);
                 overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.

@@ -176,6 +176,49 @@ async fn a_restart_with_the_clock_set_back_does_not_forget_an_attempt() {
     }
 }
 
+async fn pause_orders(proxy: &Proxy, duration: &str) {
+    let body = format!(r#"{{"for": "{duration}"}}"#);
+    assert_eq!(proxy.http("PUT", "/api/v1/pauses?topic=Orders", &body).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pause_that_expired_while_the_clock_was_ahead_does_not_hide_an_attempt() {
+    let cluster = Unconfirming::start().await;
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    hold_all(&mut proxy.client().await, vec![delayed("attempted", 0, 2 * MINUTE)]).await;
+    pause_orders(&proxy, "1m").await;
+    cluster.clock.advance(2 * MINUTE);
+    until("the attempt", || cluster.received().contains("attempted")).await;
+    let crashed = copy_of(&cluster.dir);
+    cluster.clock.set(START);
+    cluster.fail_attempts(&proxy).await;
+    pause_orders(&proxy, "2h").await;
+    proxy.stop().await;
+
+    let mut results = Vec::new();
+    for dir in [&crashed, &cluster.dir] {
+        cluster.proxy_in(dir).await.stop().await;
+        let proxy = cluster.proxy_in(dir).await;
+        results.extend(cancel_all(&proxy, &["attempted".into()]).await);
+        proxy.stop().await;
+    }
+    assert_eq!(results, ["maybe", "maybe"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_extended_pause_still_rules_out_an_attempt() {
+    let cluster = Unconfirming::start().await;
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    hold_all(&mut proxy.client().await, vec![delayed("waiting", 0, MINUTE)]).await;
+    pause_orders(&proxy, "1h").await;
+    cluster.clock.advance(2 * MINUTE);
+    pause_orders(&proxy, "2h").await;
+    proxy.stop().await;
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    assert_eq!(cancel_all(&proxy, &["waiting".into()]).await, ["never"]);
+    proxy.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_reaches_its_limit_is_incomplete() {
     let broker = ScriptedPeer::broker().await;
