@@ -122,6 +122,9 @@ impl TimerService {
 
     /// Whether an earlier process may have delivered this record and died before logging that.
     pub(crate) fn maybe_sent_before_start(&self, lsn: Lsn, hold: &Hold) -> bool {
+        if self.settings.attempts.may_be_unrecorded(lsn, hold) {
+            return true;
+        }
         let stopped_ms = || self.settings.paused_at_start.get(&text(&hold.lane.topic));
         self.settings.attempts.before_start_ms(lsn).is_some_and(|until_ms| hold.due_ms <= until_ms)
             && stopped_ms().is_none_or(|stopped_ms| hold.due_ms <= *stopped_ms)

@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::disk::filesystem_type::FilesystemType;
-use crate::dispatch::attempt_bound::{AttemptBound, clock_setback};
+use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{OpenError, Opening, Options, Store};
@@ -28,13 +28,13 @@ pub(super) fn open_store(
     options.history = config.history;
     options.scrub_rate = config.scrub_rate;
     let is_new = !config.data_dir.join("FORMAT").exists();
-    let setback = clock_setback(&config.data_dir);
+    let lead_ms = last_write_lead_ms(&config.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &config.data_dir))?;
     log_location(&config.data_dir, is_new);
     let store = opening.store.clone();
-    let attempts = AttemptBound::load(&config.data_dir, setback, store, Arc::clone(clock));
+    let attempts = AttemptBound::load(&config.data_dir, lead_ms, store, Arc::clone(clock));
     Ok((opening, Arc::new(attempts)))
 }
 

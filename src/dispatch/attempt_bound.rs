@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-pub(crate) use self::state_file::clock_setback;
-use self::state_file::{Period, Running, State};
+pub(crate) use self::state_file::last_write_lead_ms;
+use self::state_file::{NEAR_RANGE_MS, Period, Running, State};
 use crate::clock::{Clock, EpochMs, since_boot};
-use crate::store::{Lsn, Store};
+use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,6 +37,8 @@ pub(crate) struct AttemptBound {
     store: Store,
     /// The bounds of earlier processes, oldest first.
     earlier: Vec<Period>,
+    /// The estimate for the processes that ran without the file.
+    unrecorded: Option<Period>,
     /// The latest wall time at which this process may have started an attempt.
     reached_ms: AtomicI64,
     /// The file covers wall times up to the time since boot plus this.
@@ -47,16 +49,18 @@ pub(crate) struct AttemptBound {
 }
 
 impl AttemptBound {
-    /// `setback` is the result of [`clock_setback`] from before the store was opened.
+    /// `lead_ms` is the result of [`last_write_lead_ms`] from before the store was opened.
     pub(crate) fn load(
         data_dir: &Path,
-        setback: Option<Duration>,
+        lead_ms: Option<i64>,
         store: Store,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let file = state_file::path(data_dir);
+        let state = State::read(&file, clock.wall_ms(), lead_ms);
         Self {
-            earlier: State::read(&file, clock.wall_ms(), setback).into_periods(clock.wall_ms()),
+            unrecorded: state.unrecorded,
+            earlier: state.into_periods(clock.wall_ms()),
             file,
             clock,
             store,
@@ -69,8 +73,18 @@ impl AttemptBound {
 
     /// The latest wall time at which an earlier process may have attempted this record.
     pub(crate) fn before_start_ms(&self, lsn: Lsn) -> Option<EpochMs> {
-        let has_record = |period: &Period| period.log_end.is_none_or(|end| lsn.0 < end);
-        self.periods().filter(has_record).map(|period| period.until_ms).max()
+        self.periods().filter(|period| period.has(lsn)).map(|period| period.until_ms).max()
+    }
+
+    /// Whether a process that left no bound may have attempted this record.
+    pub(crate) fn may_be_unrecorded(&self, lsn: Lsn, hold: &Hold) -> bool {
+        let Some(period) = self.unrecorded().filter(|period| period.has(lsn)) else { return false };
+        if !self.store.predates_cancel_records(TimerId(lsn.0)) {
+            // This release has written the record, so the file was lost.
+            return true;
+        }
+        // A write after the clock went back has replaced the file's time, but not the record's.
+        hold.due_ms <= period.until_ms.max(hold.accepted_ms.saturating_add(NEAR_RANGE_MS))
     }
 
     /// The current time, or the latest attempt of any process if that is later.
@@ -86,6 +100,15 @@ impl AttemptBound {
 
     /// Keeps the file up to date.
     pub(crate) async fn run(self: Arc<Self>) {
+        // Until the file has the end of the log, the earlier bounds apply to new records too.
+        let after_recovery = async {
+            self.store.wait_recovered().await;
+            self.write_requested.notify_one();
+        };
+        tokio::join!(after_recovery, self.write_repeatedly());
+    }
+
+    async fn write_repeatedly(self: &Arc<Self>) {
         let mut is_failing = false;
         loop {
             let result = self.write(false).await;
@@ -107,8 +130,16 @@ impl AttemptBound {
     }
 
     fn periods(&self) -> impl Iterator<Item = Period> {
-        let recovered_end = self.store.recovered_end().map(|end| end.0);
-        self.earlier.iter().map(move |it| Period { log_end: it.log_end.or(recovered_end), ..*it })
+        self.earlier.iter().map(|period| self.with_end(*period))
+    }
+
+    fn unrecorded(&self) -> Option<Period> {
+        self.unrecorded.map(|period| self.with_end(period))
+    }
+
+    fn with_end(&self, period: Period) -> Period {
+        let log_end = period.log_end.or_else(|| self.store.recovered_end().map(|end| end.0));
+        Period { log_end, ..period }
     }
 
     async fn write(self: &Arc<Self>, is_last: bool) -> std::io::Result<()> {
@@ -130,7 +161,8 @@ impl AttemptBound {
         let reached_ms = self.reached_ms.load(SeqCst);
         let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
         let running = Some(running).filter(|_| !is_last);
-        State { earlier: self.periods().collect(), reached_ms, running }.write(&self.file)?;
+        let earlier = self.periods().collect();
+        State { earlier, reached_ms, running, unrecorded: self.unrecorded() }.write(&self.file)?;
         self.recorded_offset_ms.store(offset_ms, SeqCst);
         Ok(())
     }

@@ -5,21 +5,23 @@
 use std::fs::{OpenOptions, read_dir, read_to_string};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
 use super::since_boot_ms;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::disk::{Disk, json_file};
+use crate::store::Lsn;
 
 const FILE_BYTES: usize = 512;
 /// As many as fit. More than one remains only while the clock is behind an earlier bound.
-const MAX_PERIODS: usize = 4;
-/// An estimate of how long a process without this file has run after its last write.
-const UNRECORDED_RUN_TIME: Duration = Duration::from_secs(15 * 60);
+const MAX_PERIODS: usize = 3;
+/// How far ahead the near boundary can be. A message is attempted only after it has become near,
+/// and that takes a write: of its record, or of its slot's index.
+pub(super) const NEAR_RANGE_MS: i64 = 15 * 60_000;
 /// File times on a network disk come from another clock.
-const FILE_TIME_TOLERANCE: Duration = Duration::from_secs(1);
+const FILE_TIME_TOLERANCE_MS: i64 = 1_000;
 
 /// No record before `log_end` was attempted after `until_ms` by the processes of this period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +45,8 @@ pub(super) struct State {
     pub(super) earlier: Vec<Period>,
     pub(super) reached_ms: EpochMs,
     pub(super) running: Option<Running>,
+    /// The processes that ran before the file existed. Their bound is an estimate.
+    pub(super) unrecorded: Option<Period>,
 }
 
 pub(super) fn path(data_dir: &Path) -> PathBuf {
@@ -50,21 +54,27 @@ pub(super) fn path(data_dir: &Path) -> PathBuf {
 }
 
 /// For a directory without the file, such as one of an earlier release: how far its newest file is
-/// ahead of the clock.
-pub(crate) fn clock_setback(data_dir: &Path) -> Option<Duration> {
-    if path(data_dir).exists() {
+/// ahead of the clock. That is negative unless the clock has been set back. `None` for a new one.
+pub(crate) fn last_write_lead_ms(data_dir: &Path) -> Option<i64> {
+    if path(data_dir).exists() || !data_dir.join("timerlog").exists() {
         return None;
     }
     let folders = ["", "timerlog", "far", "history"].map(|name| read_dir(data_dir.join(name)));
     let files = folders.into_iter().flatten().flatten().flatten();
     let newest = files.filter_map(|file| file.metadata().ok()?.modified().ok()).max()?;
-    let now = Duration::from_millis(SystemClock::new().wall_ms().try_into().ok()?);
-    newest.duration_since(UNIX_EPOCH + now).ok().filter(|ahead| *ahead > FILE_TIME_TOLERANCE)
+    let newest_ms = i64::try_from(newest.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()?;
+    Some(newest_ms.saturating_sub(SystemClock::new().wall_ms()))
 }
 
 fn boot_id() -> Option<String> {
     let id = read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().chars().take(36).collect())
+}
+
+impl Period {
+    pub(super) fn has(&self, lsn: Lsn) -> bool {
+        self.log_end.is_none_or(|end| lsn.0 < end)
+    }
 }
 
 impl Running {
@@ -82,24 +92,26 @@ impl Running {
 }
 
 impl State {
-    pub(super) fn read(file: &Path, now_ms: EpochMs, setback: Option<Duration>) -> Self {
-        let reached_ms = match json_file::try_read(file) {
+    pub(super) fn read(file: &Path, now_ms: EpochMs, lead_ms: Option<i64>) -> Self {
+        let (reached_ms, unrecorded) = match json_file::try_read(file) {
             Ok(Some(state)) => return state,
             Ok(None) => {
-                let ahead = setback.map_or(Duration::ZERO, |it| it + UNRECORDED_RUN_TIME);
-                now_ms.saturating_add(ahead.as_millis().try_into().unwrap_or(i64::MAX))
+                let until_ms = lead_ms.map(|ms| now_ms.saturating_add(ms + NEAR_RANGE_MS));
+                let is_set_back = lead_ms > Some(FILE_TIME_TOLERANCE_MS);
+                let reached_ms = until_ms.filter(|_| is_set_back).unwrap_or(now_ms);
+                (reached_ms, until_ms.map(|until_ms| Period { log_end: None, until_ms }))
             }
             Err(err) => {
                 tracing::error!(%err, "a cancel of a message that is held now will report `maybe`");
-                EpochMs::MAX
+                (EpochMs::MAX, None)
             }
         };
-        Self { earlier: Vec::new(), reached_ms, running: None }
+        Self { earlier: Vec::new(), reached_ms, running: None, unrecorded }
     }
 
     /// The bounds of all processes so far, oldest first.
     pub(super) fn into_periods(self, now_ms: EpochMs) -> Vec<Period> {
-        let Self { earlier: mut periods, reached_ms, running } = self;
+        let Self { earlier: mut periods, reached_ms, running, .. } = self;
         // A release that does not write the file may have run until now.
         let until_ms = running.map_or(now_ms, |it| it.until_ms()).max(reached_ms).max(now_ms);
         periods.retain(|period| period.until_ms > until_ms);
@@ -140,7 +152,8 @@ mod tests {
     }
 
     fn crashed(running: Running) -> State {
-        State { earlier: Vec::new(), reached_ms: EpochMs::MIN, running: Some(running) }
+        let running = Some(running);
+        State { earlier: Vec::new(), reached_ms: EpochMs::MIN, running, unrecorded: None }
     }
 
     #[test]
@@ -164,8 +177,8 @@ mod tests {
     fn an_earlier_bound_remains_for_its_records_until_the_clock_passes_it() {
         let period = |(end, ahead_ms)| Period { log_end: Some(end), until_ms: NOW + ahead_ms };
         let earlier = [(10, 50), (20, 40), (30, 30), (40, 20), (50, 5)].map(period).into();
-        let state = State { earlier, reached_ms: NOW + 10, running: None };
-        assert_eq!(bounds(state), [(Some(20), 50), (Some(30), 30), (Some(40), 20), (None, 10)]);
+        let state = State { earlier, reached_ms: NOW + 10, running: None, unrecorded: None };
+        assert_eq!(bounds(state), [(Some(30), 50), (Some(40), 20), (None, 10)]);
     }
 
     #[test]
@@ -175,7 +188,8 @@ mod tests {
         let period = Period { log_end: Some(u64::MAX), until_ms: EpochMs::MAX };
         for reached_ms in [EpochMs::MIN, 7] {
             let running = Some(Running::new(i64::MAX, i64::MIN, i64::MIN));
-            State { earlier: vec![period; MAX_PERIODS], reached_ms, running }.write(&file).unwrap();
+            let earlier = vec![period; MAX_PERIODS];
+            State { earlier, reached_ms, running, unrecorded: Some(period) }.write(&file).unwrap();
             assert_eq!(file.metadata().unwrap().len(), FILE_BYTES as u64);
             assert_eq!(State::read(&file, NOW, None).reached_ms, reached_ms);
         }
@@ -184,14 +198,23 @@ mod tests {
     }
 
     #[test]
-    fn without_the_file_newer_files_reveal_a_clock_that_was_set_back() {
+    fn without_the_file_the_last_write_bounds_what_was_near() {
         let dir = tempfile::tempdir().unwrap();
-        let format = std::fs::File::create(dir.path().join("FORMAT")).unwrap();
-        let ahead_ms =
-            || State::read(&path(dir.path()), NOW, clock_setback(dir.path())).reached_ms - NOW;
-        assert_eq!(ahead_ms(), 0);
-        let written = format.metadata().unwrap().modified().unwrap();
-        format.set_modified(written + Duration::from_secs(3_600)).unwrap();
-        assert!((HOUR..=HOUR + HOUR / 4 + 1).contains(&ahead_ms()), "{}", ahead_ms());
+        assert_eq!(last_write_lead_ms(dir.path()), None);
+        std::fs::create_dir(dir.path().join("timerlog")).unwrap();
+        let log = std::fs::File::open(dir.path().join("timerlog")).unwrap();
+        let written = log.metadata().unwrap().modified().unwrap();
+        let minute = std::time::Duration::from_secs(60);
+        for (modified, reached, estimated) in [
+            (written - 60 * minute, 0, -45),
+            (written - 5 * minute, 0, 10),
+            (written + 60 * minute, 75, 75),
+        ] {
+            log.set_modified(modified).unwrap();
+            let state = State::read(&path(dir.path()), NOW, last_write_lead_ms(dir.path()));
+            let minutes = |at_ms: EpochMs| (at_ms - NOW + 30_000).div_euclid(60_000);
+            assert_eq!(minutes(state.reached_ms), reached);
+            assert_eq!(minutes(state.unrecorded.unwrap().until_ms), estimated);
+        }
     }
 }

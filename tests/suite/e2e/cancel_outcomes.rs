@@ -176,6 +176,21 @@ async fn a_restart_with_the_clock_set_back_does_not_forget_an_attempt() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_attempt_bound_does_not_rule_out_an_attempt() {
+    let cluster = Unconfirming::start().await;
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    hold_all(&mut proxy.client().await, vec![delayed("old", 0, 60 * MINUTE)]).await;
+    proxy.stop().await;
+    std::fs::remove_file(cluster.dir.path().join("data/attempts.json")).unwrap();
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    hold_all(&mut proxy.client().await, vec![delayed("new", 0, MINUTE)]).await;
+    proxy.stop().await;
+    let proxy = cluster.proxy_in(&cluster.dir).await;
+    assert_eq!(cancel_all(&proxy, &["old", "new"].map(str::to_owned)).await, ["maybe", "never"]);
+    proxy.stop().await;
+}
+
 async fn pause_orders(proxy: &Proxy, duration: &str) {
     let body = format!(r#"{{"for": "{duration}"}}"#);
     assert_eq!(proxy.http("PUT", "/api/v1/pauses?topic=Orders", &body).await.0, 200);
