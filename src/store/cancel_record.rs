@@ -17,8 +17,10 @@ use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 48;
 
-/// Brokers stop checking a transaction back after about 15 minutes.
-pub(super) const CHECK_BACK_WINDOW_MS: i64 = 3_600_000;
+/// How long the two records of a transaction are kept. A broker stops checking back after about 15
+/// minutes, but one that was down does so until it deletes the half message, by default after 72
+/// hours. The records are in different files, so either may be lost.
+pub(super) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
@@ -92,15 +94,17 @@ impl CancelRecord {
 
     /// For a message that a commit has held. A check-back searches for the marks that have no
     /// suffix, so the last of those is enough.
-    pub(super) fn of_transaction(message: KeyFields<'_>, now_ms: EpochMs) -> Option<Self> {
+    pub(super) fn of_transaction(message: KeyFields<'_>, now_ms: EpochMs) -> Option<[Self; 2]> {
         let is_plain = |mark: &Mark<'_>| match mark {
             Mark::Transaction(text) => !text.contains(['.', '@']),
             _ => false,
         };
         let mark = Mark::all(message.keys).filter(is_plain).last()?;
         let key = transaction_key(message.topic, &mark.to_string());
-        let until_ms = now_ms.saturating_add(CHECK_BACK_WINDOW_MS);
-        Some(Self { key, ..Self::without_key(until_ms, CancelCause::Transaction) })
+        Some(CHECK_BACK_WINDOWS_MS.map(|window_ms| {
+            let until_ms = now_ms.saturating_add(window_ms);
+            Self { key, ..Self::without_key(until_ms, CancelCause::Transaction) }
+        }))
     }
 
     pub(crate) fn forgotten(until_ms: EpochMs) -> Self {

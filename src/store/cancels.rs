@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::cancel_record::{CHECK_BACK_WINDOW_MS, CancelCause, CancelRecord, transaction_key};
+use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, transaction_key};
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
@@ -13,6 +13,9 @@ use super::message_key::MessageKey;
 use super::query::{Finder, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
 use crate::clock::EpochMs;
+
+/// How far a producer's clock may be ahead, or the proxy's may have been set back.
+const CLOCK_MARGIN_MS: i64 = 3_600_000;
 
 /// The result of a search by key.
 #[derive(Debug, Default)]
@@ -47,21 +50,32 @@ impl Store {
         Ok(CancelMatches { by_key, horizon })
     }
 
-    /// Whether a message with one of these transaction marks was cancelled or transferred in the
-    /// last two hours. Reads the cancel files of the hours around the current time.
+    /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
+    /// the cancel files that would say so are missing or corrupt. Usually reads only the files of
+    /// the next two hours.
     pub(crate) async fn has_withdrawn_transaction(
         &self,
         topic: &[u8],
         marks: &[String],
-    ) -> Result<bool, LookupError> {
-        let keys: Vec<_> = marks.iter().map(|mark| transaction_key(topic, mark)).collect();
-        let is_wanted = move |record: &CancelRecord| {
-            record.cause == CancelCause::Transaction && keys.contains(&record.key)
-        };
-        // The margin is for a clock that has been set back.
-        let until_ms = self.shared.history.now_ms().saturating_add(2 * CHECK_BACK_WINDOW_MS);
-        let (records, _) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
-        Ok(!records.is_empty())
+        born_ms: EpochMs,
+    ) -> Result<Option<bool>, LookupError> {
+        let now_ms = self.shared.history.now_ms();
+        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        // The earliest withdrawal whose record must still exist.
+        let earliest_ms = born_ms.min(now_ms).saturating_sub(CLOCK_MARGIN_MS);
+        let earliest_ms = earliest_ms.max(now_ms.saturating_sub(longest_ms));
+        for window_ms in CHECK_BACK_WINDOWS_MS {
+            let keys: Vec<_> = marks.iter().map(|mark| transaction_key(topic, mark)).collect();
+            let is_wanted = move |record: &CancelRecord| {
+                record.cause == CancelCause::Transaction && keys.contains(&record.key)
+            };
+            let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
+            let (records, horizon) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
+            if !records.is_empty() || horizon.own_ms <= earliest_ms.saturating_add(window_ms) {
+                return Ok(Some(!records.is_empty()));
+            }
+        }
+        Ok(None)
     }
 
     /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current

@@ -33,7 +33,7 @@ impl Store {
         let transaction = CancelRecord::of_transaction(message, shared.history.now_ms());
         Removal {
             identity: Identity::of(held),
-            cancels: transaction.into_iter().chain(cancels).collect(),
+            cancels: transaction.into_iter().flatten().chain(cancels).collect(),
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
             journal: shared.replicator.clone().map(|it| (it, hold.lane.clone())),

@@ -14,6 +14,7 @@ mod end_half;
 mod fetch_half;
 mod locks;
 mod pending_retries;
+mod withdrawn;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -365,13 +366,8 @@ impl LocalRequests {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
-        if is_check_back(request) {
-            // The record and the history of a cancelled message may both be gone.
-            let found =
-                self.parts.store.has_withdrawn_transaction(real_topic(half), &marks.searched);
-            if found.await.map_err(CommitError::retry)? {
-                return Ok(Some(Holding::Here(None)));
-            }
+        if is_check_back(request) && self.was_withdrawn(half, &marks).await? {
+            return Ok(Some(Holding::Here(None)));
         }
         if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));

@@ -1,0 +1,40 @@
+//! Decides whether a check-back is for a message that was held and then cancelled or transferred.
+//! Its record and its history may both be gone.
+
+use super::{CommitError, real_topic};
+use crate::intercept::transaction_marks::TransactionMarks;
+use crate::remoting::broker_message::BrokerMessage;
+use crate::session::local_requests::LocalRequests;
+
+/// How long a commit waits for an operator to restore the cancel files. Without a limit, the broker
+/// would eventually delete the half message of a committed transaction.
+const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
+
+impl LocalRequests {
+    pub(super) async fn was_withdrawn(
+        &self,
+        half: &BrokerMessage,
+        marks: &TransactionMarks,
+    ) -> Result<bool, CommitError> {
+        let store = &self.parts.store;
+        let found =
+            store.has_withdrawn_transaction(real_topic(half), &marks.searched, half.born_ms);
+        if let Some(is_withdrawn) = found.await.map_err(CommitError::retry)? {
+            return Ok(is_withdrawn);
+        }
+        // A broker stores the half message again when it checks back.
+        if self.now_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
+            return Err(CommitError::retry(
+                "the message may have been cancelled, but cancel files are missing or corrupt; \
+                 run verify and restore them",
+            ));
+        }
+        tracing::error!(
+            topic = %real_topic(half).escape_ascii(),
+            half.born_ms,
+            "completing a commit although its message may have been cancelled: cancel files are \
+             still missing or corrupt"
+        );
+        Ok(false)
+    }
+}
