@@ -2,15 +2,23 @@
 //!
 //! A unique key is not unique: a retry repeats it, but so does an application that sends the same
 //! message again, or reuses its object for another one. Only a send with the same content counts as
-//! a retry, and only with the same due time, or with the same delay shortly afterwards.
+//! a retry, and only with the same due time, or with the same delay shortly afterwards. A message
+//! that can neither be shown to be a copy nor ruled out is left alone, and limits the outcome.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::changes::{MessageResult, Outcome};
+use super::is_default;
+
 /// How long a client may keep retrying one send.
 const RETRY_WINDOW_MS: i64 = 120_000;
+/// An application computes an absolute time a little before its client sets the born time. So the
+/// delays of a retry differ by up to this much, and by up to this fraction of the time between them.
+const MAX_DELAY_ERROR_MS: u64 = 1_000;
+const DELAY_ERROR_DIVISOR: u64 = 10;
 
 /// What a message has in common with its copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -35,6 +43,12 @@ pub(crate) struct SendIdentity {
     /// The delay level, which identifies the delay without the broker's table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<String>,
+    /// Whether the producer gave a due time instead of a delay.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_absolute: bool,
+    /// When it was sent, by the producer's clock. The history and earlier releases do not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) born_ms: Option<i64>,
     /// The due time that this request gave the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) new_due_ms: Option<i64>,
@@ -75,27 +89,96 @@ impl SendIdentity {
         self.id == other.id && self.accepted_ms == other.accepted_ms
     }
 
-    /// Whether both come from the same send, in either order.
+    /// Whether both come from the same send, in either order, as far as their content is known.
     pub(crate) fn is_same_send(&self, other: &Self) -> bool {
-        if self.key_hash.is_none() || self.key_hash != other.key_hash || self.topic != other.topic {
+        if !self.is_alike(other) {
             return false;
         }
-        if self.content_hash.zip(other.content_hash).is_some_and(|(own, other)| own != other) {
-            return false;
-        }
-        let later_ms = other.accepted_ms.saturating_sub(self.accepted_ms);
-        let is_in_window = later_ms.saturating_abs() <= RETRY_WINDOW_MS;
+        let is_in_window = self.is_accepted_near(other);
         if self.level.is_some() && other.level.is_some() {
             return self.level == other.level && is_in_window;
         }
-        let is_retry = |own_ms: i64, other_ms: i64| {
-            own_ms == other_ms || (is_in_window && other_ms.saturating_sub(own_ms) == later_ms)
+        let later_ms = other.accepted_ms.saturating_sub(self.accepted_ms);
+        let is_retry = |due_later_ms: i64| {
+            let has_same_delay = due_later_ms == later_ms || self.is_recomputed(other, due_later_ms);
+            due_later_ms == 0 || (is_in_window && has_same_delay)
         };
-        match self.sent_due_ms.zip(other.sent_due_ms) {
-            Some((own_ms, other_ms)) => is_retry(own_ms, other_ms),
-            None => self.due_times().any(|own_ms| other.due_times().any(|it| is_retry(own_ms, it))),
+        self.has_due_difference(other, is_retry)
+    }
+
+    /// Like [`Self::is_same_send`], but also true if only an unknown born time could tell.
+    pub(crate) fn may_be_same_send(&self, other: &Self) -> bool {
+        let lacks_born_time = |known: &Self, unknown: &Self| {
+            let may_be_absolute = unknown.is_absolute || unknown.sent_due_ms.is_none();
+            known.is_absolute && may_be_absolute && unknown.born_ms.is_none()
+        };
+        let is_open = lacks_born_time(self, other) || lacks_born_time(other, self);
+        self.is_same_send(other)
+            || (is_open
+                && self.is_alike(other)
+                && self.is_accepted_near(other)
+                && self.has_due_difference(other, is_within_retry_window))
+    }
+
+    /// Whether a change of one may be applied to the other.
+    pub(crate) fn is_proven_copy(&self, other: &Self) -> bool {
+        self.is_same_send(other)
+    }
+
+    /// What the result of `other`, which [`Self::may_be_same_send`], means for this message.
+    pub(crate) fn result_of_copy(&self, other: &Self, own: MessageResult) -> Option<MessageResult> {
+        let cause = || format!("{} may be a copy from a retried send", own.id);
+        match own.outcome {
+            Outcome::Undecided if !self.is_proven_copy(other) => {
+                let why = format!("{}, and was left alone; if it is one, change it too", cause());
+                Some(MessageResult { why: Some(why), ..MessageResult::default() })
+            }
+            _ if self.is_same_send(other) => Some(own),
+            Outcome::Cancelled | Outcome::Rescheduled => None,
+            _ => Some(MessageResult {
+                outcome: Outcome::MaybeDelivered,
+                why: Some(cause()),
+                at: None,
+                delivered: None,
+                ..own
+            }),
         }
     }
+
+    fn is_alike(&self, other: &Self) -> bool {
+        self.key_hash.is_some()
+            && self.key_hash == other.key_hash
+            && self.topic == other.topic
+            && self.content_hash.zip(other.content_hash).is_none_or(|(own, other)| own == other)
+    }
+
+    fn is_accepted_near(&self, other: &Self) -> bool {
+        is_within_retry_window(other.accepted_ms.saturating_sub(self.accepted_ms))
+    }
+
+    /// Tests how much later `other` is due, or can have been when it was sent.
+    fn has_due_difference(&self, other: &Self, test: impl Fn(i64) -> bool) -> bool {
+        let test = |own_ms: i64, other_ms: i64| test(other_ms.saturating_sub(own_ms));
+        match self.sent_due_ms.zip(other.sent_due_ms) {
+            Some((own_ms, other_ms)) => test(own_ms, other_ms),
+            None => self.due_times().any(|own_ms| other.due_times().any(|it| test(own_ms, it))),
+        }
+    }
+
+    /// Whether the producer has computed both due times from its clock and the same delay.
+    fn is_recomputed(&self, other: &Self, due_later_ms: i64) -> bool {
+        let Some((own_ms, other_ms)) = self.born_ms.zip(other.born_ms) else { return false };
+        let born_later_ms = other_ms.saturating_sub(own_ms);
+        let tolerance_ms = born_later_ms.unsigned_abs().div_ceil(DELAY_ERROR_DIVISOR);
+        self.is_absolute
+            && other.is_absolute
+            && is_within_retry_window(due_later_ms)
+            && due_later_ms.abs_diff(born_later_ms) <= tolerance_ms.min(MAX_DELAY_ERROR_MS)
+    }
+}
+
+fn is_within_retry_window(difference_ms: i64) -> bool {
+    difference_ms.saturating_abs() <= RETRY_WINDOW_MS
 }
 
 #[cfg(test)]
@@ -154,5 +237,48 @@ mod tests {
             assert_eq!(one.is_same_send(&other), expected, "{one:?} {other:?}");
             assert_eq!(other.is_same_send(&one), expected, "{other:?} {one:?}");
         }
+    }
+
+    /// The proxy accepts it 40 ms after the first one, whenever it was sent.
+    fn absolute(born_ms: i64, delay_ms: i64) -> SendIdentity {
+        let send = sent(if born_ms == 0 { 0 } else { 40 }, born_ms + delay_ms);
+        SendIdentity { is_absolute: true, born_ms: Some(born_ms), ..send }
+    }
+
+    #[test]
+    fn a_recomputed_due_time_is_compared_by_the_producers_clock() {
+        let first = absolute(0, 500_000);
+        let at_older_peer = |send| SendIdentity { born_ms: None, ..send };
+        for (other, is_same, may_be_same) in [
+            (absolute(2, 499_999), true, true),
+            (absolute(3_000, 500_300), true, true),
+            (absolute(3_000, 500_301), false, false),
+            (absolute(60_000, 499_000), true, true),
+            (absolute(60_000, 498_999), false, false),
+            (absolute(5, 500_200), false, false),
+            (absolute(121_000, 500_000), false, false),
+            (SendIdentity { is_absolute: false, ..absolute(3_000, 500_000) }, false, false),
+            (at_older_peer(absolute(3_000, 500_000)), false, true),
+            (at_older_peer(absolute(3_000, 700_000)), false, false),
+            (in_history(40, 503_000), false, true),
+            (in_history(130_000, 503_000), false, false),
+        ] {
+            for (one, other) in [(&first, &other), (&other, &first)] {
+                let actual = (one.is_same_send(other), one.may_be_same_send(other));
+                assert_eq!(actual, (is_same, may_be_same), "{one:?} {other:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_possible_copy_limits_the_outcome() {
+        let outcome_with = |outcome| {
+            let own = MessageResult { id: "b".into(), outcome, ..MessageResult::default() };
+            let result = absolute(0, 500_000).result_of_copy(&in_history(40, 503_000), own);
+            result.map(|it| it.outcome)
+        };
+        assert_eq!(outcome_with(Outcome::Cancelled), None);
+        assert_eq!(outcome_with(Outcome::Delivered), Some(Outcome::MaybeDelivered));
+        assert_eq!(outcome_with(Outcome::Undecided), Some(Outcome::Undecided));
     }
 }

@@ -21,7 +21,7 @@ use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::remoting::properties::Properties;
-use crate::remoting::send::Send;
+use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
 
@@ -58,8 +58,10 @@ impl Timer {
         send.due_ms = hold.due_ms;
         send.set_unique_key(&hold.unique_key);
         let header = stored::decode(&hold.header).ok();
-        let properties = header.as_ref().and_then(Send::of).map(|it| it.properties());
-        send.set_requested_delay(properties.unwrap_or(Properties::new(&[])));
+        let request = header.as_ref().and_then(Send::of);
+        send.set_requested_delay(request.map_or(Properties::new(&[]), |it| it.properties()));
+        let born = request.and_then(|it| it.field(SendField::BornTimestamp));
+        send.born_ms = born.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
         if record.lsn.0 == self.id.0 {
             // It is the message's first record.
             send.sent_due_ms = Some(hold.due_ms);
@@ -80,6 +82,7 @@ impl SendIdentity {
         if let RequestedDelay::Later { kind, value, due_ms } = delay {
             self.sent_due_ms = Some(due_ms);
             self.level = (kind == Kind::Level).then(|| text(value));
+            self.is_absolute = matches!(kind, Kind::StartDeliverTime | Kind::DeliverMs);
         }
     }
 }
@@ -110,14 +113,44 @@ impl TimerService {
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
-        let Copies { mut timers, of_each } = Copies::among(candidates, sends)?;
+        let Copies { mut timers, of_each, is_proven } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
-        self.apply(&mut timers, operation, deadline).await;
-        let result = |copies: Option<Vec<usize>>| NameResult {
-            results: self.results(copies.iter().flatten().map(|at| &timers[*at])),
+        self.apply_to_proven(&mut timers, &is_proven, operation, deadline).await;
+        let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
+            results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),
         };
-        Ok(BulkResults(of_each.into_iter().map(result).collect()))
+        Ok(BulkResults(sends.iter().zip(of_each).map(result).collect()))
+    }
+
+    /// Only finds out the state of the other timers.
+    pub(super) async fn apply_to_proven(
+        &self,
+        timers: &mut [Timer],
+        is_proven: &[bool],
+        operation: Operation,
+        deadline: Instant,
+    ) {
+        for (wanted, operation) in [(true, operation), (false, Operation::Inspect)] {
+            let selected = timers.iter_mut().zip(is_proven).filter(|(_, it)| **it == wanted);
+            self.apply_to(selected.map(|(timer, _)| timer).collect(), operation, deadline).await;
+        }
+    }
+
+    /// The results of timers that may be copies of `send`.
+    pub(super) fn results_of_copies<'a>(
+        &self,
+        send: &SendIdentity,
+        timers: impl IntoIterator<Item = &'a Timer>,
+    ) -> Results {
+        let mut results = Results::default();
+        for timer in timers {
+            let Results { mut messages, transferred, .. } = self.results([timer]);
+            let result = messages.pop().and_then(|it| send.result_of_copy(&timer.send_identity(), it));
+            results.messages.extend(result);
+            results.transferred.extend(transferred);
+        }
+        results
     }
 
     /// For messages that were selected by a key, which finds the records of their copies too: the
@@ -183,6 +216,8 @@ pub(super) struct Copies {
     pub(super) timers: Vec<Timer>,
     /// For each message, the positions of its copies. `None`: too many for retries of one send.
     pub(super) of_each: Vec<Option<Vec<usize>>>,
+    /// For each timer, whether it is certainly a copy.
+    is_proven: Vec<bool>,
 }
 
 impl Copies {
@@ -205,18 +240,21 @@ impl Copies {
         let mut copies = Self::default();
         let mut positions = HashMap::new();
         for send in sends {
-            let is_copy = |it: &SendIdentity| send.is_same_send(it) && !send.is_same_message(it);
+            let is_copy = |it: &SendIdentity| send.may_be_same_send(it) && !send.is_same_message(it);
             let matches = group(send).iter().filter(|(_, it)| is_copy(it));
-            let matches: Vec<_> = matches.map(|(at, _)| *at).take(MAX_UNCONFIRMED + 1).collect();
+            let matches: Vec<_> = matches.take(MAX_UNCONFIRMED + 1).collect();
             if matches.len() > MAX_UNCONFIRMED {
                 copies.of_each.push(None);
                 continue;
             }
-            let position = |at: usize| {
-                *positions.entry(at).or_insert_with(|| {
-                    copies.timers.extend(candidates[at].take());
+            let position = |(at, copy): &(usize, SendIdentity)| {
+                let position = *positions.entry(*at).or_insert_with(|| {
+                    copies.timers.extend(candidates[*at].take());
+                    copies.is_proven.push(false);
                     copies.timers.len() - 1
-                })
+                });
+                copies.is_proven[position] |= send.is_proven_copy(copy);
+                position
             };
             let own = matches.into_iter().map(position).collect();
             copies.of_each.push(Some(own));

@@ -53,7 +53,16 @@ impl TimerService {
         operation: Operation,
         deadline: Instant,
     ) {
-        let mut open: Vec<_> = timers.iter_mut().filter(|it| it.state.may_be_held()).collect();
+        self.apply_to(timers.iter_mut().collect(), operation, deadline).await;
+    }
+
+    pub(super) async fn apply_to(
+        &self,
+        mut open: Vec<&mut Timer>,
+        operation: Operation,
+        deadline: Instant,
+    ) {
+        open.retain(|it| it.state.may_be_held());
         while !open.is_empty() {
             self.attempt(&mut open, operation, deadline).await;
             let mut ended: Vec<_> = open

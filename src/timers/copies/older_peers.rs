@@ -67,9 +67,15 @@ impl CopyRound<'_> {
             let Some(mut other) = identity(message) else { continue };
             // The history does not show the key, but the lookup has matched it.
             other.key_hash = other.key_hash.or(send.key_hash);
-            if send.is_same_send(&other) && !send.is_same_message(&other) {
-                results.extend(self.change_by_id(&message.id, due_ms).await);
+            if !send.may_be_same_send(&other) || send.is_same_message(&other) {
+                continue;
             }
+            // For a completed message, the request only gets its outcome.
+            let own = match send.is_proven_copy(&other) || !message.state.is_held() {
+                true => self.change_by_id(&message.id, due_ms).await,
+                false => vec![MessageResult { id: message.id.clone(), ..MessageResult::default() }],
+            };
+            results.extend(own.into_iter().filter_map(|it| send.result_of_copy(&other, it)));
         }
         results
     }

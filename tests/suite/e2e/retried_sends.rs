@@ -51,7 +51,11 @@ impl Proxies {
     }
 
     async fn send(&self, at: usize, key: &str, delay_ms: i64) -> Command {
-        let response = self.all[at].client().await.call(delayed(key, delay_ms), 1).await;
+        self.hold(at, delayed(key, delay_ms)).await
+    }
+
+    async fn hold(&self, at: usize, send: Command) -> Command {
+        let response = self.all[at].client().await.call(send, 1).await;
         assert_eq!(response.header.code, 0, "{response:?}");
         response
     }
@@ -87,6 +91,15 @@ impl Proxies {
         self.change("DELETE", &format!("/{id}"), "").await
     }
 
+    /// Returns the code and the remark.
+    async fn recall(&self, sent: &Command) -> (i32, String) {
+        let handle = field(sent, "recallHandle");
+        let ext = [("topic", "Orders"), ("recallHandle", &handle)];
+        let recall = Command::request(370, &ext, bytes::Bytes::new());
+        let header = self.last().client().await.call(recall, 1).await.header;
+        (header.code, String::from_utf8(header.remark.unwrap_or_default().to_vec()).unwrap())
+    }
+
     async fn pending(&self, expected: &[i64]) {
         for (proxy, count) in self.all.iter().zip(expected) {
             proxy.pending(*count).await;
@@ -102,6 +115,14 @@ impl Proxies {
 
 fn delayed(key: &str, delay_ms: i64) -> Command {
     send_v2("Orders", 0, &format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_MS\u{1}{delay_ms}"), "x")
+}
+
+/// A send whose due time the application has computed just before `born_ms`.
+fn absolute(key: &str, born_ms: i64, due_ms: i64) -> Command {
+    let properties = format!("UNIQ_KEY\u{1}{key}\u{2}__STARTDELIVERTIME\u{1}{due_ms}");
+    let mut send = send_v2("Orders", 0, &properties, "x");
+    send.header.ext.set("g".into(), born_ms.to_string().into());
+    send
 }
 
 fn field(response: &Command, name: &str) -> String {
@@ -225,10 +246,7 @@ async fn bulk_cancels_ranges_and_recalls_cover_copies() {
 
     proxies.send(0, "D", HOUR).await;
     proxies.clock.advance(TIMEOUT);
-    let handle = field(&proxies.send(1, "D", HOUR).await, "recallHandle");
-    let ext = [("topic", "Orders"), ("recallHandle", &handle)];
-    let recall = Command::request(370, &ext, bytes::Bytes::new());
-    assert_eq!(proxies.last().client().await.call(recall, 1).await.header.code, 0);
+    assert_eq!(proxies.recall(&proxies.send(1, "D", HOUR).await).await.0, 0);
     proxies.pending(&[0, 0]).await;
     proxies.stop().await;
 }
@@ -274,5 +292,25 @@ async fn a_reused_message_object_with_other_content_is_not_a_copy() {
         }
     }
     proxies.pending(&[6, 6]).await;
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_with_a_recomputed_due_time_is_a_copy_but_a_slightly_longer_delay_is_not() {
+    let proxies = Proxies::start(2).await;
+    for (key, at, is_recall) in [("A", 0, false), ("B", 1, false), ("C", 0, true), ("D", 1, true)] {
+        // The proxies were frozen, and accept all of these at once.
+        let copy = proxies.hold(at, absolute(key, START, START + HOUR - 20)).await;
+        let born_ms = START + TIMEOUT;
+        let sent = proxies.hold(1, absolute(key, born_ms, born_ms + HOUR)).await;
+        proxies.hold(0, absolute(key, born_ms + 5, born_ms + 5 + HOUR + 200)).await;
+        if is_recall {
+            assert_eq!(proxies.recall(&sent).await.0, 0);
+        } else {
+            let response = proxies.cancel(&id_of(&sent)).await;
+            assert_eq!(response["messages"][0]["copies"], json!([id_of(&copy)]));
+        }
+    }
+    proxies.pending(&[4, 0]).await;
     proxies.stop().await;
 }
