@@ -32,7 +32,7 @@ pub(crate) struct SendIdentity {
     /// Unknown if only the history has the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unique_key: Option<String>,
-    /// The hash of the body, keys and tag. Unknown for a recall, or without a record.
+    /// The hash of the body, keys and tag. Unknown without a record, or if nothing needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) content_hash: Option<u64>,
     pub(crate) accepted_ms: i64,
@@ -122,7 +122,7 @@ impl SendIdentity {
 
     /// Whether a change of one may be applied to the other.
     pub(crate) fn is_proven_copy(&self, other: &Self) -> bool {
-        self.is_same_send(other)
+        self.content_hash.is_some() && other.content_hash.is_some() && self.is_same_send(other)
     }
 
     /// What the result of `other`, which [`Self::may_be_same_send`], means for this message.

@@ -122,8 +122,8 @@ impl TimerService {
         // Only what is in the backup may be cancelled.
         let is_held =
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
-        let (mut held, others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
-        let read = self.read_content_hashes(held.iter_mut().collect());
+        let (mut held, mut others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
+        let read = self.read_content_hashes(held.iter_mut().chain(&mut others).collect());
         with_deadline(Instant::now() + BULK_TIMEOUT, read).await?;
         let mut saved = None;
         if !held.is_empty() {

@@ -1,20 +1,24 @@
 //! Selects and cancels the messages that a client recalls.
 //!
 //! A recall means the message with the stated due time, and the copies from retries of its send.
+//! Usually the key has one message, and no body is read.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::resolve::{Operation, with_deadline};
-use super::timer::Timer;
+use super::timer::{Timer, TimerState};
 use super::{MAX_MESSAGES, TimerError, TimerService};
-use crate::api::changes::{Recall, RecallOutcome, Recalled, Results};
+use crate::api::changes::{MessageResult, Recall, RecallOutcome, Recalled, Results};
 use crate::api::copies::SendIdentity;
 use crate::store::{Found, HistoryQuery, KeyQuery, LookupError};
 
 /// Shorter than the clients' timeout of 3 s.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+const AMBIGUOUS: &str = "nothing was cancelled, because messages with different content have this \
+    unique key and due time; cancel one by its id, or all by their unique key, with the HTTP API";
 
 impl TimerService {
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<Recalled, TimerError> {
@@ -26,26 +30,81 @@ impl TimerService {
         } else {
             RecallOutcome::Unknown
         };
-        let is_for_broker = |record: &Found| {
-            recall.broker.as_ref().is_none_or(|it| it == record.held.hold.lane.broker_name())
-        };
-        let candidates =
-            timers.iter().filter(|it| it.history.is_some() || it.record.iter().all(is_for_broker));
-        let has_due_time = |it: &SendIdentity| it.due_times().any(|ms| Some(ms) == recall.due_ms);
-        let sent = candidates.map(Timer::send_identity).find(has_due_time);
-        let before = timers.len();
-        match &sent {
-            Some(sent) => timers.retain(|it| {
-                let other = it.send_identity();
-                sent.is_same_message(&other) || sent.is_same_send(&other) || may_be(sent, it)
-            }),
-            None => timers.retain(|it| recall.broker.is_none() || may_be_rescheduled(it)),
+        if timers.len() > 1 {
+            Box::pin(self.prepare_comparison(recall, &mut timers, deadline)).await?;
         }
-        let has_mismatch = sent.is_none() && timers.len() < before;
-        self.apply(&mut timers, Operation::Cancel, deadline).await;
+        let before = timers.len();
+        let named: Vec<_> = timers.iter().filter(|it| is_named(recall, it)).collect();
+        // The others may be earlier uses of the same object.
+        let sent = named.iter().find(|it| it.state.may_be_held()).or(named.first());
+        let sent = sent.map(|it| it.send_identity());
+        let is_ambiguous = match sent {
+            Some(_) => differ(named.into_iter().filter(|it| it.state != TimerState::Cancelled)),
+            None => {
+                timers.retain(|it| recall.broker.is_none() || may_be_rescheduled(it));
+                differ(timers.iter().filter(|it| it.state.may_be_held()))
+            }
+        };
+        let has_mismatch = timers.len() < before;
         let mut results = Results::default();
-        timers.iter().for_each(|it| self.add_result_with_send(it, Operation::Cancel, &mut results));
+        if is_ambiguous && timers.iter().any(|it| it.state.may_be_held()) {
+            let why = Some(AMBIGUOUS.to_owned());
+            results.messages.push(MessageResult { why, ..MessageResult::default() });
+        } else if let Some(sent) = sent {
+            results = self.cancel_with_copies(&sent, timers, deadline).await;
+        } else {
+            self.apply(&mut timers, Operation::Cancel, deadline).await;
+            for timer in &timers {
+                self.add_result_with_send(timer, Operation::Cancel, &mut results);
+            }
+        }
         Ok(Recalled { has_mismatch, ..Recalled::new(results, if_empty) })
+    }
+
+    /// Finds out the states, and the content of the messages that the recall may concern.
+    async fn prepare_comparison(
+        &self,
+        recall: &Recall,
+        timers: &mut [Timer],
+        deadline: Instant,
+    ) -> Result<(), LookupError> {
+        self.apply(timers, Operation::Inspect, deadline).await;
+        let sent = timers.iter().find(|it| is_named(recall, it)).map(Timer::send_identity);
+        let is_compared = |it: &Timer| match &sent {
+            Some(sent) => {
+                is_named(recall, it) || may_be(sent, it) || sent.may_be_same_send(&it.send_identity())
+            }
+            None => it.state.may_be_held() && (recall.broker.is_none() || may_be_rescheduled(it)),
+        };
+        let compared = timers.iter_mut().filter(|it| is_compared(it)).collect();
+        with_deadline(deadline, self.read_content_hashes(compared)).await
+    }
+
+    async fn cancel_with_copies(
+        &self,
+        sent: &SendIdentity,
+        timers: Vec<Timer>,
+        deadline: Instant,
+    ) -> Results {
+        let is_proven = |it: &Timer| {
+            let other = it.send_identity();
+            sent.is_same_message(&other) || sent.is_proven_copy(&other) || may_be(sent, it)
+        };
+        let (mut proven, mut possible): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_proven);
+        possible.retain(|it| sent.may_be_same_send(&it.send_identity()));
+        self.apply(&mut proven, Operation::Cancel, deadline).await;
+        let mut results = Results::default();
+        proven.iter().for_each(|it| self.add_result_with_send(it, Operation::Cancel, &mut results));
+        let Results { messages, transferred, .. } = self.results_of_copies(sent, &possible);
+        results.transferred.extend(transferred);
+        for copy in messages {
+            match results.messages.first_mut() {
+                Some(original) => original.include_copy(&copy),
+                // The original was transferred, and its new owner reports on it.
+                None => results.messages.push(copy),
+            }
+        }
+        results
     }
 
     async fn with_unique_key(
@@ -62,12 +121,30 @@ impl TimerService {
     }
 }
 
-/// If so, the message's original due time is unknown.
+/// Whether the message has the recall's due time and broker.
+fn is_named(recall: &Recall, timer: &Timer) -> bool {
+    let is_for_broker = |record: &Found| {
+        recall.broker.as_ref().is_none_or(|it| it == record.held.hold.lane.broker_name())
+    };
+    timer.record.iter().all(is_for_broker)
+        && recall.due_ms.is_some_and(|ms| timer.send_identity().due_times().any(|it| it == ms))
+}
+
+/// Whether any two of the messages are known to have different content.
+fn differ<'a>(timers: impl Iterator<Item = &'a Timer>) -> bool {
+    let mut hashes = timers.filter_map(|it| it.content_hash);
+    hashes.next().is_some_and(|first| hashes.any(|other| other != first))
+}
+
+/// Whether the message's original due time is unknown. A record has it in its properties, unless
+/// they give a level.
 fn may_be_rescheduled(timer: &Timer) -> bool {
-    timer.history.is_some() || timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0)
+    let has_level = || timer.send_identity().level.is_some();
+    timer.record.as_ref().is_none_or(|record| record.lsn.0 != timer.id.0 && has_level())
 }
 
 /// Whether `timer` may be the message, transferred back from a proxy that rescheduled it.
 fn may_be(sent: &SendIdentity, timer: &Timer) -> bool {
-    timer.has_changed_owner() && timer.accepted_ms == sent.accepted_ms
+    let has_other_content = timer.content_hash.zip(sent.content_hash).is_some_and(|(a, b)| a != b);
+    timer.has_changed_owner() && timer.accepted_ms == sent.accepted_ms && !has_other_content
 }

@@ -26,12 +26,17 @@ async fn name_server(broker: &ScriptedPeer) -> ScriptedPeer {
 
 /// Returns the message's id.
 async fn hold(proxy: &ProxyProcess, key: &str, delay_s: u32) -> String {
+    hold_with_body(proxy, key, delay_s, "x").await
+}
+
+async fn hold_with_body(proxy: &ProxyProcess, key: &str, delay_s: u32, body: &str) -> String {
     let connect = |address: &str| RawClient::connect(address.parse::<SocketAddr>().unwrap());
     let query = Command::request(105, &[("topic", "Orders")], bytes::Bytes::new());
     let route = connect(&proxy.namesrv).await.call(query, 1).await;
     let broker = broker_addresses(&route.body).unwrap().into_values().next().unwrap();
     let properties = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_SEC\u{1}{delay_s}");
-    let response = connect(&broker).await.call(send_v2("Orders", 0, &properties, "x"), 1).await;
+    let send = send_v2("Orders", 0, &properties, body.to_owned());
+    let response = connect(&broker).await.call(send, 1).await;
     assert_eq!(response.header.code, 0, "{response:?}");
     String::from_utf8(response.header.ext.get("msgId").unwrap()[16..].to_vec()).unwrap()
 }
@@ -70,6 +75,7 @@ async fn check(variable: &str) {
         let copy = hold(copy_at, &key, 3_600).await;
         let id = hold(owner, &key, 3_600).await;
         let separate = hold(copy_at, &key, 7_200).await;
+        let reused = hold_with_body(copy_at, &key, 3_600, "y").await;
         let due_ms = message(copy_at, &copy).await["dueMs"].as_i64();
 
         let moved = change(&current, "PATCH", &id, r#"{"due": "5h"}"#).await;
@@ -81,6 +87,7 @@ async fn check(variable: &str) {
         let repeated = change(&current, "DELETE", &id, "").await;
         assert_eq!((&repeated["outcome"], &repeated["copies"]), (&json!("never"), &json!([copy])));
         assert_eq!(message(copy_at, &separate).await["state"], "pending");
+        assert_eq!(message(copy_at, &reused).await["state"], "pending");
     }
 }
 
@@ -92,4 +99,22 @@ async fn copies_are_changed_with_a_peer_of_release_89519ed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_are_changed_with_a_peer_of_release_0cd96f6() {
     check("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6").await;
+}
+
+/// That release leaves no bound of its attempts, and its clock may have been a little ahead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_upgrade_only_a_near_message_may_have_been_attempted() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = name_server(&broker).await;
+    let dir = tempfile::tempdir().unwrap();
+    let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    let older = ProxyProcess::start(Settings::new(older, namesrv.address(), dir.path()));
+    let near = hold(&older, "A", 600).await;
+    let far = hold(&older, "B", 1_800).await;
+    drop(older);
+    let current = ProxyProcess::start(Settings::new(crate::BINARY, namesrv.address(), dir.path()));
+    let new = hold(&current, "C", 600).await;
+    for (id, outcome) in [(near, "maybe"), (far, "never"), (new, "never")] {
+        assert_eq!(change(&current, "DELETE", &id, "").await["outcome"], outcome);
+    }
 }

@@ -1,13 +1,19 @@
 //! Hashes the content of messages. The Java client keeps the unique key of a `Message` object that
 //! an application fills with another body, so only the content tells such sends from retries.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::intercept::half_message::producer_keys;
-use crate::store::{Hold, LookupError};
+use crate::api::copies::SendIdentity;
+use crate::api::messages::Message;
+use crate::remoting::properties::name;
+use crate::remoting::send::Send;
+use crate::remoting::{message_id, stored};
+use crate::store::{Hold, LookupError, TimerId};
 use crate::timers::TimerService;
-use crate::timers::describe::message_tag;
+use crate::timers::describe::text;
 use crate::timers::timer::Timer;
 
 /// How many bodies are in memory at a time.
@@ -27,15 +33,38 @@ impl TimerService {
         Ok(())
     }
 
+    /// `None` unless this proxy has a record of the message.
+    pub(super) async fn content_hash_of(&self, send: &SendIdentity) -> Option<u64> {
+        let mut timer = self.find_id(TimerId(message_id::decode(&send.id)?)).await.ok()?;
+        self.read_content_hash(&mut timer).await.ok()?;
+        timer.content_hash.filter(|_| timer.accepted_ms == send.accepted_ms)
+    }
+
     async fn read_content_hash(&self, timer: &mut Timer) -> Result<(), LookupError> {
         let held = self.store.find_with_body(timer.local_id).await?;
-        timer.content_hash = held.map(|held| content_hash(&held.hold));
+        timer.content_hash = held.map(|held| hash_of_record(&held.hold));
         Ok(())
     }
 }
 
-fn content_hash(hold: &Hold) -> u64 {
-    let tag = message_tag(hold).unwrap_or_default();
-    let parts = [&hold.body, producer_keys(&hold.keys), tag.as_bytes()];
+/// `None` if the lookup has returned no body.
+pub(super) fn hash_of_message(message: &Message) -> Option<u64> {
+    let properties = message.properties.as_ref()?;
+    let body = match &message.body {
+        Some(text) => text.as_bytes().to_vec(),
+        None => STANDARD.decode(message.body_base64.as_ref()?).ok()?,
+    };
+    Some(content_hash(&body, |name| properties.get(name).cloned()))
+}
+
+fn hash_of_record(hold: &Hold) -> u64 {
+    let header = stored::decode(&hold.header).ok();
+    let send = header.as_ref().and_then(Send::of);
+    content_hash(&hold.body, |name| send?.properties().get(name).map(text))
+}
+
+fn content_hash(body: &[u8], property: impl Fn(&str) -> Option<String>) -> u64 {
+    let [keys, tag] = [name::KEYS, name::TAGS].map(|name| property(name).unwrap_or_default());
+    let parts = [body, keys.as_bytes(), tag.as_bytes()];
     parts.into_iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash))
 }

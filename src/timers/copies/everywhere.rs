@@ -53,7 +53,8 @@ impl TimerService {
         let mut sends = Vec::new();
         let mut results = Vec::new();
         for (_, result) in originals {
-            if let Some(send) = result.send.take().filter(|it| it.key_hash.is_some()) {
+            if let Some(mut send) = result.send.take().filter(|it| it.key_hash.is_some()) {
+                round.add_content_hash(&mut send).await;
                 known.insert((result.id.clone(), result.accepted_ms), result.clone());
                 sends.push(*send);
                 results.push(result);
@@ -69,6 +70,18 @@ impl TimerService {
 }
 
 impl CopyRound<'_> {
+    /// A recall reads no body in its first round, unless the owner has several candidates.
+    async fn add_content_hash(&mut self, send: &mut SendIdentity) {
+        let has_record = send.unique_key.is_some();
+        if send.content_hash.is_some() || !has_record || Instant::now() >= self.deadline {
+            return;
+        }
+        send.content_hash = match Box::pin(self.timers.content_hash_of(send)).await {
+            None => Box::pin(self.content_hash_at_peers(send)).await,
+            here => here,
+        };
+    }
+
     /// The results for the copies of each of `sends`.
     async fn change(&mut self, sends: &[SendIdentity]) -> Vec<NameResult> {
         // A relative time is a little different at each proxy, so the owner's is used.

@@ -5,6 +5,7 @@ use std::future::{Ready, ready};
 use hyper::Method;
 use tokio::time::Instant;
 
+use super::content::hash_of_message;
 use super::everywhere::CopyRound;
 use crate::api::changes::{Changed, MessageResult, Outcome, Reschedule, Time};
 use crate::api::client::Request;
@@ -30,17 +31,26 @@ impl CopyRound<'_> {
         if Instant::now() >= self.deadline {
             return result.set_unconfirmed(OUT_OF_TIME);
         }
-        let request = Request::get(&message_path(&message_id::short(id)));
-        let request = request.query(&IdQuery { body: Some(true) });
-        let found = match self.peers.gather(&request, not_here::<Messages>()).await.merge() {
-            Ok(found) if found.body.by != Some(MatchedBy::Id) => return,
-            Ok(found) => found.body.messages,
-            Err(_) => Vec::new(),
+        let found = match self.find_at_peers(&message_id::short(id)).await {
+            Some(found) if found.by != Some(MatchedBy::Id) => return,
+            found => found.unwrap_or_default().messages,
         };
         match found.iter().filter_map(identity).find(|it| it.unique_key.is_some()) {
             Some(send) => result.send = Some(Box::new(send)),
             None => result.set_unconfirmed(NO_UNIQUE_KEY),
         }
+    }
+
+    /// The content hash of a message whose owner has not reported it.
+    pub(super) async fn content_hash_at_peers(&mut self, send: &SendIdentity) -> Option<u64> {
+        let found = self.find_at_peers(&send.id).await?.messages;
+        let same = found.iter().filter_map(identity).filter(|it| it.is_same_message(send));
+        same.filter_map(|it| it.content_hash).next()
+    }
+
+    async fn find_at_peers(&mut self, id: &str) -> Option<Messages> {
+        let request = Request::get(&message_path(id)).query(&IdQuery { body: Some(true) });
+        Some(self.peers.gather(&request, not_here::<Messages>()).await.merge().ok()?.body)
     }
 
     /// The results for the copies at `older`.
@@ -119,6 +129,7 @@ fn identity(message: &Message) -> Option<SendIdentity> {
         topic: message.topic.clone()?,
         accepted_ms: parse_time(message.accepted.as_deref()?, 0).ok()?,
         due_ms: message.due_ms?,
+        content_hash: hash_of_message(message),
         ..SendIdentity::default()
     };
     if let Some(key) = &message.unique_key {

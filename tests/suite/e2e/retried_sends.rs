@@ -216,9 +216,11 @@ async fn a_copy_that_only_the_history_has_still_counts() {
     })
     .await;
 
-    assert_eq!(proxies.cancel(&copy).await["messages"][0]["copies"], json!([id]));
-    proxy.pending(66).await;
+    // Without its content, the other one may as well be a different message.
+    assert_eq!(outcomes(&proxies.cancel(&copy).await), ["delivered"]);
+    proxy.pending(67).await;
     assert_eq!(outcomes(&proxies.cancel(&id).await), ["delivered"]);
+    proxy.pending(66).await;
     assert_eq!(outcomes(&proxies.cancel("A").await), ["never", "delivered"]);
     assert_eq!(proxy.http("POST", "/api/v1/timers/cancel", "A").await.1, "delivered A\n");
     proxies.stop().await;
@@ -312,5 +314,45 @@ async fn a_retry_with_a_recomputed_due_time_is_a_copy_but_a_slightly_longer_dela
         }
     }
     proxies.pending(&[4, 0]).await;
+    proxies.stop().await;
+}
+
+fn with_body(send: Command, body: &'static str) -> Command {
+    Command { body: body.into(), ..send }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_leaves_the_other_uses_of_a_message_object_alone() {
+    let proxies = Proxies::start(2).await;
+    for (key, owner, other) in [("A", 0, 0), ("B", 1, 1), ("C", 0, 1), ("D", 1, 0)] {
+        proxies.send(other, key, HOUR).await;
+        proxies.clock.advance(TIMEOUT);
+        let sent = proxies.send(owner, key, HOUR).await;
+        proxies.clock.advance(1);
+        let id = id_of(&proxies.hold(other, with_body(delayed(key, HOUR), "y")).await);
+        proxies.change("PATCH", &format!("/{id}"), r#"{"due": "5h"}"#).await;
+        for _ in 0..2 {
+            assert_eq!(proxies.recall(&sent).await, (0, String::new()), "{key}");
+        }
+    }
+    proxies.pending(&[2, 2]).await;
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_cancels_nothing_if_it_names_different_messages() {
+    let proxies = Proxies::start(2).await;
+    for (key, at) in [("A", 0), ("B", 1)] {
+        let sent = proxies.send(at, key, HOUR).await;
+        let other = proxies.hold(at, with_body(delayed(key, HOUR), "y")).await;
+        let (code, remark) = proxies.recall(&sent).await;
+        assert!(code == 2 && remark.contains("different content"), "{code} {remark}");
+        let cancel = send_v2("Orders", 0, &format!("TIMER_DEL_UNIQKEY\u{1}{key}"), "x");
+        assert_eq!(proxies.last().client().await.call(cancel, 1).await.header.code, 2);
+        proxies.all[at].pending(2).await;
+        proxies.cancel(&id_of(&other)).await;
+        assert_eq!(proxies.recall(&sent).await.0, 0);
+        proxies.pending(&[0, 0]).await;
+    }
     proxies.stop().await;
 }
