@@ -84,6 +84,14 @@ impl SendIdentity {
         start_ms..sent_ms.max(self.due_ms).saturating_add(RETRY_WINDOW_MS + 1)
     }
 
+    /// Includes the [`Self::copy_due_times`] of all `sends`.
+    pub(crate) fn all_copy_due_times<'a>(
+        sends: impl IntoIterator<Item = &'a Self>,
+    ) -> Option<Range<i64>> {
+        let ranges = sends.into_iter().map(Self::copy_due_times);
+        ranges.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
+    }
+
     /// Whether both are the same message, at this proxy or another.
     pub(crate) fn is_same_message(&self, other: &Self) -> bool {
         self.id == other.id && self.accepted_ms == other.accepted_ms
@@ -100,7 +108,8 @@ impl SendIdentity {
         }
         let later_ms = other.accepted_ms.saturating_sub(self.accepted_ms);
         let is_retry = |due_later_ms: i64| {
-            let has_same_delay = due_later_ms == later_ms || self.is_recomputed(other, due_later_ms);
+            let has_same_delay =
+                due_later_ms == later_ms || self.is_recomputed(other, due_later_ms);
             due_later_ms == 0 || (is_in_window && has_same_delay)
         };
         self.has_due_difference(other, is_retry)

@@ -146,7 +146,8 @@ impl TimerService {
         let mut results = Results::default();
         for timer in timers {
             let Results { mut messages, transferred, .. } = self.results([timer]);
-            let result = messages.pop().and_then(|it| send.result_of_copy(&timer.send_identity(), it));
+            let result =
+                messages.pop().and_then(|it| send.result_of_copy(&timer.send_identity(), it));
             results.messages.extend(result);
             results.transferred.extend(transferred);
         }
@@ -184,15 +185,16 @@ impl TimerService {
         Ok(Timer::join(records, history.await?))
     }
 
-    async fn in_history(
+    pub(super) async fn in_history(
         &self,
         sends: impl Iterator<Item = &SendIdentity>,
     ) -> Result<Vec<HistoryRecord>, LookupError> {
-        let hashes: Vec<_> = sends.filter_map(|it| it.key_hash).collect();
-        if hashes.is_empty() {
+        let sends: Vec<_> = sends.filter(|it| it.key_hash.is_some()).collect();
+        let Some(due_ms) = SendIdentity::all_copy_due_times(sends.iter().copied()) else {
             return Ok(Vec::new());
-        }
-        self.whole_history(HistoryQuery::new([], hashes), MAX_BULK_RECORDS).await
+        };
+        let query = HistoryQuery::new([], sends.iter().filter_map(|it| it.key_hash));
+        self.whole_history(query.due_in(due_ms), MAX_BULK_RECORDS).await
     }
 }
 
@@ -240,7 +242,8 @@ impl Copies {
         let mut copies = Self::default();
         let mut positions = HashMap::new();
         for send in sends {
-            let is_copy = |it: &SendIdentity| send.may_be_same_send(it) && !send.is_same_message(it);
+            let is_copy =
+                |it: &SendIdentity| send.may_be_same_send(it) && !send.is_same_message(it);
             let matches = group(send).iter().filter(|(_, it)| is_copy(it));
             let matches: Vec<_> = matches.take(MAX_UNCONFIRMED + 1).collect();
             if matches.len() > MAX_UNCONFIRMED {

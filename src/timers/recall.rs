@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::resolve::{Operation, with_deadline};
 use super::timer::{Timer, TimerState};
-use super::{MAX_MESSAGES, TimerError, TimerService};
+use super::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::api::changes::{MessageResult, Recall, RecallOutcome, Recalled, Results};
 use crate::api::copies::SendIdentity;
-use crate::store::{Found, HistoryQuery, KeyQuery, LookupError};
+use crate::store::{Found, HistoryQuery, HistoryRecord, KeyQuery, LookupError};
 
 /// Shorter than the clients' timeout of 3 s.
 const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -107,17 +107,41 @@ impl TimerService {
         results
     }
 
-    async fn with_unique_key(
-        &self,
-        Recall { topic, key, .. }: &Recall,
-    ) -> Result<Vec<Timer>, LookupError> {
+    /// The messages with the key, without those in the history that cannot matter.
+    async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
+        let Recall { topic, key, due_ms, .. } = recall;
         let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
         let candidates = self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT).await?;
-        let records = candidates.into_records();
-        let with_key = HistoryQuery::default().or_key(None, key.as_bytes());
-        let mut history = self.whole_history(with_key, MAX_MESSAGES).await?;
+        let timers = Timer::join(candidates.into_records(), Vec::new());
+        let targets = timers.iter().filter(|it| due_ms.is_none() || is_named(recall, it));
+        let targets: Vec<_> = targets.map(Timer::send_identity).collect();
+        let mut history = if targets.is_empty() || self.has_recent_transfers() {
+            self.history_of_key(recall, &timers).await?
+        } else {
+            let latest_ms = self.settings.attempts.recent_ms();
+            self.in_history(targets.iter().filter(|it| it.earliest_copy_ms() <= latest_ms)).await?
+        };
         history.retain(|it| it.details.as_ref().is_some_and(|details| details.topic == topic));
-        Ok(Timer::join(records, history))
+        Ok(Timer::join(timers.into_iter().filter_map(|it| it.record).collect(), history))
+    }
+
+    /// For a much-used key, only the entries around the due times of the recall and of `timers`.
+    async fn history_of_key(
+        &self,
+        recall: &Recall,
+        timers: &[Timer],
+    ) -> Result<Vec<HistoryRecord>, LookupError> {
+        let with_key = || HistoryQuery::default().or_key(None, recall.key.as_bytes());
+        let newest = self.store.query_history(with_key(), MAX_MESSAGES + 1).await?;
+        if newest.len() <= MAX_MESSAGES {
+            return Ok(newest);
+        }
+        let named = recall.due_ms.map(|due_ms| SendIdentity { due_ms, ..SendIdentity::default() });
+        let sends: Vec<_> = timers.iter().map(Timer::send_identity).chain(named).collect();
+        match SendIdentity::all_copy_due_times(&sends) {
+            Some(due_ms) => self.whole_history(with_key().due_in(due_ms), MAX_BULK_RECORDS).await,
+            None => Ok(newest),
+        }
     }
 }
 

@@ -131,6 +131,7 @@ pub(crate) struct HistoryQuery {
     /// Key hashes, as in [`Identity`].
     keys: BTreeSet<u64>,
     filter: Option<HistoryFilter>,
+    due_ms: Option<Range<EpochMs>>,
 }
 
 /// Selects the most recent records with a given kind of completion.
@@ -201,6 +202,11 @@ impl HistoryQuery {
         self
     }
 
+    /// Matches only the records with a due time in this range.
+    pub(crate) fn due_in(self, due_ms: Range<EpochMs>) -> Self {
+        Self { due_ms: Some(due_ms), ..self }
+    }
+
     fn matches(&self, id: TimerId, keys: &[u8]) -> bool {
         let has = |key: &[u8]| u64_at(key, 0).is_some_and(|key| self.keys.contains(&key));
         self.filter.is_some() || self.ids.contains(&id) || keys.chunks(8).any(has)
@@ -228,7 +234,10 @@ struct MatchCollector<'a> {
 
 impl MatchCollector<'_> {
     fn add(&mut self, record: HistoryRecord) {
-        if self.query.filter.as_ref().is_none_or(|filter| filter.matches(&record)) {
+        let HistoryQuery { filter, due_ms, .. } = self.query;
+        let times = due_ms.as_ref().zip(record.details.as_ref());
+        let has_due_time = times.is_none_or(|(range, details)| range.contains(&details.due_ms));
+        if has_due_time && filter.as_ref().is_none_or(|filter| filter.matches(&record)) {
             self.records.insert((record.ending.at_ms, record.ending.id), record);
             if self.records.len() > self.limit {
                 self.records.pop_first();

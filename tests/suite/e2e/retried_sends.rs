@@ -356,3 +356,26 @@ async fn a_recall_cancels_nothing_if_it_names_different_messages() {
     }
     proxies.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_works_however_many_completed_messages_had_its_key() {
+    let proxies = Proxies::start(1).await;
+    let proxy = proxies.last();
+    hold_all(&mut proxy.client().await, vec![delayed("A", 1_000); 10_500]).await;
+    proxies.clock.advance(HOUR);
+    proxy.delivered(10_500).await;
+    // The first one is due so soon that the history may have a copy.
+    for delay_ms in [1_000, HOUR] {
+        let sent = proxies.send(0, "A", delay_ms).await;
+        for _ in 0..2 {
+            // The first search for a much-used key can time out on a busy machine.
+            with_timeout("a recall", async { while proxies.recall(&sent).await.0 != 0 {} }).await;
+            proxies.pending(&[0]).await;
+        }
+    }
+    proxies.send(0, "A", HOUR).await;
+    let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A", "x");
+    assert_eq!(proxy.client().await.call(cancel, 1).await.header.code, 0);
+    proxies.pending(&[0]).await;
+    proxies.stop().await;
+}
