@@ -71,6 +71,8 @@ pub(crate) mod header {
     pub(crate) const TARGET: &str = "x-timer-proxy-target";
     /// The sequence number of a handoff.
     pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";
+    /// Marks a recall that applies only to messages with its due time.
+    pub(crate) const EXACT: &str = "x-timer-proxy-exact";
     /// The cursor of the next page of an export.
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
     /// The peers whose messages an export or a bulk cancel does not include.

@@ -61,6 +61,10 @@ pub(crate) struct Recall {
     pub(crate) due_ms: Option<i64>,
     /// The broker name. Set only if the client used a recall handle.
     pub(crate) broker: Option<String>,
+    /// Whether messages with another due time are left alone, as they are for a recall handle.
+    /// It is sent as [`super::header::EXACT`], because earlier releases reject unknown fields.
+    #[serde(skip)]
+    pub(crate) is_exact: bool,
 }
 
 /// The outcome of a cancel or reschedule: `never` (cancelled), `moved` (rescheduled), `delivered`,
@@ -434,13 +438,17 @@ pub(crate) struct Recalled {
     /// Whether a proxy has other messages with the key, which may be copies.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) has_mismatch: bool,
+    /// Whether a proxy knows a message with the recall's due time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_match: bool,
 }
 
 impl Recalled {
     /// `if_empty` is the outcome without any result.
     pub(crate) fn new(results: Results, if_empty: RecallOutcome) -> Self {
         let Some(worst) = results.worst() else {
-            return Self { outcome: if_empty, why: None, results, has_mismatch: false };
+            let outcome = if_empty;
+            return Self { outcome, why: None, results, has_mismatch: false, has_match: false };
         };
         let why = match (worst.outcome, &worst.at) {
             (Outcome::Delivered, Some(at)) => format!("it was delivered at {at}"),
@@ -457,7 +465,7 @@ impl Recalled {
                 Some(format!("too late: {why}; other copies cancelled: {cancelled}")),
             ),
         };
-        Self { outcome, why, results, has_mismatch: false }
+        Self { outcome, why, results, has_mismatch: false, has_match: false }
     }
 }
 
@@ -465,6 +473,7 @@ impl Merge for Recalled {
     fn merge(&mut self, other: Self) {
         self.outcome = self.outcome.max(other.outcome);
         self.has_mismatch |= other.has_mismatch;
+        self.has_match |= other.has_match;
         self.results.extend(other.results);
     }
 

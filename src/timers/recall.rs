@@ -41,10 +41,11 @@ impl TimerService {
         let is_ambiguous = match sent {
             Some(_) => differ(named.into_iter().filter(|it| it.state != TimerState::Cancelled)),
             None => {
-                timers.retain(|it| recall.broker.is_none() || may_be_rescheduled(it));
+                timers.retain(|it| is_fallback(recall, it));
                 differ(timers.iter().filter(|it| it.state.may_be_held()))
             }
         };
+        let has_match = sent.is_some();
         let has_mismatch = timers.len() < before;
         let mut results = Results::default();
         if is_ambiguous && timers.iter().any(|it| it.state.may_be_held()) {
@@ -58,7 +59,7 @@ impl TimerService {
                 self.add_result_with_send(timer, Operation::Cancel, &mut results);
             }
         }
-        Ok(Recalled { has_mismatch, ..Recalled::new(results, if_empty) })
+        Ok(Recalled { has_mismatch, has_match, ..Recalled::new(results, if_empty) })
     }
 
     /// Finds out the states, and the content of the messages that the recall may concern.
@@ -72,9 +73,11 @@ impl TimerService {
         let sent = timers.iter().find(|it| is_named(recall, it)).map(Timer::send_identity);
         let is_compared = |it: &Timer| match &sent {
             Some(sent) => {
-                is_named(recall, it) || may_be(sent, it) || sent.may_be_same_send(&it.send_identity())
+                is_named(recall, it)
+                    || may_be(sent, it)
+                    || sent.may_be_same_send(&it.send_identity())
             }
-            None => it.state.may_be_held() && (recall.broker.is_none() || may_be_rescheduled(it)),
+            None => it.state.may_be_held() && is_fallback(recall, it),
         };
         let compared = timers.iter_mut().filter(|it| is_compared(it)).collect();
         with_deadline(deadline, self.read_content_hashes(compared)).await
@@ -152,6 +155,11 @@ fn is_named(recall: &Recall, timer: &Timer) -> bool {
     };
     timer.record.iter().all(is_for_broker)
         && recall.due_ms.is_some_and(|ms| timer.send_identity().due_times().any(|it| it == ms))
+}
+
+/// Whether the recall means this message if none [`is_named`].
+fn is_fallback(recall: &Recall, timer: &Timer) -> bool {
+    (recall.broker.is_none() && !recall.is_exact) || may_be_rescheduled(timer)
 }
 
 /// Whether any two of the messages are known to have different content.

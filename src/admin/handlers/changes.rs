@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
@@ -11,7 +11,7 @@ use super::messages::{by_key, by_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, NameResult, Outcome,
-    Recalled, Reschedule, Results, Time,
+    Recall, Recalled, Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
@@ -362,14 +362,13 @@ fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
 pub(crate) async fn recall(
     State(api): Api,
     call: ApiCall,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
     check_is_from_peer(&call)?;
-    Ok(Json(
-        api.timers
-            .recall(&parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?)
-            .await?,
-    ))
+    let mut recall: Recall = parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?;
+    recall.is_exact = headers.contains_key(header::EXACT);
+    Ok(Json(api.timers.recall(&recall).await?))
 }
 
 /// Handles the second round of a change that another proxy coordinates.

@@ -379,3 +379,24 @@ async fn a_recall_works_however_many_completed_messages_had_its_key() {
     proxies.pending(&[0]).await;
     proxies.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelling_send_with_a_due_time_leaves_other_messages_at_peers_alone() {
+    let proxies = Proxies::start(2).await;
+    for (key, owner, other) in [("A", 0, 1), ("B", 1, 0)] {
+        let cancel = async |due_ms: i64| {
+            let properties =
+                format!("TIMER_DELIVER_MS\u{1}{due_ms}\u{2}TIMER_DEL_UNIQKEY\u{1}{key}");
+            proxies.hold(1, send_v2("Orders", 0, &properties, "x")).await;
+        };
+        proxies.send(owner, key, HOUR).await;
+        proxies.hold(other, with_body(delayed(key, 2 * HOUR), "y")).await;
+        cancel(START + HOUR).await;
+        proxies.all[owner].pending(0).await;
+        proxies.all[other].pending(1).await;
+        // No message has this due time, so the key decides.
+        cancel(START + 5 * HOUR).await;
+        proxies.pending(&[0, 0]).await;
+    }
+    proxies.stop().await;
+}
