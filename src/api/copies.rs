@@ -10,13 +10,12 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::changes::{MessageResult, Outcome};
 use super::is_default;
 
 /// How long a client may keep retrying one send.
 const RETRY_WINDOW_MS: i64 = 120_000;
 /// An application computes an absolute time a little before its client sets the born time. So the
-/// delays of a retry differ by up to this much, and by up to this fraction of the time between them.
+/// delay of a retry differs by at most this much, and by a fraction of the time between the sends.
 const MAX_DELAY_ERROR_MS: u64 = 1_000;
 const DELAY_ERROR_DIVISOR: u64 = 10;
 
@@ -132,26 +131,6 @@ impl SendIdentity {
     /// Whether a change of one may be applied to the other.
     pub(crate) fn is_proven_copy(&self, other: &Self) -> bool {
         self.content_hash.is_some() && other.content_hash.is_some() && self.is_same_send(other)
-    }
-
-    /// What the result of `other`, which [`Self::may_be_same_send`], means for this message.
-    pub(crate) fn result_of_copy(&self, other: &Self, own: MessageResult) -> Option<MessageResult> {
-        let cause = || format!("{} may be a copy from a retried send", own.id);
-        match own.outcome {
-            Outcome::Undecided if !self.is_proven_copy(other) => {
-                let why = format!("{}, and was left alone; if it is one, change it too", cause());
-                Some(MessageResult { why: Some(why), ..MessageResult::default() })
-            }
-            _ if self.is_same_send(other) => Some(own),
-            Outcome::Cancelled | Outcome::Rescheduled => None,
-            _ => Some(MessageResult {
-                outcome: Outcome::MaybeDelivered,
-                why: Some(cause()),
-                at: None,
-                delivered: None,
-                ..own
-            }),
-        }
     }
 
     fn is_alike(&self, other: &Self) -> bool {
@@ -277,17 +256,5 @@ mod tests {
                 assert_eq!(actual, (is_same, may_be_same), "{one:?} {other:?}");
             }
         }
-    }
-
-    #[test]
-    fn a_possible_copy_limits_the_outcome() {
-        let outcome_with = |outcome| {
-            let own = MessageResult { id: "b".into(), outcome, ..MessageResult::default() };
-            let result = absolute(0, 500_000).result_of_copy(&in_history(40, 503_000), own);
-            result.map(|it| it.outcome)
-        };
-        assert_eq!(outcome_with(Outcome::Cancelled), None);
-        assert_eq!(outcome_with(Outcome::Delivered), Some(Outcome::MaybeDelivered));
-        assert_eq!(outcome_with(Outcome::Undecided), Some(Outcome::Undecided));
     }
 }

@@ -3,6 +3,7 @@
 mod content;
 mod everywhere;
 mod older_peers;
+mod results;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
@@ -135,23 +136,6 @@ impl TimerService {
             let selected = timers.iter_mut().zip(is_proven).filter(|(_, it)| **it == wanted);
             self.apply_to(selected.map(|(timer, _)| timer).collect(), operation, deadline).await;
         }
-    }
-
-    /// The results of timers that may be copies of `send`.
-    pub(super) fn results_of_copies<'a>(
-        &self,
-        send: &SendIdentity,
-        timers: impl IntoIterator<Item = &'a Timer>,
-    ) -> Results {
-        let mut results = Results::default();
-        for timer in timers {
-            let Results { mut messages, transferred, .. } = self.results([timer]);
-            let result =
-                messages.pop().and_then(|it| send.result_of_copy(&timer.send_identity(), it));
-            results.messages.extend(result);
-            results.transferred.extend(transferred);
-        }
-        results
     }
 
     /// For messages that were selected by a key, which finds the records of their copies too: the

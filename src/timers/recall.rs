@@ -98,6 +98,10 @@ impl TimerService {
         self.apply(&mut proven, Operation::Cancel, deadline).await;
         let mut results = Results::default();
         proven.iter().for_each(|it| self.add_result_with_send(it, Operation::Cancel, &mut results));
+        // A second round must not reach the copies of a copy, which may be separate sends.
+        for send in results.messages.iter_mut().filter_map(|it| it.send.as_mut()) {
+            send.key_hash = send.key_hash.filter(|_| send.sent_due_ms == sent.sent_due_ms);
+        }
         let Results { messages, transferred, .. } = self.results_of_copies(sent, &possible);
         results.transferred.extend(transferred);
         for copy in messages {

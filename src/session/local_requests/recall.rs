@@ -92,7 +92,7 @@ impl LocalRequests {
         })
     }
 
-    /// A cancelling send means all messages with its key only if no proxy has one with its due time.
+    /// A cancelling send means all messages with its key only if no proxy has its due time.
     async fn recall_everywhere(
         &self,
         recall: &Recall,
