@@ -34,10 +34,8 @@ impl TimerService {
             Box::pin(self.prepare_comparison(recall, &mut timers, deadline)).await?;
         }
         let before = timers.len();
-        let named: Vec<_> = timers.iter().filter(|it| is_named(recall, it)).collect();
-        // The others may be earlier uses of the same object.
-        let sent = named.iter().find(|it| it.state.may_be_held()).or(named.first());
-        let sent = sent.map(|it| it.send_identity());
+        let named = all_named(recall, &timers);
+        let sent = named.first().map(|it| it.send_identity());
         let is_ambiguous = match sent {
             Some(_) => differ(named.into_iter().filter(|it| it.state != TimerState::Cancelled)),
             None => {
@@ -70,7 +68,7 @@ impl TimerService {
         deadline: Instant,
     ) -> Result<(), LookupError> {
         self.apply(timers, Operation::Inspect, deadline).await;
-        let sent = timers.iter().find(|it| is_named(recall, it)).map(Timer::send_identity);
+        let sent = all_named(recall, timers).first().map(|it| it.send_identity());
         let is_compared = |it: &Timer| match &sent {
             Some(sent) => {
                 is_named(recall, it)
@@ -159,6 +157,18 @@ fn is_named(recall: &Recall, timer: &Timer) -> bool {
     };
     timer.record.iter().all(is_for_broker)
         && recall.due_ms.is_some_and(|ms| timer.send_identity().due_times().any(|it| it == ms))
+}
+
+/// The pending ones come first, because the others may be earlier uses of the same object.
+fn all_named<'a>(recall: &Recall, timers: &'a [Timer]) -> Vec<&'a Timer> {
+    let mut named: Vec<_> = timers.iter().filter(|it| is_named(recall, it)).collect();
+    // Another message may have been rescheduled to the same time.
+    let was_sent_so = |it: &&Timer| it.send_identity().sent_due_ms == recall.due_ms;
+    if named.len() > 1 && named.iter().any(was_sent_so) {
+        named.retain(was_sent_so);
+    }
+    named.sort_by_key(|it| !it.state.may_be_held());
+    named
 }
 
 /// Whether the recall means this message if none [`is_named`].

@@ -400,3 +400,17 @@ async fn a_cancelling_send_with_a_due_time_leaves_other_messages_at_peers_alone(
     }
     proxies.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_leaves_a_message_alone_that_was_rescheduled_to_its_due_time() {
+    let proxies = Proxies::start(1).await;
+    let other = id_of(&proxies.send(0, "A", 2 * HOUR).await);
+    let sent = proxies.send(0, "A", HOUR).await;
+    let body = json!({ "due": START + HOUR }).to_string();
+    proxies.change("PATCH", &format!("/{other}"), &body).await;
+    assert_eq!(proxies.recall(&sent).await.0, 0);
+    let (_, found) = proxies.last().json(&format!("/api/v1/timers/{other}")).await;
+    assert_eq!(found["messages"][0]["state"], "pending");
+    proxies.pending(&[1]).await;
+    proxies.stop().await;
+}
