@@ -21,7 +21,7 @@ use rocksdb::{
 };
 use tokio::runtime::Handle;
 
-use super::record::{Record, has_details, take_record};
+use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::{Clock, EpochMs};
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{HistoryQuery, MessageKey};
@@ -92,7 +92,15 @@ impl Copies {
         // The batch is not readable before it is written.
         let mut written = HashMap::<MessageKey, Option<[u8; 8]>>::with_capacity(records.len());
         for (record, encoded) in records {
+            if let Record::Tombstone(key, tombstone) = record
+                && tombstone.completion().is_cancel()
+            {
+                let due_ms = tombstone.latest_due_ms().unwrap_or_default();
+                batch.put([cancels_from(due_ms), key_bytes(*key)].concat(), encoded);
+            }
             let (key, due) = match record {
+                // A pending message with its key has been restored from a backup since.
+                Record::Tombstone(_, tombstone) if is_repeated_cancel(tombstone) => continue,
                 Record::Hold(key, hold) => (*key, Some(sortable(hold.due_ms))),
                 Record::Tombstone(key, _) => (*key, None),
                 Record::Overrides(_) => continue,
@@ -120,10 +128,6 @@ impl Copies {
                 if has_details(tombstone) {
                     let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
                     batch.put(numbered(TOMBSTONES, position), encoded);
-                }
-                if tombstone.completion().is_cancel() {
-                    let due_ms = tombstone.latest_due_ms().unwrap_or_default();
-                    batch.put([&cancels_from(due_ms)[..], &id].concat(), encoded);
                 }
             }
             if let Record::Hold(_, hold) = record {

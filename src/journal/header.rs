@@ -8,7 +8,8 @@
 //! u8 count of former owners, each: u64 owner │ coverage
 //! ```
 //!
-//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names.
+//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names,
+//! 8 the base has the cancels.
 
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ pub(super) struct Base {
     pub(super) written: u64,
     pub(super) wall_ms: EpochMs,
     pub(super) key_id: u32,
+    /// Whether the entries repeat the earlier cancels. Release 0cd96f6 neither writes them nor keeps
+    /// this flag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_cancels: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +115,12 @@ impl EntryHeader {
         owners.find(|(id, _)| *id == owner).map(|(_, coverage)| coverage)
     }
 
+    /// Where the log of each owner has ended, if the queue may lack cancels of its messages.
+    pub(super) fn logs_with_missing_cancels(&self) -> Vec<u64> {
+        let all = self.former_owners.iter().map(|(_, coverage)| coverage).chain([&self.coverage]);
+        all.filter(|_| !self.base.has_cancels).map(|coverage| coverage.end).collect()
+    }
+
     /// What a reader without copies has to read.
     pub(super) fn replay_bytes(&self) -> u64 {
         self.written.saturating_sub(self.base.written)
@@ -125,7 +136,8 @@ impl EntryHeader {
         out.put_u8(
             u8::from(self.is_last_part)
                 | u8::from(self.is_refilling) << 1
-                | u8::from(self.has_unrecorded_names) << 2,
+                | u8::from(self.has_unrecorded_names) << 2
+                | u8::from(self.base.has_cancels) << 3,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -159,6 +171,7 @@ impl EntryHeader {
             written: base_written,
             wall_ms: rest.try_get_i64().ok()?,
             key_id: rest.try_get_u32().ok()?,
+            has_cancels: flags & 8 != 0,
         };
         let coverage = take_coverage(rest)?;
         let count = rest.try_get_u8().ok().filter(|it| usize::from(*it) <= MAX_FORMER_OWNERS)?;

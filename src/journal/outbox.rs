@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::coverage::Coverage;
-use super::record::{put_hold, put_tombstone};
+use super::record::{put_cancel, put_hold, put_tombstone};
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::store::{
-    Completion, HistoryRecord, MessageKey, Replicated, ReplicatedCallback, StoredRecord,
+    CancelRecord, Completion, HistoryRecord, MessageKey, Replicated, ReplicatedCallback,
+    StoredRecord,
 };
 
 /// Beyond this, holds are dropped from memory and later read from the store.
@@ -222,6 +223,18 @@ impl Outbox {
             (Vec::with_capacity(256), record.completion() == Completion::Delivered);
         put_tombstone(&mut encoded, key, &record);
         self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
+    }
+
+    /// Adds cancels of messages that the queue has never had.
+    pub(super) fn add_cancels(&mut self, cancels: &[CancelRecord], then: ReplicatedCallback) {
+        if let Some(replicated) = self.completion_without_queue() {
+            return then(replicated);
+        }
+        let mut encoded = Vec::new();
+        for cancel in cancels {
+            put_cancel(&mut encoded, cancel);
+        }
+        self.push(encoded, Vec::new(), ChangeKind::Completion { is_delivery: false, then });
     }
 
     fn completion_without_queue(&self) -> Option<Replicated> {

@@ -13,7 +13,8 @@
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
 //! the same key. A tombstone without a topic repeats a cancel record after a compaction, and its
 //! due time is the latest one that the message has had. With a key of zeros, it says that cancels of
-//! messages due before that time are missing.
+//! messages due before that time are missing. With only a hash of zero, it says that cancels of the
+//! messages that one store has accepted before that id are missing.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -73,6 +74,11 @@ pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
 /// Whether a tombstone is worth adding to the history, unlike those from [`put_cancel`].
 pub(super) fn has_details(tombstone: &HistoryRecord) -> bool {
     tombstone.details.as_ref().is_some_and(|details| !details.topic.is_empty())
+}
+
+/// Whether a tombstone is from [`put_cancel`].
+pub(super) fn is_repeated_cancel(tombstone: &HistoryRecord) -> bool {
+    !has_details(tombstone) && tombstone.ending.at_ms == 0
 }
 
 pub(super) fn put_overrides(out: &mut Vec<u8>, overrides: &Overrides) {

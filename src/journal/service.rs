@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
@@ -17,7 +18,7 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{HoldCallback, LaneKey, Lsn, Outcome};
+use crate::store::{CancelRecord, HoldCallback, LaneKey, Lsn, Outcome};
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,6 +106,30 @@ impl Journal {
             if is_stored { Ok(()) } else { Err(queue.unavailable()) }
         };
         join_all(brokers.map(flush)).await.into_iter().collect()
+    }
+
+    /// Appends cancels that another proxy has passed on to the queues of these brokers, and waits
+    /// for them. A queue that is not claimed yet gets them from the store with its backfill.
+    pub(crate) async fn add_cancels(
+        &self,
+        brokers: &[String],
+        cancels: &[CancelRecord],
+    ) -> Result<(), String> {
+        let add = async |broker: &String| {
+            let queue = self.queues.of_lane(broker);
+            let own: Vec<_> =
+                cancels.iter().copied().filter(CancelRecord::has_broker(broker)).collect();
+            if own.is_empty() {
+                return Ok(());
+            }
+            // This limits what waits in the outbox.
+            self.check_not_recovering(broker)?;
+            let (sender, appended) = oneshot::channel();
+            queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
+            queue.wakeup.notify_one();
+            timeout(IMPORT_TIMEOUT, appended).await.map(drop).map_err(|_| queue.unavailable())
+        };
+        join_all(brokers.iter().map(add)).await.into_iter().collect()
     }
 
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and

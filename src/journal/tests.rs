@@ -89,7 +89,14 @@ fn header() -> EntryHeader {
         is_refilling: false,
         has_unrecorded_names: false,
         writer: "proxy-b".to_owned(),
-        base: Base { offset: 8, sequence: 9, written: 10_000, wall_ms: NOW_MS - 11, key_id: 12 },
+        base: Base {
+            offset: 8,
+            sequence: 9,
+            written: 10_000,
+            wall_ms: NOW_MS - 11,
+            key_id: 12,
+            has_cancels: false,
+        },
         coverage: Coverage { filled: 13, start: 14, end: 15 },
         former_owners: vec![(16, Coverage { filled: 17, start: 18, end: 19 })],
     }

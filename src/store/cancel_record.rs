@@ -2,9 +2,11 @@
 //!
 //! ```text
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
-//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction
+//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded
 //! 45 u8 origins │ 46 u16 zero
 //! ```
+
+use std::collections::HashSet;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -22,6 +24,11 @@ pub(super) const CANCEL_RECORD_LEN: usize = 48;
 /// hours. The records are in different files, so either may be lost.
 pub(super) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
 
+/// The year 2100. A fixed time keeps all such records in one file.
+const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
+/// The lane hash of a record that belongs in every journal queue of its store.
+const ANY_LANE: u32 = 0;
+
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
 
@@ -37,6 +44,9 @@ pub(crate) enum CancelCause {
     Forgotten,
     /// The key is that of a transaction mark, whose message has been withdrawn.
     Transaction,
+    /// Not about one message: a release without cancel records has issued the ids of one store up to
+    /// the key's id, and may have cancelled any of them.
+    Unrecorded,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +88,8 @@ impl CancelRecord {
     }
 
     /// For a message that has completed at a former owner of the lane's journal queue. Without a
-    /// key, it stands for [`CancelRecord::forgotten`].
+    /// key, it stands for [`CancelRecord::forgotten`], and without a hash for
+    /// [`CancelRecord::unrecorded`].
     pub(crate) fn from_journal(
         key: MessageKey,
         latest_due_ms: EpochMs,
@@ -87,6 +98,9 @@ impl CancelRecord {
     ) -> Self {
         if key == NO_KEY {
             return Self::forgotten(latest_due_ms);
+        }
+        if key.hash == NO_KEY.hash {
+            return Self::unrecorded(key.id);
         }
         let cause = CancelCause::Completed(completion);
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
@@ -111,12 +125,22 @@ impl CancelRecord {
         Self::without_key(until_ms, CancelCause::Forgotten)
     }
 
+    /// `end` is the first id of its store that is not affected.
+    pub(crate) fn unrecorded(end: TimerId) -> Self {
+        let key = MessageKey { id: end, ..NO_KEY };
+        Self { key, ..Self::without_key(UNRECORDED_UNTIL_MS, CancelCause::Unrecorded) }
+    }
+
     pub(super) fn replaced(place: Place) -> Self {
         Self { place, ..Self::without_key(place.0, CancelCause::Replaced) }
     }
 
     fn without_key(latest_due_ms: EpochMs, cause: CancelCause) -> Self {
-        Self { key: NO_KEY, place: NO_PLACE, latest_due_ms, lane_hash: 0, origins: 0, cause }
+        Self { key: NO_KEY, place: NO_PLACE, latest_due_ms, lane_hash: ANY_LANE, origins: 0, cause }
+    }
+
+    pub(super) fn with_cause(self, cause: CancelCause) -> Self {
+        Self { cause, ..self }
     }
 
     /// The completion, if it is a cancel.
@@ -127,10 +151,24 @@ impl CancelRecord {
         }
     }
 
-    /// Returns a test for the records whose lane had this broker field.
-    pub(super) fn has_broker(broker: &str) -> impl Fn(&Self) -> bool + use<> {
+    /// Whether a store passes the record on to its journal and to the target of an evacuation.
+    pub(super) fn is_passed_on(&self) -> bool {
+        self.as_cancel().is_some()
+            || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
+    }
+
+    /// Returns a test for the records that belong in the journal queue of this broker field.
+    pub(crate) fn has_broker(broker: &str) -> impl Fn(&Self) -> bool + use<> {
         let hash = lane_hash(broker);
-        move |record| record.lane_hash == hash
+        move |record| record.lane_hash == hash || record.lane_hash == ANY_LANE
+    }
+
+    /// Makes each record of another store belong in the queue of one of `brokers`, or else in all.
+    pub(crate) fn assign_to_brokers(records: &mut [Self], brokers: &[String]) {
+        let hashes: HashSet<_> = brokers.iter().map(|broker| lane_hash(broker)).collect();
+        for record in records.iter_mut().filter(|record| !hashes.contains(&record.lane_hash)) {
+            record.lane_hash = ANY_LANE;
+        }
     }
 
     /// The form in which an evacuation passes the record to another store.
@@ -143,9 +181,8 @@ impl CancelRecord {
     /// Accepts only what [`crate::store::Store::list_cancels`] returns.
     pub(crate) fn import(bytes: &[u8]) -> Option<Self> {
         let record = Self::decode(bytes).filter(|_| bytes.len() == CANCEL_RECORD_LEN)?;
-        let is_listed = record.as_cancel().is_some() || record.cause == CancelCause::Forgotten;
         let is_valid = record.place == NO_PLACE && record.key.id < TimerId::LIMIT;
-        (is_listed && is_valid).then_some(record)
+        (record.is_passed_on() && is_valid).then_some(record)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -160,6 +197,7 @@ impl CancelRecord {
             CancelCause::Unknown => 5,
             CancelCause::Forgotten => 6,
             CancelCause::Transaction => 7,
+            CancelCause::Unrecorded => 8,
         };
         out.extend([cause, self.origins, 0, 0]);
     }
@@ -170,6 +208,7 @@ impl CancelRecord {
             5 => CancelCause::Unknown,
             6 => CancelCause::Forgotten,
             7 => CancelCause::Transaction,
+            8 => CancelCause::Unrecorded,
             code => CancelCause::Completed(Completion::from_code(code)?),
         };
         Some(Self {

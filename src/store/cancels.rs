@@ -22,11 +22,18 @@ const CLOCK_MARGIN_MS: i64 = 3_600_000;
 pub(crate) struct CancelMatches {
     by_key: HashMap<MessageKey, Vec<CancelRecord>>,
     pub(crate) horizon: CancelHorizon,
+    /// The ids of the records with [`CancelCause::Unrecorded`].
+    unrecorded_ends: Vec<TimerId>,
 }
 
 impl CancelMatches {
     pub(crate) fn of(&self, key: MessageKey) -> &[CancelRecord] {
         self.by_key.get(&key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a release without cancel records may have issued the id, here or at a former owner.
+    pub(crate) fn is_unrecorded(&self, id: TimerId) -> bool {
+        self.unrecorded_ends.iter().any(|end| id.may_precede(*end))
     }
 }
 
@@ -40,14 +47,25 @@ impl Store {
         let first = keys.iter().map(|key| key.id).min().unwrap_or(TimerId::LIMIT);
         let last = keys.iter().map(|key| key.id).max().unwrap_or(TimerId(0));
         let is_wanted = move |record: &CancelRecord| {
-            (first..=last).contains(&record.key.id) && keys.contains(&record.key)
+            record.cause == CancelCause::Unrecorded
+                || ((first..=last).contains(&record.key.id) && keys.contains(&record.key))
         };
         let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
-        let mut by_key = HashMap::<_, Vec<_>>::new();
-        for record in records {
-            by_key.entry(record.key).or_default().push(record);
+        let mut matches = CancelMatches { horizon, ..CancelMatches::default() };
+        for record in records.into_iter().chain(self.own_unrecorded()?) {
+            match record.cause {
+                CancelCause::Unrecorded => matches.unrecorded_ends.push(record.key.id),
+                _ => matches.by_key.entry(record.key).or_default().push(record),
+            }
         }
-        Ok(CancelMatches { by_key, horizon })
+        Ok(matches)
+    }
+
+    /// The record for the ids that an earlier release has issued in this store, if there are any.
+    fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
+        let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
+        let ids = self.shared.finder.files().format.ids_before(end);
+        Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded(ids.end)))
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
@@ -89,10 +107,11 @@ impl Store {
         let next_ms = self.shared.finder.key_index.latest()?.cancels.next_end_ms(from_ms);
         let has_broker = broker.map(CancelRecord::has_broker);
         let select = move |record: &CancelRecord| {
-            record.as_cancel().is_some() && has_broker.as_ref().is_none_or(|test| test(record))
+            record.is_passed_on() && has_broker.as_ref().is_none_or(|test| test(record))
         };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
         let (mut records, horizon) = self.scan_cancels(due_ms, select).await?;
+        records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| record.key);
         records.dedup_by_key(|record| record.key);
@@ -145,8 +164,7 @@ impl Store {
 
     /// Whether this store may have issued the id.
     pub(crate) fn has_issued(&self, id: TimerId) -> bool {
-        let format = &self.shared.finder.files().format;
-        (format.lsn(format.first, 0).0..self.log_end().0).contains(&id.0)
+        self.shared.finder.files().format.ids_before(self.log_end()).contains(&id)
     }
 
     /// Whether a release without cancel records has issued the id in this store.

@@ -171,6 +171,11 @@ impl TimerId {
     pub(crate) fn is_unique(self) -> bool {
         self.0 >= FIRST_UNIQUE_ID
     }
+
+    /// Whether the store that has reached the id `end` may have issued this one before.
+    pub(super) fn may_precede(self, end: Self) -> bool {
+        self < end && end.0 - self.0 <= FIRST_UNIQUE_ID
+    }
 }
 
 impl Held {
@@ -226,10 +231,17 @@ impl Hold {
         Mark::all(&self.keys).any(|mark| mark == Mark::Restored)
     }
 
+    /// Whether a backup has brought the message back after it was cancelled with this many origins.
+    pub(crate) fn is_restored_since(&self, origins: u8) -> bool {
+        let until_restored = Mark::all(&self.keys).take_while(|mark| *mark != Mark::Restored);
+        self.is_restored()
+            && until_restored.filter_map(Mark::into_origin).count() > usize::from(origins)
+    }
+
     pub(crate) fn set_restored(&mut self) {
-        if !self.is_restored() {
-            self.add_mark(&Mark::Restored);
-        }
+        // The mark follows the origin that the latest such import has added.
+        self.remove_marks(|mark| mark == Mark::Restored);
+        self.add_mark(&Mark::Restored);
     }
 
     /// Marks a message from a journal like an import, so that importing an export of its former
@@ -287,6 +299,17 @@ mod tests {
         for other in ["", "i1f", "\x01", "\x01i", "\x01sx", "\x01m7.5", "\x01z1", "\x01é"] {
             assert_eq!(Mark::parse(other.as_bytes()), None, "{other:?}");
         }
+    }
+
+    #[test]
+    fn a_restore_undoes_only_the_cancels_before_it() {
+        let mut hold = Hold { keys: "k \x01m1.5.a".into(), ..hold(0x30, b"") };
+        assert!(!hold.is_restored_since(0));
+        hold.set_restored();
+        hold.add_mark(&Mark::parse(b"\x01m2.5.a").unwrap());
+        assert_eq!([0, 1, 2].map(|origins| hold.is_restored_since(origins)), [true, false, false]);
+        hold.set_restored();
+        assert_eq!([0, 1, 2].map(|origins| hold.is_restored_since(origins)), [true, true, false]);
     }
 
     #[test]

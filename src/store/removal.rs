@@ -15,8 +15,9 @@ use super::replication::{Replicated, Replicator};
 
 pub(super) struct Removal {
     identity: Identity,
-    /// [`CancelCause::Unknown`] is replaced when they are written.
+    /// Their cause is set when they are written.
     cancels: Vec<CancelRecord>,
+    transaction: Option<[CancelRecord; 2]>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
     journal: Option<(Arc<dyn Replicator>, LaneKey)>,
@@ -30,10 +31,10 @@ impl Store {
         let message = KeyFields::of(held.id, hold);
         let place = (hold.due_ms, lsn);
         let cancels = CancelRecord::all_of(message, place, &hold.lane.broker, CancelCause::Unknown);
-        let transaction = CancelRecord::of_transaction(message, shared.history.now_ms());
         Removal {
             identity: Identity::of(held),
-            cancels: transaction.into_iter().flatten().chain(cancels).collect(),
+            cancels: cancels.collect(),
+            transaction: CancelRecord::of_transaction(message, shared.history.now_ms()),
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
             journal: shared.replicator.clone().map(|it| (it, hold.lane.clone())),
@@ -81,16 +82,14 @@ impl Removal {
         record: HistoryRecord,
         done: impl FnOnce(Result<(), HoldError>) + Send + 'static,
     ) {
-        let Self { cancels, queue, history, .. } = self;
+        let Self { cancels, transaction, queue, history, .. } = self;
         let cause = CancelCause::Completed(record.completion());
-        let last = cancels.len();
+        let last = transaction.iter().flatten().count() + cancels.len();
+        let cancels = cancels.into_iter().map(|record| record.with_cause(cause));
         // The completion goes with the last record, so it is never durable without the others.
-        let cancels = cancels.into_iter().zip(1..).map(|(mut record, number)| {
-            if record.cause == CancelCause::Unknown {
-                record.cause = cause;
-            }
-            QueuedCancel { due: (number == last).then_some(due), record }
-        });
+        let queued =
+            |(record, number)| QueuedCancel { due: (number == last).then_some(due), record };
+        let cancels = transaction.into_iter().flatten().chain(cancels).zip(1..).map(queued);
         let on_durable = move |outcome: Result<(), HoldError>| {
             if outcome.is_ok() {
                 history.insert(&record);

@@ -5,7 +5,9 @@ use tempfile::TempDir;
 use super::*;
 use crate::clock::ManualClock;
 use crate::dispatch::overrides::Overrides;
-use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES};
+use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES, cancels_from};
+use crate::journal::record::put_cancel;
+use crate::store::CancelRecord;
 
 fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
@@ -37,6 +39,17 @@ fn messages_are_read_by_due_time() {
     let sorted = [due(5, i64::MIN), due(4, -1), due(2, 0), due(3, 0), due(1, i64::MAX)];
     apply(&copies, &[4, 2, 0, 3, 1].map(|index| sorted[index].clone()));
     assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (5, sorted.into()));
+}
+
+#[test]
+fn a_repeated_cancel_leaves_a_restored_message_pending() {
+    let (_dir, copies) = create();
+    apply(&copies, &[due(1, 100)]);
+    let mut encoded = Vec::new();
+    put_cancel(&mut encoded, &CancelRecord::from_journal(key(1), 100, "a", Completion::Cancelled));
+    copies.apply(&decode_all(encoded.into()).unwrap()).unwrap();
+    assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (1, vec![due(1, 100)]));
+    assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
 }
 
 #[test]

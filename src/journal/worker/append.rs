@@ -42,6 +42,7 @@ impl Worker {
             written: last.map_or(0, |it| it.written),
             wall_ms: self.context.wall_ms(),
             key_id,
+            has_cancels: true,
         }
     }
 

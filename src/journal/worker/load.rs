@@ -18,7 +18,7 @@ use crate::journal::copies::{CANCEL_TTL_MS, Copies, MESSAGES, TOMBSTONES, cancel
 use crate::journal::header::EntryHeader;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
-use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome};
+use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome, TimerId};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -38,6 +38,8 @@ struct Loader {
     delivered_until_ms: EpochMs,
     /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
     base_ms: Option<EpochMs>,
+    /// The ends of the former owners' logs, unless the queue has their earlier cancels.
+    unrecorded_ends: Vec<u64>,
 }
 
 impl Worker {
@@ -55,6 +57,7 @@ impl Worker {
             current_name,
             delivered_until_ms,
             base_ms,
+            unrecorded_ends: previous.map_or_else(Vec::new, EntryHeader::logs_with_missing_cancels),
         };
         let task = tokio::spawn(async move {
             let result = loader.run(replay.overrides).await;
@@ -126,9 +129,10 @@ impl Loader {
         while !page.is_empty() {
             let holds = page.into_iter().filter_map(|record| match record {
                 Record::Hold(key, hold) => {
-                    match cancelled.get(&key).filter(|_| !hold.is_restored()) {
+                    let applies = |it: &&CancelRecord| !hold.is_restored_since(it.origins);
+                    match cancelled.get(&key).filter(applies).and_then(CancelRecord::as_cancel) {
                         Some(completion) => {
-                            self.append_tombstone(key, hold, *completion);
+                            self.append_tombstone(key, hold, completion);
                             None
                         }
                         None => Some(self.localize(key, hold)),
@@ -160,7 +164,7 @@ impl Loader {
     }
 
     /// The copies that this store has cancelled, for example while the journal was bypassed.
-    async fn cancelled_here(&self) -> anyhow::Result<HashMap<MessageKey, Completion>> {
+    async fn cancelled_here(&self) -> anyhow::Result<HashMap<MessageKey, CancelRecord>> {
         if self.copies.len() == 0 {
             return Ok(HashMap::new());
         }
@@ -170,8 +174,10 @@ impl Loader {
             record.as_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
         let all = EpochMs::MIN..EpochMs::MAX;
-        let (records, _) = self.context.store().scan_cancels(all, is_copied).await?;
-        Ok(records.iter().filter_map(|it| Some((it.key, it.as_cancel()?))).collect())
+        let (mut records, _) = self.context.store().scan_cancels(all, is_copied).await?;
+        // The latest cancel of a message has the most origins, and replaces the others.
+        records.sort_unstable_by_key(|record| record.origins);
+        Ok(records.into_iter().map(|record| (record.key, record)).collect())
     }
 
     /// Completes a message in the queue instead of loading it.
@@ -198,7 +204,10 @@ impl Loader {
             (page, cursor) = self.read_page(cursor).await?;
         }
         let expired_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
-        Ok(store.add_cancels(vec![CancelRecord::forgotten(base_ms.max(expired_ms))]).await?)
+        let ends = self.unrecorded_ends.iter().map(|end| TimerId(*end));
+        let unrecorded = ends.filter(|end| *end < TimerId::LIMIT).map(CancelRecord::unrecorded);
+        let missing = unrecorded.chain([CancelRecord::forgotten(base_ms.max(expired_ms))]);
+        Ok(store.add_cancels(missing.collect()).await?)
     }
 
     async fn read_page(&self, mut cursor: Vec<u8>) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {

@@ -107,10 +107,10 @@ impl CancelFiles {
         context: &AppendContext<'_>,
     ) -> io::Result<()> {
         let AppendContext { dir, format, disk, now_ms, log_end } = *context;
-        let own_ids = format.lsn(format.first, 0).0..log_end.0;
+        let own_ids = format.ids_before(log_end);
         let is_import = |record: &CancelRecord| match record.cause {
-            CancelCause::Completed(_) | CancelCause::Unknown => !own_ids.contains(&record.key.id.0),
-            CancelCause::Forgotten => true,
+            CancelCause::Completed(_) | CancelCause::Unknown => !own_ids.contains(&record.key.id),
+            CancelCause::Forgotten | CancelCause::Unrecorded => true,
             CancelCause::Replaced | CancelCause::Transaction => false,
         };
         let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();

@@ -15,6 +15,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -24,7 +25,7 @@ pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, temporary};
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
-use crate::store::message::Lsn;
+use crate::store::message::{Lsn, TimerId};
 
 /// Number of zero bytes written after the last record. No record starts with them.
 pub(crate) const END_MARKER_LEN: usize = 8;
@@ -36,6 +37,11 @@ impl Format {
     /// Converts a segment and offset to an LSN.
     pub(crate) fn lsn(&self, seq: SegmentSeq, offset: u64) -> Lsn {
         Lsn(seq.0 * self.segment_bytes + offset)
+    }
+
+    /// The ids that the store has issued when its log ends at `end`.
+    pub(crate) fn ids_before(&self, end: Lsn) -> Range<TimerId> {
+        TimerId(self.lsn(self.first, 0).0)..TimerId(end.0)
     }
 
     /// Converts an LSN to a segment and offset.

@@ -19,7 +19,7 @@ use std::sync::PoisonError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{A, B, Group, SHORT_LEASE, Side, TOPIC, journal_topic};
+use super::{A, B, Group, NAMES, SHORT_LEASE, Side, TOPIC, journal_topic};
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
@@ -116,7 +116,42 @@ fn check_release(samples: &Path) {
     assert_recovered(&group, A, 1);
     // After a takeover, its messages would be from the journal instead of the directory.
     assert_recovered(&group, B, 0);
+    let unknown = [A, B].map(|side| unknown_line(&group, side, &manifest.messages));
     assert_delivery(&group, &cluster, &manifest.messages);
+    assert_unknown_cancels(&mut group, &unknown);
+}
+
+/// The export line of a message that the release has accepted, and that is not pending.
+fn unknown_line(group: &Group, side: Side, messages: &[PendingMessage]) -> String {
+    let export = group.api(A, "GET", &format!("export?topic={TOPIC}"), "").body;
+    let mut line: Value = serde_json::from_str(export.lines().last().unwrap()).unwrap();
+    line["id"] = messages.iter().find(|it| it.side == side).unwrap().id.as_str().into();
+    line["marks"] = "".into();
+    line["acceptedMs"] = 1.into();
+    line["dueMs"] = (now_ms() + 3_600_000).into();
+    line.to_string()
+}
+
+/// The release kept no cancel records, so it may have cancelled these messages. That stays known
+/// across a compaction and the loss of the disk.
+fn assert_unknown_cancels(group: &mut Group, lines: &[String; 2]) {
+    for is_second_round in [false, true] {
+        for side in [A, B] {
+            if is_second_round {
+                let compact = format!("journal/compact?name={}", NAMES[side]);
+                assert_eq!(group.api(side, "POST", &compact, "").status, 200);
+                let is_done = || group.process(side).log().contains("journal compacted");
+                poll_until(TIMEOUT, || "a compaction".into(), || is_done().then_some(()));
+                group.lose(side);
+                group.start(side);
+                group.await_owner(side, side);
+            }
+            let import = || Some(group.api(side, "POST", "import", &lines[side]));
+            let import = || import().filter(|response| response.status == 200);
+            let result = poll_until(TIMEOUT, || "an import".into(), import).body;
+            assert!(result.contains("may have been cancelled"), "{side}: {result}");
+        }
+    }
 }
 
 fn samples_of(release: impl AsRef<Path>) -> PathBuf {
