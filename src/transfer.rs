@@ -12,27 +12,29 @@
 //! restart. It retries the import until it has results, and the receipt makes retries idempotent. A
 //! message therefore has at most one owner that may deliver it.
 
-mod cancel_copies;
+mod cancel_records;
 mod cancelled;
 mod dedup;
 mod destination;
 mod evacuator;
 mod export;
 mod handoff_files;
+mod identity;
 mod import;
 mod import_source;
 mod known_outcome;
+mod peer_check;
 mod target;
 
 use std::io;
 
-pub(crate) use self::cancel_copies::receive as import_cancels;
 pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
 pub(crate) use self::handoff_files::HandoffFiles;
 pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
+pub(crate) use self::peer_check::check as check_import;
 pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 
@@ -52,6 +54,12 @@ pub(crate) enum TransferError {
     JournalUnavailable(String),
     #[error("undecided: {0}")]
     NotJournaled(String),
+    /// The request has had no effect.
+    #[error(
+        "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds; to \
+         import them anyway, repeat with --again"
+    )]
+    PeersUnchecked(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
     #[error("the messages are transferred, but not the cancel records; evacuate again: {0}")]

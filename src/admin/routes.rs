@@ -34,8 +34,8 @@ use crate::api::status::{
     Topics,
 };
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
-    ResolveQuery,
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    ImportChecked, ImportQuery, ResolveQuery,
 };
 use crate::dispatch::overrides::Overrides;
 
@@ -108,6 +108,11 @@ fn transfer_routes() -> Vec<Route> {
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES)
+            .slow(),
+        Route::new(Post, path::IMPORT_CHECK, transfer::check, "between proxies: check an import")
+            .body::<ImportCheck>()
+            .returns::<ImportChecked>()
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::IMPORT_CANCELS, transfer::cancels, "take an evacuation's cancels")
             .text_body(TEXT)

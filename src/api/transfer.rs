@@ -5,6 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::Merge;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -24,8 +26,8 @@ pub(crate) struct ExportQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ImportQuery {
-    /// Also import messages that this proxy transferred earlier, or whose cancel records it no
-    /// longer has. Use only if they are known to be lost.
+    /// Also import messages that were transferred earlier, or whose cancel records are missing, and
+    /// ignore peers that give no result. Use only if the messages are known to be lost.
     #[param(value_type = Option<String>, example = "true")]
     pub(crate) again: Option<bool>,
 }
@@ -60,7 +62,7 @@ pub(crate) enum Owner {
     Target,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ImportOutcome {
     /// Held now, under this id.
@@ -108,6 +110,58 @@ impl fmt::Display for ImportResult {
                 writeln!(f, "refused {id} {}", cause.replace(char::is_control, " "))
             }
             ImportOutcome::Undecided => writeln!(f, "undecided {id}"),
+        }
+    }
+}
+
+/// Asks a peer what it knows about the messages of an import.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ImportCheck {
+    pub(crate) again: bool,
+    pub(crate) messages: Vec<CheckedMessage>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CheckedMessage {
+    pub(crate) topic: String,
+    pub(crate) due_ms: i64,
+    /// The hash in its cancel records.
+    pub(crate) key_hash: u64,
+    /// The marks of the proxies that have held it, oldest first.
+    pub(crate) origins: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ImportChecked {
+    /// What an import at that peer would report for each message. Null if it would hold it.
+    pub(crate) outcomes: Vec<Option<ImportOutcome>>,
+}
+
+impl Merge for ImportChecked {
+    /// A completion settles a message, whatever the other proxies say.
+    fn merge(&mut self, other: Self) {
+        for (own, other) in self.outcomes.iter_mut().zip(other.outcomes) {
+            if own.is_none() || other == Some(ImportOutcome::Known(None)) {
+                *own = other;
+            }
+        }
+    }
+
+    fn label(&mut self, proxy: &str) {
+        for outcome in self.outcomes.iter_mut().flatten() {
+            let cause = match outcome {
+                ImportOutcome::Known(None) => continue,
+                // "Known" would suggest that the peer's copy is no longer needed.
+                ImportOutcome::Known(Some(_)) | ImportOutcome::Held(_) => {
+                    format!("the proxy at {proxy} holds it; to move it here, evacuate that proxy")
+                }
+                ImportOutcome::Refused(cause) => format!("the proxy at {proxy} reports: {cause}"),
+                ImportOutcome::Undecided => {
+                    format!("the proxy at {proxy} cannot tell whether it holds it; retry")
+                }
+            };
+            *outcome = ImportOutcome::Refused(cause);
         }
     }
 }

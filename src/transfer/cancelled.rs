@@ -1,9 +1,9 @@
 //! What the cancel records say about imported messages.
 
+use super::identity::MessageIdentity;
 use crate::store::{
-    CancelCause, CancelMatches, CancelRecord, Completion, LookupError, MessageKey, Store, Tombstone,
+    CancelCause, CancelMatches, CancelRecord, Completion, LookupError, Store, Tombstone,
 };
-use crate::timers::export_format::ImportedMessage;
 
 /// Ordered from the weakest evidence to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,17 +20,18 @@ pub(super) enum CancelEvidence {
     Completed,
 }
 
-/// Call it after the search for duplicates: a record is written before its message disappears.
 pub(super) async fn find(
     store: &Store,
-    messages: &[&ImportedMessage],
+    messages: &[MessageIdentity],
 ) -> Result<Vec<CancelEvidence>, LookupError> {
-    let matches = store.find_cancels(messages.iter().flat_map(|it| keys(it)).collect()).await?;
-    let wanted = messages.iter().filter_map(|it| tombstones(it)).flatten().collect();
+    let matches =
+        store.find_cancels(messages.iter().flat_map(MessageIdentity::keys).collect()).await?;
+    let wanted = messages.iter().filter_map(tombstones).flatten().collect();
     let found = store.find_tombstones(wanted).await?;
-    let evidence = |message: &&ImportedMessage| {
+    let evidence = |message: &MessageIdentity| {
         let has_tombstone = tombstones(message).iter().flatten().any(|it| found.contains(it));
-        keys(message)
+        message
+            .keys()
             .flat_map(|key| matches.of(key))
             .filter_map(|record| evidence_of(record, message))
             .chain(has_tombstone.then_some(CancelEvidence::Ended))
@@ -40,21 +41,16 @@ pub(super) async fn find(
     Ok(messages.iter().map(evidence).collect())
 }
 
-fn keys(message: &ImportedMessage) -> impl Iterator<Item = MessageKey> {
-    let ImportedMessage { origins, hold, .. } = message;
-    origins.iter().map(|origin| MessageKey { id: origin.id, ..MessageKey::of(origin.id, hold) })
-}
-
-fn tombstones(message: &ImportedMessage) -> Option<[Tombstone; 2]> {
+fn tombstones(message: &MessageIdentity) -> Option<[Tombstone; 2]> {
     let origin = message.origins.last()?;
-    let topic = &message.hold.lane.topic;
+    let topic = &message.topic;
     Some([
         Tombstone::of_id(topic, origin.id, origin.accepted_ms),
         Tombstone::of_mark(topic, origin.mark.as_bytes()),
     ])
 }
 
-fn evidence_of(record: &CancelRecord, message: &ImportedMessage) -> Option<CancelEvidence> {
+fn evidence_of(record: &CancelRecord, message: &MessageIdentity) -> Option<CancelEvidence> {
     // An export from here adds one origin. With more, the message has had another owner since.
     let is_latest = message.origins.len() <= usize::from(record.origins) + 1;
     match record.cause {
@@ -63,22 +59,24 @@ fn evidence_of(record: &CancelRecord, message: &ImportedMessage) -> Option<Cance
         }
         CancelCause::Completed(_) => Some(CancelEvidence::Completed),
         CancelCause::Unknown => is_latest.then_some(CancelEvidence::Ended),
-        CancelCause::Replaced | CancelCause::Forgotten | CancelCause::Transaction => None,
+        CancelCause::Replaced
+        | CancelCause::Forgotten
+        | CancelCause::Transaction
+        | CancelCause::Unrecorded => None,
     }
 }
 
 fn without_record(
     store: &Store,
     matches: &CancelMatches,
-    message: &ImportedMessage,
+    message: &MessageIdentity,
 ) -> CancelEvidence {
-    let due_ms = message.hold.due_ms;
+    let due_ms = message.due_ms;
     let is_own = message.origins.iter().any(|origin| store.has_issued(origin.id));
     let is_before_horizon =
         due_ms < matches.horizon.imported_ms || (is_own && due_ms < matches.horizon.own_ms);
-    // If it has left this store since, it was pending then.
-    let is_unrecorded =
-        message.origins.last().is_some_and(|it| store.predates_cancel_records(it.id));
+    // If it has left that store since, it was pending then.
+    let is_unrecorded = message.origins.last().is_some_and(|it| matches.is_unrecorded(it.id));
     match is_before_horizon || is_unrecorded {
         true => CancelEvidence::Missing,
         false => CancelEvidence::NotCancelled,

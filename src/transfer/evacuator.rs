@@ -17,7 +17,7 @@ use self::handle::EvacuatorCommand;
 pub(crate) use self::handle::EvacuatorHandle;
 use self::handoff::Handoff;
 use super::TransferError;
-use super::cancel_copies;
+use super::cancel_records;
 use super::export::encode;
 use super::handoff_files::{HandoffFiles, Intent, Outgoing};
 use super::target::{EvacuationTarget, TargetClient};
@@ -199,7 +199,7 @@ impl Evacuator {
         let next = self.hand_off(page, to, &target).await?;
         if next.is_none() {
             // Only now, because a cancel may have come before the withdrawal of the last page.
-            let copied = cancel_copies::send(&self.timers, &target).await;
+            let copied = cancel_records::send(&self.timers, &target).await;
             let warning =
                 copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             self.unreported.warning = self.unreported.warning.take().or(warning);

@@ -9,17 +9,19 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
-use super::cancelled;
 use super::dedup::{self, DuplicateMatch};
 use super::destination::{Destinations, TopicCreation};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
+use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
-use super::known_outcome::known_outcome;
+use super::known_outcome::{self, Known};
+use super::{cancel_records, peer_check};
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
+use crate::peers::FanOut;
 use crate::remoting::message_id;
-use crate::store::{Filter, HoldError, LookupError, Origin, Outcome};
+use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::timers::export_format::{self, ImportedMessage};
 use crate::timers::{Operation, TimerService, TimerState, text};
 use crate::upstream::cluster::Cluster;
@@ -27,7 +29,7 @@ use crate::util::background::run_in_background;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
-const MAX_LINES: usize = 200_000;
+pub(super) const MAX_LINES: usize = 200_000;
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
@@ -89,6 +91,7 @@ impl Importer {
         self: Arc<Self>,
         body: Bytes,
         source: ImportSource,
+        mut peers: FanOut,
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observe_mode {
             return Err(TransferError::Conflict(
@@ -122,7 +125,10 @@ impl Importer {
                     self.receive(lines, &destinations, (store, sequence), &mut results).await?
                 }
                 _ if lines.is_empty() => {}
-                _ => self.hold_new(lines, &destinations, source, &mut results).await?,
+                _ => {
+                    let known = self.find_known(&lines, source, Some(&mut peers)).await?;
+                    self.hold_new(lines, known, &destinations, source, &mut results).await?;
+                }
             }
             if let Some(journal) = &self.journal {
                 let brokers = brokers.iter().map(String::as_str);
@@ -131,6 +137,18 @@ impl Importer {
             Ok(results)
         };
         tokio::spawn(work).await.map_err(|_| HoldError::Closed)?
+    }
+
+    /// Takes the cancel records of an evacuating proxy. Returns when they are durable.
+    pub(crate) async fn import_cancels(&self, body: &[u8]) -> Result<(), TransferError> {
+        let mut records = cancel_records::parse(body)?;
+        let brokers: Vec<_> = self.cluster.master_clusters().into_keys().collect();
+        CancelRecord::assign_to_brokers(&mut records, &brokers);
+        self.timers.store.add_cancels(records.clone()).await?;
+        if let Some(journal) = &self.journal {
+            journal.add_cancels(&brokers, &records).await.map_err(TransferError::NotJournaled)?;
+        }
+        Ok(())
     }
 
     /// Assigns the messages of missing brokers to the targets of their redirects.
@@ -193,8 +211,9 @@ impl Importer {
         self.files
             .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
             .await?;
-        self.hold_new(lines, destinations, ImportSource::Handoff { store, sequence }, results)
-            .await?;
+        let source = ImportSource::Handoff { store, sequence };
+        let known = self.find_known(&lines, source, None).await?;
+        self.hold_new(lines, known, destinations, source, results).await?;
         if results.iter().all(|it| it.outcome != ImportOutcome::Undecided) {
             receipt.outcomes.extend(results.iter().map(|it| (it.id.clone(), it.outcome.clone())));
             self.files.write_receipt(store, receipt).await?;
@@ -228,25 +247,41 @@ impl Importer {
         Ok(receipt)
     }
 
+    /// What this proxy knows about each message, and for a file also what its peers know.
+    async fn find_known(
+        &self,
+        lines: &[ImportLine],
+        source: ImportSource,
+        peers: Option<&mut FanOut>,
+    ) -> Result<Vec<Known>, TransferError> {
+        let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
+        let mut known = known_outcome::find(&self.timers, &messages, source).await?;
+        if let (ImportSource::File { again }, Some(peers)) = (source, peers) {
+            let new = messages.iter().zip(&mut known).filter(|(_, it)| it.outcome.is_none());
+            let (new, known): (Vec<_>, Vec<_>) = new.unzip();
+            let outcomes = peer_check::ask(peers, &new, again).await?;
+            for (known, outcome) in known.into_iter().zip(outcomes) {
+                known.outcome = outcome;
+            }
+        }
+        Ok(known)
+    }
+
     async fn hold_new(
         &self,
         lines: Vec<ImportLine>,
+        known: Vec<Known>,
         destinations: &Destinations,
         source: ImportSource,
         results: &mut [ImportResult],
     ) -> Result<(), TransferError> {
         self.files.record_activity().await?;
-        let wanted: Vec<_> =
-            lines.iter().map(|(_, it)| (&it.hold.lane.topic[..], &it.origins[..])).collect();
-        let matches = dedup::find(&self.timers, &wanted).await?;
         let mut submitted = Vec::new();
         let allow_topic_creation = self.topic_creation.for_source(source.store());
-        let messages: Vec<_> = lines.iter().map(|(_, message)| message).collect();
-        let evidence = cancelled::find(&self.timers.store, &messages).await?;
-        for (((position, ImportedMessage { hold, .. }), matches), evidence) in
-            lines.into_iter().zip(matches).zip(evidence)
+        for ((position, ImportedMessage { hold, .. }), Known { outcome, matches }) in
+            lines.into_iter().zip(known)
         {
-            if let Some(outcome) = known_outcome(&hold, &matches, evidence, source) {
+            if let Some(outcome) = outcome {
                 let is_outdated = matches!(source, ImportSource::Handoff { .. })
                     && !self.update_due(matches, hold.due_ms).await;
                 results[position].outcome =

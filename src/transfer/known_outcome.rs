@@ -1,12 +1,20 @@
 //! Decides whether an imported message is held, from what this proxy knows about it.
 
-use super::cancelled::CancelEvidence;
-use super::dedup::DuplicateMatch;
+use super::cancelled::{self, CancelEvidence};
+use super::dedup::{self, DuplicateMatch};
+use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use crate::api::transfer::ImportOutcome;
 use crate::remoting::message_id;
-use crate::store::Hold;
-use crate::timers::TimerState;
+use crate::store::LookupError;
+use crate::timers::{TimerService, TimerState};
+
+/// What this proxy knows about one message.
+pub(super) struct Known {
+    /// `None` if nothing speaks against holding it.
+    pub(super) outcome: Option<ImportOutcome>,
+    pub(super) matches: Vec<DuplicateMatch>,
+}
 
 /// The first in this order decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,9 +28,24 @@ enum Rank {
     MaybeCancelled,
 }
 
-/// The outcome for a message that must not be held again; `None` if it is to be held.
-pub(super) fn known_outcome(
-    hold: &Hold,
+pub(super) async fn find(
+    timers: &TimerService,
+    messages: &[MessageIdentity],
+    source: ImportSource,
+) -> Result<Vec<Known>, LookupError> {
+    let wanted: Vec<_> = messages.iter().map(|it| (&it.topic[..], &it.origins[..])).collect();
+    let matches = dedup::find(timers, &wanted).await?;
+    // In this order, because a cancel record is written before its message disappears.
+    let evidence = cancelled::find(&timers.store, messages).await?;
+    let known = |((message, matches), evidence): ((_, Vec<_>), _)| Known {
+        outcome: known_outcome(message, &matches, evidence, source),
+        matches,
+    };
+    Ok(messages.iter().zip(matches).zip(evidence).map(known).collect())
+}
+
+fn known_outcome(
+    message: &MessageIdentity,
     matches: &[DuplicateMatch],
     evidence: CancelEvidence,
     source: ImportSource,
@@ -30,7 +53,7 @@ pub(super) fn known_outcome(
     let of_matches = matches.iter().filter_map(|it| of_match(it, source));
     let ranked = of_matches.chain(of_evidence(evidence, source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
-    if rank == Rank::Completed && hold.is_restored() && !source.is_file() {
+    if rank == Rank::Completed && message.is_restored && !source.is_file() {
         // "Known" would make the source drop a message that an operator has brought back.
         let cause = "it has completed here, and was then imported from a backup: cancel it at \
                      the source, or evacuate it to another proxy";

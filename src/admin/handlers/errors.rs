@@ -44,9 +44,9 @@ impl From<TransferError> for Problem {
     fn from(err: TransferError) -> Self {
         let status = match err {
             TransferError::Lookup(err) => return err.into(),
-            TransferError::Store(_) | TransferError::NotJournaled(_) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            TransferError::Store(_)
+            | TransferError::NotJournaled(_)
+            | TransferError::PeersUnchecked(_) => StatusCode::SERVICE_UNAVAILABLE,
             TransferError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
             TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
                 StatusCode::CONFLICT

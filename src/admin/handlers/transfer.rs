@@ -1,4 +1,4 @@
-//! Handlers for export, import and evacuation. These requests are not forwarded to peers.
+//! Handlers for export, import and evacuation. Each concerns this proxy's messages only.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Api;
-use super::extract::{ApiCall, bounded, parse_after, time_range};
+use super::extract::{ApiCall, bounded, parse_after, parse_body, time_range};
 use crate::api::messages::cursor;
 use crate::api::problem::Problem;
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportQuery,
-    ResolveQuery,
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportChecked,
+    ImportQuery, ResolveQuery,
 };
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
@@ -82,15 +82,20 @@ pub(crate) async fn import(
         _ => ImportSource::File { again },
     };
     Ok(Arc::clone(&api.importer)
-        .import(body, source)
+        .import(body, source, call.peers.for_messages())
         .await?
         .iter()
         .map(ToString::to_string)
         .collect())
 }
 
+pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
+    let request = parse_body(&body, r#"{"again": false, "messages": []}"#)?;
+    Ok(Json(transfer::check_import(&api.timers, &request).await?))
+}
+
 pub(crate) async fn cancels(State(api): Api, body: Bytes) -> Result<String, Problem> {
-    transfer::import_cancels(&api.timers, &body).await?;
+    api.importer.import_cancels(&body).await?;
     Ok(String::new())
 }
 

@@ -202,7 +202,7 @@ async fn import(
     note!("{held} imported, {known} already held, {rejected} rejected");
     if skipped > 0 {
         note!(
-            "{skipped} skipped: already delivered or cancelled by this proxy, or duplicated in the \
+            "{skipped} skipped: already delivered or cancelled, or duplicated in the \
              file. To restore cancelled messages, use send --from"
         );
     }

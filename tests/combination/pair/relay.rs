@@ -58,7 +58,10 @@ impl Exchange {
     }
 
     fn carries_messages(&self) -> bool {
-        self.request.starts_with("POST /api/v1/import") && !self.request.ends_with("\r\n\r\n")
+        let is_check = self.request.starts_with("POST /api/v1/import/check");
+        self.request.starts_with("POST /api/v1/import")
+            && !is_check
+            && !self.request.ends_with("\r\n\r\n")
     }
 
     pub(super) fn respond(mut self, response: Option<String>) {

@@ -4,7 +4,7 @@ use std::thread::spawn;
 
 use super::relay::Exchange;
 use super::step::{Evacuation, Fault};
-use super::{A, B, Pair, Side, other};
+use super::{A, B, Pair, Peers, Side, other};
 use crate::raw_http::{self, Response};
 use crate::report::Violation;
 
@@ -110,12 +110,13 @@ impl Pair {
         response.body
     }
 
-    /// Import knows nothing of other proxies, so a line of the other one is safe only while this
-    /// one owns the message. Its own lines are safe whatever has become of their messages.
+    /// Without peers, a line of the other proxy is safe only while this one owns the message. All
+    /// other lines are safe whatever has become of their messages.
     pub(super) fn reimport(&mut self, at: Side) {
         let owned = self.nodes[at].owned().filter(|_| self.is_healthy()).unwrap_or_default();
         let owns = |key: &str| owned.iter().any(|timer| timer.unique_key == key);
-        let lines = self.exported.iter().filter(|(side, key, _)| *side == at || owns(key));
+        let is_safe = |side: Side, key: &str| self.peers != Peers::None || side == at || owns(key);
+        let lines = self.exported.iter().filter(|(side, key, _)| is_safe(*side, key));
         let file: String = lines.map(|(_, _, line)| &**line).collect();
         let response = self.api(at, "POST", "import", &file);
         for line in response.body.lines().filter(|_| response.status == 200) {

@@ -33,17 +33,18 @@ pub(crate) enum TransferSubcommand {
     },
     /// Restore messages from an export file.
     ///
-    /// Safe to repeat: messages that this proxy holds, has delivered or has cancelled are skipped.
-    /// Messages that another proxy holds or has delivered are not detected and become duplicates.
-    /// Prints each message's id in the file and at this proxy.
+    /// Safe to repeat: messages that this proxy holds are skipped, and so are those that it or a
+    /// peer has delivered or cancelled. Messages that a peer holds are rejected. Proxies outside
+    /// --peers are not checked. Prints each message's id in the file and at this proxy.
     ///
     /// Exit codes: 0 success, 1 failed, a message was rejected or the file is incomplete.
     #[command(visible_alias = "restore")]
     Import {
         /// File written by `export` [default: stdin].
         file: Option<PathBuf>,
-        /// Also import messages that this proxy transferred to another proxy, or whose cancel
-        /// records it no longer has. Use only if they are known to be lost.
+        /// Also import messages that were transferred to another proxy, or whose cancel records are
+        /// missing, and ignore peers that give no result. Use only if the messages are known to be
+        /// lost.
         #[arg(long)]
         again: bool,
         #[command(flatten)]

@@ -84,3 +84,23 @@ fn a_takeover_does_not_load_what_the_standby_has_cancelled() {
     assert_eq!(test.export().lines().count(), 1);
     test.finish();
 }
+
+#[test]
+fn the_cancels_of_an_evacuated_proxy_survive_the_loss_of_the_targets_disk() {
+    let mut test = Test::single();
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    let cancelled = test.hold();
+    let export = test.export();
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    let evacuate = format!("evacuate?to={}", test.group.members[B].endpoint.admin);
+    let response = test.group.api(A, "POST", &evacuate, "");
+    assert_eq!(response.status, 200, "{response:?}");
+
+    test.group.lose(B);
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    let results = test.import(B, "", &export);
+    assert!(results[0].starts_with("known"), "{results:?}");
+    test.finish();
+}

@@ -234,11 +234,35 @@ fn a_cancel_by_id_is_undecided_while_a_peer_may_hold_a_copy() {
     check(Peers::Other, |pair| {
         let [id] = pair.hold(A);
         let file = pair.export(A);
-        pair.wait_for("the import", |pair| pair.api(B, "POST", "import", &file).status == 200);
+        pair.kill(A);
+        let import = |pair: &mut Pair| pair.api(B, "POST", "import?again=true", &file);
+        pair.wait_for("the import", |pair| import(pair).body.starts_with("held"));
+        pair.heal();
         pair.kill(B);
         assert_eq!(pair.cancel_list(A, &[(By::Id, id)]), ["undecided"]);
         pair.heal();
         assert_eq!(pair.cancel(A, By::Id, id), "never");
+    });
+}
+
+#[test]
+fn an_import_restores_nothing_that_a_peer_holds_or_has_cancelled() {
+    check(Peers::Other, |pair| {
+        let [cancelled, _] = pair.hold(A);
+        let file = pair.export(A);
+        assert_eq!(pair.cancel(A, By::Id, cancelled), "never");
+        let import = |pair: &mut Pair, query| pair.api(B, "POST", &format!("import{query}"), &file);
+        for query in ["", "?again=true"] {
+            pair.wait_for("the import", |pair| import(pair, "").status == 200);
+            let response = import(pair, query);
+            let mut lines: Vec<_> = response.body.lines().collect();
+            lines.sort_unstable();
+            assert!(lines[0].starts_with("known"), "{response:?}");
+            assert!(lines[1].starts_with("refused") && lines[1].contains("holds it"), "{lines:?}");
+        }
+        pair.kill(A);
+        let response = import(pair, "");
+        assert!(response.status == 503 && response.body.contains("--again"), "{response:?}");
     });
 }
 

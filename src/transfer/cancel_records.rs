@@ -23,7 +23,7 @@ pub(super) async fn send(
     let mut cursor = Some(now_ms);
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        let has_cancels = !records.is_empty();
+        let has_cancels = records.iter().any(|record| record.as_cancel().is_some());
         unsent.extend(records);
         for chunk in unsent.chunks(MAX_RECORDS_PER_REQUEST) {
             let lines: String =
@@ -40,15 +40,14 @@ pub(super) async fn send(
     Ok(None)
 }
 
-/// Returns when the records are durable.
-pub(crate) async fn receive(timers: &TimerService, body: &[u8]) -> Result<(), TransferError> {
+/// Reads the body of one request.
+pub(super) fn parse(body: &[u8]) -> Result<Vec<CancelRecord>, TransferError> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     let parse = |line| CancelRecord::import(&STANDARD.decode(line).ok()?);
     let records: Option<Vec<_>> = lines.take(MAX_RECORDS_PER_REQUEST + 1).map(parse).collect();
-    let records = records.filter(|records| records.len() <= MAX_RECORDS_PER_REQUEST).ok_or(
+    records.filter(|records| records.len() <= MAX_RECORDS_PER_REQUEST).ok_or(
         TransferError::Conflict(
             "expected at most 50000 cancel records, as an evacuation sends them",
         ),
-    )?;
-    Ok(timers.store.add_cancels(records).await?)
+    )
 }

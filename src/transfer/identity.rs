@@ -1,0 +1,58 @@
+//! What is needed to recognize an imported message, here or at a peer.
+
+use bytes::Bytes;
+
+use crate::api::transfer::CheckedMessage;
+use crate::clock::EpochMs;
+use crate::store::{MessageKey, Origin, TimerId};
+use crate::timers::export_format::ImportedMessage;
+use crate::timers::text;
+
+#[derive(Debug, Clone)]
+pub(super) struct MessageIdentity {
+    pub(super) topic: Bytes,
+    pub(super) due_ms: EpochMs,
+    /// One entry for each proxy that has held the message, oldest first.
+    pub(super) origins: Vec<Origin>,
+    /// Whether a backup has brought it back, so that an earlier cancel no longer counts.
+    pub(super) is_restored: bool,
+    key_hash: u64,
+}
+
+impl MessageIdentity {
+    pub(super) fn of(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> Self {
+        Self {
+            topic: hold.lane.topic.clone(),
+            due_ms: hold.due_ms,
+            origins: origins.clone(),
+            is_restored: hold.is_restored(),
+            key_hash: MessageKey::of(TimerId(0), hold).hash,
+        }
+    }
+
+    /// The keys under which its former owners may have recorded a cancel.
+    pub(super) fn keys(&self) -> impl Iterator<Item = MessageKey> {
+        self.origins.iter().map(|origin| MessageKey { id: origin.id, hash: self.key_hash })
+    }
+
+    pub(super) fn to_request(&self) -> CheckedMessage {
+        CheckedMessage {
+            topic: text(&self.topic),
+            due_ms: self.due_ms,
+            key_hash: self.key_hash,
+            origins: self.origins.iter().map(|origin| origin.mark.clone()).collect(),
+        }
+    }
+
+    /// `None` unless it has origins, and all are valid.
+    pub(super) fn from_request(message: &CheckedMessage) -> Option<Self> {
+        let origins: Option<Vec<_>> = message.origins.iter().map(|it| Origin::read(it)).collect();
+        Some(Self {
+            topic: message.topic.clone().into(),
+            due_ms: message.due_ms,
+            origins: origins.filter(|origins| !origins.is_empty())?,
+            is_restored: false,
+            key_hash: message.key_hash,
+        })
+    }
+}
