@@ -74,6 +74,8 @@ pub(crate) mod header {
     pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";
     /// Marks a recall that applies only to messages with its due time.
     pub(crate) const EXACT: &str = "x-timer-proxy-exact";
+    /// Marks a handoff whose source passes its cancel records on afterwards.
+    pub(crate) const CANCELS: &str = "x-timer-proxy-cancels";
     /// The cursor of the next page of an export.
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
     /// The peers whose messages an export or a bulk cancel does not include.

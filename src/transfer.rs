@@ -34,7 +34,7 @@ pub(crate) use self::export::export;
 pub(crate) use self::handoff_files::HandoffFiles;
 pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
-pub(crate) use self::peer_check::check as check_import;
+pub(crate) use self::peer_check::{PeerCheck, check as check_import};
 pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 
@@ -56,8 +56,8 @@ pub(crate) enum TransferError {
     NotJournaled(String),
     /// The request has had no effect.
     #[error(
-        "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds; to \
-         import them anyway, repeat with --again"
+        "a peer may hold these messages, or have cancelled them: {0}. Retry when it responds and \
+         is upgraded. If it is gone for good, repeat with --ignore-peers"
     )]
     PeersUnchecked(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]

@@ -23,13 +23,16 @@ pub(crate) struct ExportQuery {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ImportQuery {
     /// Also import messages that were transferred earlier, or whose cancel records are missing, and
     /// ignore peers that give no result. Use only if the messages are known to be lost.
     #[param(value_type = Option<String>, example = "true")]
     pub(crate) again: Option<bool>,
+    /// Import although a peer gives no result. Messages that it has cancelled are restored.
+    #[param(value_type = Option<String>, example = "true")]
+    pub(crate) ignore_peers: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -115,10 +115,10 @@ impl EntryHeader {
         owners.find(|(id, _)| *id == owner).map(|(_, coverage)| coverage)
     }
 
-    /// Where the log of each owner has ended, if the queue may lack cancels of its messages.
+    /// Where the log of each former owner has ended, if the queue may lack cancels of its messages.
     pub(super) fn logs_with_missing_cancels(&self) -> Vec<u64> {
-        let all = self.former_owners.iter().map(|(_, coverage)| coverage).chain([&self.coverage]);
-        all.filter(|_| !self.base.has_cancels).map(|coverage| coverage.end).collect()
+        let ends = self.former_owners.iter().map(|(_, coverage)| coverage.end);
+        ends.filter(|_| !self.base.has_cancels).collect()
     }
 
     /// What a reader without copies has to read.

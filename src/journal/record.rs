@@ -13,8 +13,8 @@
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
 //! the same key. A tombstone without a topic repeats a cancel record after a compaction, and its
 //! due time is the latest one that the message has had. With a key of zeros, it says that cancels of
-//! messages due before that time are missing. With only a hash of zero, it says that cancels of the
-//! messages that one store has accepted before that id are missing.
+//! messages due before that time are missing. With a due time in the year 2100, its key says
+//! which cancels an earlier release has not recorded.
 
 use bytes::{Buf, BufMut, Bytes};
 

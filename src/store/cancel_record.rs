@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
-use super::marks::Mark;
+use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
 use crate::clock::EpochMs;
@@ -44,8 +44,9 @@ pub(crate) enum CancelCause {
     Forgotten,
     /// The key is that of a transaction mark, whose message has been withdrawn.
     Transaction,
-    /// Not about one message: a release without cancel records has issued the ids of one store up to
-    /// the key's id, and may have cancelled any of them.
+    /// Not about one message: a release without cancel records may have cancelled any message with
+    /// an id of one store before the key's id. If that is zero, it may have cancelled any message
+    /// that was accepted before the time in the key's hash.
     Unrecorded,
 }
 
@@ -88,8 +89,8 @@ impl CancelRecord {
     }
 
     /// For a message that has completed at a former owner of the lane's journal queue. Without a
-    /// key, it stands for [`CancelRecord::forgotten`], and without a hash for
-    /// [`CancelRecord::unrecorded`].
+    /// key, it stands for [`CancelRecord::forgotten`], and with their due time for
+    /// the records of [`CancelCause::Unrecorded`].
     pub(crate) fn from_journal(
         key: MessageKey,
         latest_due_ms: EpochMs,
@@ -99,8 +100,8 @@ impl CancelRecord {
         if key == NO_KEY {
             return Self::forgotten(latest_due_ms);
         }
-        if key.hash == NO_KEY.hash {
-            return Self::unrecorded(key.id);
+        if latest_due_ms == UNRECORDED_UNTIL_MS {
+            return Self::unrecorded(key);
         }
         let cause = CancelCause::Completed(completion);
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
@@ -126,9 +127,25 @@ impl CancelRecord {
     }
 
     /// `end` is the first id of its store that is not affected.
-    pub(crate) fn unrecorded(end: TimerId) -> Self {
-        let key = MessageKey { id: end, ..NO_KEY };
+    pub(crate) fn unrecorded_ids(end: TimerId) -> Self {
+        Self::unrecorded(MessageKey { id: end, ..NO_KEY })
+    }
+
+    /// For a store whose ids are unknown.
+    pub(crate) fn unrecorded_before(accepted_ms: EpochMs) -> Self {
+        Self::unrecorded(MessageKey { hash: accepted_ms.cast_unsigned(), ..NO_KEY })
+    }
+
+    fn unrecorded(key: MessageKey) -> Self {
         Self { key, ..Self::without_key(UNRECORDED_UNTIL_MS, CancelCause::Unrecorded) }
+    }
+
+    /// Whether this record of [`CancelCause::Unrecorded`] applies to a message.
+    pub(super) fn covers(&self, origin: &Origin) -> bool {
+        match self.key.id == NO_KEY.id {
+            true => origin.accepted_ms < self.key.hash.cast_signed(),
+            false => origin.id.may_precede(self.key.id),
+        }
     }
 
     pub(super) fn replaced(place: Place) -> Self {

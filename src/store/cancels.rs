@@ -8,6 +8,7 @@ use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
 use super::handle::Store;
+use super::marks::Origin;
 use super::message::TimerId;
 use super::message_key::MessageKey;
 use super::query::{Finder, LookupError, lookup_io_error};
@@ -22,8 +23,8 @@ const CLOCK_MARGIN_MS: i64 = 3_600_000;
 pub(crate) struct CancelMatches {
     by_key: HashMap<MessageKey, Vec<CancelRecord>>,
     pub(crate) horizon: CancelHorizon,
-    /// The ids of the records with [`CancelCause::Unrecorded`].
-    unrecorded_ends: Vec<TimerId>,
+    /// All records of [`CancelCause::Unrecorded`].
+    unrecorded: Vec<CancelRecord>,
 }
 
 impl CancelMatches {
@@ -31,9 +32,9 @@ impl CancelMatches {
         self.by_key.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a release without cancel records may have issued the id, here or at a former owner.
-    pub(crate) fn is_unrecorded(&self, id: TimerId) -> bool {
-        self.unrecorded_ends.iter().any(|end| id.may_precede(*end))
+    /// Whether a release without cancel records may have had the message, here or at a former owner.
+    pub(crate) fn is_unrecorded(&self, origin: &Origin) -> bool {
+        self.unrecorded.iter().any(|record| record.covers(origin))
     }
 }
 
@@ -54,7 +55,7 @@ impl Store {
         let mut matches = CancelMatches { horizon, ..CancelMatches::default() };
         for record in records.into_iter().chain(self.own_unrecorded()?) {
             match record.cause {
-                CancelCause::Unrecorded => matches.unrecorded_ends.push(record.key.id),
+                CancelCause::Unrecorded => matches.unrecorded.push(record),
                 _ => matches.by_key.entry(record.key).or_default().push(record),
             }
         }
@@ -65,7 +66,7 @@ impl Store {
     fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files().format.ids_before(end);
-        Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded(ids.end)))
+        Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:

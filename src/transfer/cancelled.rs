@@ -76,7 +76,7 @@ fn without_record(
     let is_before_horizon =
         due_ms < matches.horizon.imported_ms || (is_own && due_ms < matches.horizon.own_ms);
     // If it has left that store since, it was pending then.
-    let is_unrecorded = message.origins.last().is_some_and(|it| matches.is_unrecorded(it.id));
+    let is_unrecorded = message.origins.last().is_some_and(|it| matches.is_unrecorded(it));
     match is_before_horizon || is_unrecorded {
         true => CancelEvidence::Missing,
         false => CancelEvidence::NotCancelled,

@@ -64,6 +64,9 @@ pub(super) struct HandoffReceipt {
     pub(super) unsettled: Vec<[String; 3]>,
     /// Their records, if any, have at least this log position.
     pub(super) position: u64,
+    /// False if release 0cd96f6 wrote the receipt, and so took no cancel records from the source.
+    #[serde(default)]
+    pub(super) has_cancels: bool,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -9,17 +9,17 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
+use super::cancel_records;
 use super::dedup::{self, DuplicateMatch};
 use super::destination::{Destinations, TopicCreation};
 use super::handoff_files::{HandoffFiles, HandoffReceipt};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use super::known_outcome::{self, Known};
-use super::{cancel_records, peer_check};
+use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
-use crate::peers::FanOut;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::timers::export_format::{self, ImportedMessage};
@@ -29,6 +29,8 @@ use crate::util::background::run_in_background;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+/// How far the clock of a handoff's source may be ahead.
+const CLOCK_MARGIN_MS: i64 = 300_000;
 pub(super) const MAX_LINES: usize = 200_000;
 
 pub(crate) struct Importer {
@@ -75,7 +77,13 @@ impl Importer {
         for source in self.files.sources() {
             let settle = async || {
                 let _permit = self.permit.acquire().await;
-                self.settled_receipt(source).await
+                let receipt = self.settled_receipt(source).await?;
+                if !receipt.has_cancels {
+                    self.timers.store.add_cancels(vec![self.missing_cancels()]).await?;
+                    let receipt = HandoffReceipt { has_cancels: true, ..receipt };
+                    self.files.write_receipt(source, receipt).await?;
+                }
+                Ok::<_, TransferError>(())
             };
             // Other errors are reported to the source when it retries.
             while let Err(TransferError::Lookup(LookupError::NotReady | LookupError::Busy)) =
@@ -91,7 +99,7 @@ impl Importer {
         self: Arc<Self>,
         body: Bytes,
         source: ImportSource,
-        mut peers: FanOut,
+        mut peers: PeerCheck,
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observe_mode {
             return Err(TransferError::Conflict(
@@ -141,7 +149,22 @@ impl Importer {
 
     /// Takes the cancel records of an evacuating proxy. Returns when they are durable.
     pub(crate) async fn import_cancels(&self, body: &[u8]) -> Result<(), TransferError> {
-        let mut records = cancel_records::parse(body)?;
+        self.add_cancels(cancel_records::parse(body)?).await
+    }
+
+    /// Call it for a handoff from a release without cancel records.
+    pub(crate) async fn record_missing_cancels(&self) -> Result<(), TransferError> {
+        self.add_cancels(vec![self.missing_cancels()]).await
+    }
+
+    /// Such a release may have cancelled any message that was accepted until now.
+    fn missing_cancels(&self) -> CancelRecord {
+        // Rounded up, so that the pages of an evacuation give the same record.
+        let steps = self.timers.now_ms() / CLOCK_MARGIN_MS + 2;
+        CancelRecord::unrecorded_before(steps * CLOCK_MARGIN_MS)
+    }
+
+    async fn add_cancels(&self, mut records: Vec<CancelRecord>) -> Result<(), TransferError> {
         let brokers: Vec<_> = self.cluster.master_clusters().into_keys().collect();
         CancelRecord::assign_to_brokers(&mut records, &brokers);
         self.timers.store.add_cancels(records.clone()).await?;
@@ -194,7 +217,7 @@ impl Importer {
                 "a later handoff from the same data directory has been received",
             ));
         } else if sequence > receipt.sequence {
-            receipt = HandoffReceipt { sequence, ..HandoffReceipt::default() };
+            receipt = HandoffReceipt { sequence, has_cancels: true, ..HandoffReceipt::default() };
         }
         for result in &mut *results {
             receipt.outcomes.get(&result.id).inspect(|outcome| result.outcome.clone_from(outcome));
@@ -252,16 +275,19 @@ impl Importer {
         &self,
         lines: &[ImportLine],
         source: ImportSource,
-        peers: Option<&mut FanOut>,
+        peers: Option<&mut PeerCheck>,
     ) -> Result<Vec<Known>, TransferError> {
         let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
+        // The peers come first: a journal that is taken over meanwhile then only adds to what the
+        // local search finds.
+        let at_peers = match (source, peers) {
+            (ImportSource::File { again }, Some(peers)) => Some(peers.ask(&messages, again).await),
+            _ => None,
+        };
         let mut known = known_outcome::find(&self.timers, &messages, source).await?;
-        if let (ImportSource::File { again }, Some(peers)) = (source, peers) {
-            let new = messages.iter().zip(&mut known).filter(|(_, it)| it.outcome.is_none());
-            let (new, known): (Vec<_>, Vec<_>) = new.unzip();
-            let outcomes = peer_check::ask(peers, &new, again).await?;
-            for (known, outcome) in known.into_iter().zip(outcomes) {
-                known.outcome = outcome;
+        if let Some(outcomes) = at_peers.filter(|_| known.iter().any(|it| it.outcome.is_none())) {
+            for (known, outcome) in known.iter_mut().zip(outcomes?) {
+                known.outcome = known.outcome.take().or(outcome);
             }
         }
         Ok(known)

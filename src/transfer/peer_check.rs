@@ -18,38 +18,50 @@ use crate::timers::TimerService;
 
 const MAX_MESSAGES: usize = super::import::MAX_LINES;
 
-/// For each message, the outcome if a peer knows it. With `again`, peers that give no result are
-/// ignored.
-pub(super) async fn ask(
-    peers: &mut FanOut,
-    messages: &[&MessageIdentity],
-    again: bool,
-) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
-    let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
-    if messages.is_empty() || !peers.has_peers() {
-        return Ok(nothing_known.outcomes);
-    }
-    let body = ImportCheck { again, messages: messages.iter().map(|it| it.to_request()).collect() };
-    let request = Request::new(Method::POST, path::IMPORT_CHECK).json(&body);
-    let responses = peers.gather(&request, async { Ok(nothing_known) }).await;
-
-    let mut missing: Vec<_> =
-        responses.unanswered.iter().map(|peer| format!("no response from {peer}")).collect();
-    missing.extend(responses.errors.iter().map(|(peer, problem)| match problem.is_not_found() {
-        true => format!("{peer} runs an earlier release"),
-        false => format!("{peer}: {problem}"),
-    }));
-    let is_short = |(_, body): &&(_, ImportChecked)| body.outcomes.len() != messages.len();
-    let short = responses.bodies.iter().filter(is_short);
-    missing.extend(short.map(|(peer, _)| format!("{peer} gave an incomplete response")));
-    if !again && !missing.is_empty() {
-        return Err(TransferError::PeersUnchecked(missing.join("; ")));
-    }
-    let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
-    Ok(merged.body.outcomes)
+pub(crate) struct PeerCheck {
+    pub(crate) peers: FanOut,
+    /// Whether peers that give no result are ignored.
+    pub(crate) ignores_missing: bool,
 }
 
-/// Responds to a peer's [`ask`]. Changes nothing.
+impl PeerCheck {
+    /// For each message, the outcome if a peer knows it.
+    pub(super) async fn ask(
+        &mut self,
+        messages: &[MessageIdentity],
+        again: bool,
+    ) -> Result<Vec<Option<ImportOutcome>>, TransferError> {
+        let nothing_known = ImportChecked { outcomes: vec![None; messages.len()] };
+        if !self.peers.has_peers() {
+            return Ok(nothing_known.outcomes);
+        }
+        let body = ImportCheck {
+            again,
+            messages: messages.iter().map(MessageIdentity::to_request).collect(),
+        };
+        let request = Request::new(Method::POST, path::IMPORT_CHECK).json(&body);
+        let responses = self.peers.gather(&request, async { Ok(nothing_known) }).await;
+
+        let mut missing: Vec<_> =
+            responses.unanswered.iter().map(|peer| format!("no response from {peer}")).collect();
+        missing.extend(responses.errors.iter().map(
+            |(peer, problem)| match problem.is_not_found() {
+                true => format!("{peer} runs an earlier release"),
+                false => format!("{peer}: {problem}"),
+            },
+        ));
+        let is_short = |(_, body): &&(_, ImportChecked)| body.outcomes.len() != messages.len();
+        let short = responses.bodies.iter().filter(is_short);
+        missing.extend(short.map(|(peer, _)| format!("{peer} gave an incomplete response")));
+        if !self.ignores_missing && !missing.is_empty() {
+            return Err(TransferError::PeersUnchecked(missing.join("; ")));
+        }
+        let merged = responses.merge().map_err(|err| TransferError::PeersUnchecked(err.detail))?;
+        Ok(merged.body.outcomes)
+    }
+}
+
+/// Responds to a peer's [`PeerCheck::ask`]. Changes nothing.
 pub(crate) async fn check(
     timers: &TimerService,
     request: &ImportCheck,

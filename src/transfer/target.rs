@@ -91,6 +91,7 @@ impl TargetClient {
             .header(header::STORE, Some(&self.own_store))
             .header(header::TARGET, self.store.as_ref())
             .header(header::HANDOFF, sequence)
+            .header(header::CANCELS, Some(1))
             .token(self.token.as_deref());
         match self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?.bytes() {
             Ok(body) => Ok(ImportResult::parse_all(body)),

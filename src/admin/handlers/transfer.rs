@@ -23,7 +23,7 @@ use crate::config::times::stamp;
 use crate::shutdown::Stage;
 use crate::store::{Filter, Place};
 use crate::timers::MAX_MESSAGES;
-use crate::transfer::{self, EvacuationTarget, ImportSource, TransferError};
+use crate::transfer::{self, EvacuationTarget, ImportSource, PeerCheck, TransferError};
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 const DEFAULT_PAGE_SIZE: usize = 5_000;
@@ -63,7 +63,8 @@ pub(crate) async fn import(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<String, Problem> {
-    let again = call.query::<ImportQuery>()?.again == Some(true);
+    let query: ImportQuery = call.query()?;
+    let again = query.again == Some(true);
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if text(header::STORE) == Some(&api.peers.store) {
         return Err(TransferError::Conflict(
@@ -81,12 +82,15 @@ pub(crate) async fn import(
         (Some(_), None) if !again => ImportSource::LegacyHandoff,
         _ => ImportSource::File { again },
     };
-    Ok(Arc::clone(&api.importer)
-        .import(body, source, call.peers.for_messages())
-        .await?
-        .iter()
-        .map(ToString::to_string)
-        .collect())
+    let peers = PeerCheck {
+        peers: call.peers.for_messages(),
+        ignores_missing: again || query.ignore_peers == Some(true),
+    };
+    let results = Arc::clone(&api.importer).import(body, source, peers).await?;
+    if text(header::STORE).is_some() && text(header::CANCELS).is_none() {
+        api.importer.record_missing_cancels().await?;
+    }
+    Ok(results.iter().map(ToString::to_string).collect())
 }
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {

@@ -45,8 +45,8 @@ const MAX_ERRORS_SHOWN: usize = 10;
 pub(crate) enum TransferCommand {
     /// Write the matching messages to stdout.
     Export(ExportQuery),
-    /// Import a file, or stdin. `again` also accepts messages that this proxy transferred away.
-    Import { file: Option<PathBuf>, again: bool },
+    /// Import a file, or stdin.
+    Import { file: Option<PathBuf>, query: ImportQuery },
     /// Transfer all messages to the proxy with the admin address `to` (`HOST:PORT`).
     Evacuate { to: String, ids: bool },
 }
@@ -95,12 +95,12 @@ pub(crate) async fn run(
 ) -> anyhow::Result<ExitCode> {
     match command {
         TransferCommand::Export(filter) => export(proxy, filter).await,
-        TransferCommand::Import { file: Some(path), again } => {
+        TransferCommand::Import { file: Some(path), query } => {
             let file = File::open(path).with_context(|| path.display().to_string())?;
-            import(proxy, file, &path.display().to_string(), *again).await
+            import(proxy, file, &path.display().to_string(), query).await
         }
-        TransferCommand::Import { file: None, again } => {
-            import(proxy, stdin(), "stdin", *again).await
+        TransferCommand::Import { file: None, query } => {
+            import(proxy, stdin(), "stdin", query).await
         }
         TransferCommand::Evacuate { to, ids } => evacuate(proxy, to, *ids).await,
     }
@@ -172,10 +172,9 @@ async fn import(
     proxy: &AdminOptions,
     file: impl Read,
     name: &str,
-    again: bool,
+    query: &ImportQuery,
 ) -> anyhow::Result<ExitCode> {
-    let request = Request::new(Method::POST, path::IMPORT)
-        .query(&ImportQuery { again: again.then_some(true) });
+    let request = Request::new(Method::POST, path::IMPORT).query(query);
     let (mut counts, mut progress) = (ImportCounts::default(), TransferProgress::new());
     let mut pages = ImportPager::new(file);
     {

@@ -38,8 +38,6 @@ struct Loader {
     delivered_until_ms: EpochMs,
     /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
     base_ms: Option<EpochMs>,
-    /// The ends of the former owners' logs, unless the queue has their earlier cancels.
-    unrecorded_ends: Vec<u64>,
 }
 
 impl Worker {
@@ -57,7 +55,6 @@ impl Worker {
             current_name,
             delivered_until_ms,
             base_ms,
-            unrecorded_ends: previous.map_or_else(Vec::new, EntryHeader::logs_with_missing_cancels),
         };
         let task = tokio::spawn(async move {
             let result = loader.run(replay.overrides).await;
@@ -65,6 +62,18 @@ impl Worker {
             result
         });
         self.load = Some(Load::Running(AbortOnDropHandle::new(task)));
+    }
+
+    /// Tells the store whose cancels the queue lacks, because an earlier release wrote its base.
+    /// That release may also have made the claim.
+    pub(super) async fn record_missing_cancels(&mut self) -> anyhow::Result<()> {
+        let ends = self.view.header().map_or_else(Vec::new, EntryHeader::logs_with_missing_cancels);
+        let ends = ends.into_iter().map(TimerId).filter(|end| *end < TimerId::LIMIT);
+        let records: Vec<_> = ends.map(CancelRecord::unrecorded_ids).collect();
+        if !records.is_empty() {
+            self.context.store().add_cancels(records).await?;
+        }
+        Ok(())
     }
 
     /// On return, the load submits no further message.
@@ -204,10 +213,7 @@ impl Loader {
             (page, cursor) = self.read_page(cursor).await?;
         }
         let expired_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
-        let ends = self.unrecorded_ends.iter().map(|end| TimerId(*end));
-        let unrecorded = ends.filter(|end| *end < TimerId::LIMIT).map(CancelRecord::unrecorded);
-        let missing = unrecorded.chain([CancelRecord::forgotten(base_ms.max(expired_ms))]);
-        Ok(store.add_cancels(missing.collect()).await?)
+        Ok(store.add_cancels(vec![CancelRecord::forgotten(base_ms.max(expired_ms))]).await?)
     }
 
     async fn read_page(&self, mut cursor: Vec<u8>) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {

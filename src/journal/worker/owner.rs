@@ -48,6 +48,7 @@ impl Worker {
         self.follow_unrecorded_names();
         self.register_process().await?;
         self.record_move().await?;
+        self.record_missing_cancels().await?;
         self.probe_if_forced(connection).await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));

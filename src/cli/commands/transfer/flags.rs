@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-use crate::api::transfer::ExportQuery;
+use crate::api::transfer::{ExportQuery, ImportQuery};
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::admin::flags::ConnectionArgs;
 use crate::cli::commands::transfer::TransferCommand;
@@ -47,6 +47,10 @@ pub(crate) enum TransferSubcommand {
         /// lost.
         #[arg(long)]
         again: bool,
+        /// Import although a peer is unreachable or runs an earlier release. Messages that it has
+        /// cancelled are restored, and those that it holds become duplicates.
+        #[arg(long)]
+        ignore_peers: bool,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -76,8 +80,12 @@ impl TransferSubcommand {
                 let query = ExportQuery { topic, from, to, ..ExportQuery::default() };
                 (door.into_options(false), TransferCommand::Export(query))
             }
-            Self::Import { file, again, connection: door } => {
-                (door.into_options(false), TransferCommand::Import { file, again })
+            Self::Import { file, again, ignore_peers, connection: door } => {
+                let query = ImportQuery {
+                    again: again.then_some(true),
+                    ignore_peers: ignore_peers.then_some(true),
+                };
+                (door.into_options(false), TransferCommand::Import { file, query })
             }
             Self::Evacuate { to, ids, connection: door } => {
                 (door.into_options(false), TransferCommand::Evacuate { to, ids })

@@ -75,9 +75,24 @@ fn the_older_release_does_not_drop_the_last_copy() {
     check_mixed(|pair| {
         let [id] = pair.hold(B);
         let file = pair.export(B);
-        pair.wait_for("the import", |pair| pair.api(A, "POST", "import", &file).status == 200);
+        let response = |pair: &mut Pair| pair.api(A, "POST", "import", &file).body;
+        pair.wait_for("a rejection", |pair| response(pair).contains("an earlier release"));
+        let import = |pair: &mut Pair| pair.api(A, "POST", "import?ignorePeers=true", &file);
+        pair.wait_for("the import", |pair| import(pair).status == 200);
         pair.evacuate(A);
         pair.evacuate_while(Evacuation::of(B), |_| {});
         pair.wait_for("an owner", |pair| pair.owns(A, id) || pair.owns(B, id));
+    });
+}
+
+#[test]
+fn an_import_after_an_evacuation_from_the_older_release_restores_no_cancelled_message() {
+    check_mixed(|pair| {
+        let [cancelled] = pair.hold(B);
+        let file = pair.export(B);
+        assert_eq!(pair.cancel(B, By::Id, cancelled), "never");
+        pair.evacuate(B);
+        let response = pair.api(A, "POST", "import?ignorePeers=true", &file);
+        assert!(response.body.contains("may have been cancelled"), "{response:?}");
     });
 }

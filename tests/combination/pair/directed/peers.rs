@@ -235,7 +235,7 @@ fn a_cancel_by_id_is_undecided_while_a_peer_may_hold_a_copy() {
         let [id] = pair.hold(A);
         let file = pair.export(A);
         pair.kill(A);
-        let import = |pair: &mut Pair| pair.api(B, "POST", "import?again=true", &file);
+        let import = |pair: &mut Pair| pair.api(B, "POST", "import?ignorePeers=true", &file);
         pair.wait_for("the import", |pair| import(pair).body.starts_with("held"));
         pair.heal();
         pair.kill(B);
@@ -262,7 +262,7 @@ fn an_import_restores_nothing_that_a_peer_holds_or_has_cancelled() {
         }
         pair.kill(A);
         let response = import(pair, "");
-        assert!(response.status == 503 && response.body.contains("--again"), "{response:?}");
+        assert!(response.status == 503 && response.body.contains("--ignore-peers"), "{response:?}");
     });
 }
 
