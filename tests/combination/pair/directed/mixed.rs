@@ -90,6 +90,7 @@ fn an_import_after_an_evacuation_from_the_older_release_restores_no_cancelled_me
     check_mixed(|pair| {
         let [cancelled] = pair.hold(B);
         let file = pair.export(B);
+        pair.hold::<1>(B);
         assert_eq!(pair.cancel(B, By::Id, cancelled), "never");
         pair.evacuate(B);
         let response = pair.api(A, "POST", "import?ignorePeers=true", &file);
