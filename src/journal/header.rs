@@ -115,10 +115,9 @@ impl EntryHeader {
         owners.find(|(id, _)| *id == owner).map(|(_, coverage)| coverage)
     }
 
-    /// Where the log of each former owner has ended, if the queue may lack cancels of its messages.
-    pub(super) fn logs_with_missing_cancels(&self) -> Vec<u64> {
-        let ends = self.former_owners.iter().map(|(_, coverage)| coverage.end);
-        ends.filter(|_| !self.base.has_cancels).collect()
+    /// Whether the queue may lack cancels that a former owner has made.
+    pub(super) fn lacks_former_cancels(&self) -> bool {
+        !self.base.has_cancels && !self.former_owners.is_empty()
     }
 
     /// What a reader without copies has to read.

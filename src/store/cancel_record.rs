@@ -127,7 +127,7 @@ impl CancelRecord {
     }
 
     /// `end` is the first id of its store that is not affected.
-    pub(crate) fn unrecorded_ids(end: TimerId) -> Self {
+    pub(super) fn unrecorded_ids(end: TimerId) -> Self {
         Self::unrecorded(MessageKey { id: end, ..NO_KEY })
     }
 

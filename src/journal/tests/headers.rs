@@ -35,9 +35,9 @@ fn a_claim_keeps_the_flag_of_unrecorded_names() {
 #[test]
 fn only_a_base_with_the_flag_has_the_cancels() {
     let mut header = EntryHeader { is_last_part: true, ..header() };
-    assert_eq!(header.logs_with_missing_cancels().len(), header.former_owners.len().max(1));
+    assert!(header.lacks_former_cancels());
     header.base.has_cancels = true;
-    assert!(header.logs_with_missing_cancels().is_empty());
+    assert!(!header.lacks_former_cancels());
     assert_eq!(encode(&header)[73], 1 | 8, "the format fixes the flags");
     assert_eq!(decode_header(&encode(&header)), Some(header));
 }

@@ -18,7 +18,7 @@ use crate::journal::copies::{CANCEL_TTL_MS, Copies, MESSAGES, TOMBSTONES, cancel
 use crate::journal::header::EntryHeader;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
-use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome, TimerId};
+use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -64,14 +64,12 @@ impl Worker {
         self.load = Some(Load::Running(AbortOnDropHandle::new(task)));
     }
 
-    /// Tells the store whose cancels the queue lacks, because an earlier release wrote its base.
-    /// That release may also have made the claim.
+    /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
+    /// release may also have made the claim.
     pub(super) async fn record_missing_cancels(&mut self) -> anyhow::Result<()> {
-        let ends = self.view.header().map_or_else(Vec::new, EntryHeader::logs_with_missing_cancels);
-        let ends = ends.into_iter().map(TimerId).filter(|end| *end < TimerId::LIMIT);
-        let records: Vec<_> = ends.map(CancelRecord::unrecorded_ids).collect();
-        if !records.is_empty() {
-            self.context.store().add_cancels(records).await?;
+        if let Some(header) = self.view.header().filter(|header| header.lacks_former_cancels()) {
+            let record = CancelRecord::unrecorded_before(header.delivered_until_ms());
+            self.context.store().add_cancels(vec![record]).await?;
         }
         Ok(())
     }
