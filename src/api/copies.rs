@@ -18,6 +18,11 @@ const RETRY_WINDOW_MS: i64 = 120_000;
 /// delay of a retry differs by at most this much, and by a fraction of the time between the sends.
 const MAX_DELAY_ERROR_MS: u64 = 1_000;
 const DELAY_ERROR_DIVISOR: u64 = 10;
+/// A larger error is possible, but proves nothing: the application may round to seconds, and the
+/// client sets the born time anew for each attempt within its default timeout.
+const POSSIBLE_DELAY_ERROR_MS: u64 = 3_000;
+/// A send that follows sooner than this is not the retry of one that has timed out.
+const MIN_TIMEOUT_MS: u64 = 1_000;
 
 /// What a message has in common with its copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -114,18 +119,24 @@ impl SendIdentity {
         self.has_due_difference(other, is_retry)
     }
 
-    /// Like [`Self::is_same_send`], but also true if only an unknown born time could tell.
+    /// Like [`Self::is_same_send`], but also true if the born times are unknown or inconclusive.
     pub(crate) fn may_be_same_send(&self, other: &Self) -> bool {
         let lacks_born_time = |known: &Self, unknown: &Self| {
             let may_be_absolute = unknown.is_absolute || unknown.sent_due_ms.is_none();
             known.is_absolute && may_be_absolute && unknown.born_ms.is_none()
         };
         let is_open = lacks_born_time(self, other) || lacks_born_time(other, self);
+        let may_be_retry = |due_later_ms: i64| {
+            let error = self.delay_error(other, due_later_ms);
+            let is_inconclusive = error.is_some_and(|DelayError { error_ms, gap_ms }| {
+                gap_ms >= MIN_TIMEOUT_MS && error_ms <= gap_ms.min(POSSIBLE_DELAY_ERROR_MS)
+            });
+            is_inconclusive || (is_open && is_within_retry_window(due_later_ms))
+        };
         self.is_same_send(other)
-            || (is_open
-                && self.is_alike(other)
+            || (self.is_alike(other)
                 && self.is_accepted_near(other)
-                && self.has_due_difference(other, is_within_retry_window))
+                && self.has_due_difference(other, may_be_retry))
     }
 
     /// Whether a change of one may be applied to the other.
@@ -155,14 +166,26 @@ impl SendIdentity {
 
     /// Whether the producer has computed both due times from its clock and the same delay.
     fn is_recomputed(&self, other: &Self, due_later_ms: i64) -> bool {
-        let Some((own_ms, other_ms)) = self.born_ms.zip(other.born_ms) else { return false };
-        let born_later_ms = other_ms.saturating_sub(own_ms);
-        let tolerance_ms = born_later_ms.unsigned_abs().div_ceil(DELAY_ERROR_DIVISOR);
-        self.is_absolute
-            && other.is_absolute
-            && is_within_retry_window(due_later_ms)
-            && due_later_ms.abs_diff(born_later_ms) <= tolerance_ms.min(MAX_DELAY_ERROR_MS)
+        self.delay_error(other, due_later_ms).is_some_and(|DelayError { error_ms, gap_ms }| {
+            error_ms <= gap_ms.div_ceil(DELAY_ERROR_DIVISOR).min(MAX_DELAY_ERROR_MS)
+        })
     }
+
+    /// `None` unless both have a born time, and absolute due times that are close to each other.
+    fn delay_error(&self, other: &Self, due_later_ms: i64) -> Option<DelayError> {
+        let born_later_ms = other.born_ms?.saturating_sub(self.born_ms?);
+        let error_ms = due_later_ms.abs_diff(born_later_ms);
+        (self.is_absolute && other.is_absolute && is_within_retry_window(due_later_ms))
+            .then_some(DelayError { error_ms, gap_ms: born_later_ms.unsigned_abs() })
+    }
+}
+
+/// How two sends differ by the producer's clock.
+struct DelayError {
+    /// Between their delays.
+    error_ms: u64,
+    /// Between their born times.
+    gap_ms: u64,
 }
 
 fn is_within_retry_window(difference_ms: i64) -> bool {
@@ -240,9 +263,12 @@ mod tests {
         for (other, is_same, may_be_same) in [
             (absolute(2, 499_999), true, true),
             (absolute(3_000, 500_300), true, true),
-            (absolute(3_000, 500_301), false, false),
+            (absolute(3_000, 500_301), false, true),
+            (absolute(3_000, 503_001), false, false),
+            (absolute(999, 500_500), false, false),
             (absolute(60_000, 499_000), true, true),
-            (absolute(60_000, 498_999), false, false),
+            (absolute(60_000, 498_999), false, true),
+            (absolute(60_000, 496_999), false, false),
             (absolute(5, 500_200), false, false),
             (absolute(121_000, 500_000), false, false),
             (SendIdentity { is_absolute: false, ..absolute(3_000, 500_000) }, false, false),
