@@ -335,7 +335,7 @@ impl Importer {
             }
         }
         // The source drops its copy on this response, so `--flush async` is not enough.
-        if self.sync().await.is_ok() {
+        if self.sync().await.is_ok() && self.topic_creation.new_topics.wait_saved().await {
             for (position, id) in written {
                 results[position].outcome = ImportOutcome::Held(message_id::short(id.0));
             }

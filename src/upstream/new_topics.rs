@@ -5,17 +5,18 @@
 //! topics whose messages were accepted without proof that they exist. A topic leaves it once a
 //! route lists it or a broker stores one of its messages.
 //!
-//! The set is saved in the background. If an entry is lost, its messages are parked.
+//! A message is acknowledged only after its entry is saved. If an entry is lost, it is parked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::nameservers::NameServers;
 use crate::disk::json_file;
@@ -23,6 +24,8 @@ use crate::remoting::route::queue_count;
 
 /// Beyond this, other entries are dropped.
 const MAX_TOPICS: usize = 10_000;
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -33,6 +36,9 @@ type BrokerTopic = (String, String);
 #[derive(Debug, Clone)]
 pub(crate) struct NewTopics {
     topics: watch::Sender<BTreeSet<BrokerTopic>>,
+    /// How many entries have been added, and how many of them the file has had.
+    inserts: Arc<AtomicU64>,
+    saved_inserts: watch::Sender<u64>,
     /// The current name of each renamed broker, by its former name.
     renamed: Arc<ArcSwap<BTreeMap<String, String>>>,
     file: Arc<PathBuf>,
@@ -53,6 +59,8 @@ impl NewTopics {
         let saved = json_file::read::<NewTopicsFile>(&file).unwrap_or_default();
         Self {
             topics: watch::Sender::new(saved.topics),
+            inserts: Arc::default(),
+            saved_inserts: watch::Sender::new(0),
             renamed: Arc::default(),
             file: Arc::new(file),
         }
@@ -76,7 +84,7 @@ impl NewTopics {
         self.renamed.store(Arc::new(renamed));
     }
 
-    fn contains(&self, broker: &str, topic: &[u8]) -> bool {
+    pub(crate) fn contains(&self, broker: &str, topic: &[u8]) -> bool {
         let topics = self.topics.borrow();
         !topics.is_empty() && topics.contains(&key(broker, topic))
     }
@@ -90,7 +98,15 @@ impl NewTopics {
                 topics.pop_first();
             }
             topics.insert(key(broker, topic));
+            self.inserts.fetch_add(1, Ordering::AcqRel);
         });
+    }
+
+    /// Waits until the entries that have been added are on disk. Returns false after a timeout.
+    pub(crate) async fn wait_saved(&self) -> bool {
+        let inserts = self.inserts.load(Ordering::Acquire);
+        let mut saved = self.saved_inserts.subscribe();
+        timeout(SAVE_TIMEOUT, saved.wait_for(|saved| *saved >= inserts)).await.is_ok()
     }
 
     /// Records that the broker has the topic.
@@ -107,15 +123,20 @@ impl NewTopics {
 
     async fn save_changes(&self) {
         let mut changes = self.topics.subscribe();
-        if !changes.borrow().is_empty() {
+        if self.inserts.load(Ordering::Acquire) > 0 {
             changes.mark_changed();
         }
         while changes.changed().await.is_ok() {
-            let saved = NewTopicsFile { topics: changes.borrow_and_update().clone() };
+            let (saved, inserts) = {
+                let topics = changes.borrow_and_update();
+                (NewTopicsFile { topics: topics.clone() }, self.inserts.load(Ordering::Acquire))
+            };
             if let Err(err) = json_file::write(&self.file, saved).await {
                 tracing::error!(file = %self.file.display(), %err, "cannot save the new topics");
-                sleep(MAX_LOOKUP_INTERVAL).await;
+                sleep(SAVE_RETRY_INTERVAL).await;
                 changes.mark_changed();
+            } else {
+                self.saved_inserts.send_replace(inserts);
             }
         }
     }
@@ -146,6 +167,19 @@ impl NewTopics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_entry_is_in_the_file_once_it_is_reported_as_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let topics = NewTopics::load(dir.path());
+        topics.insert("a", b"New");
+        tokio::select! {
+            biased;
+            is_saved = topics.wait_saved() => assert!(is_saved),
+            () = topics.save_changes() => unreachable!(),
+        }
+        assert!(NewTopics::load(dir.path()).contains("a", b"New"));
+    }
 
     #[test]
     fn redirect_creates_a_topic_unless_it_leads_to_the_same_store() {

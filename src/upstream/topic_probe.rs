@@ -78,6 +78,22 @@ impl TopicCache {
         send: &Header,
         grant: Option<Grant>,
     ) -> ProbeVerdict {
+        let verdict = self.verdict(topic, send, grant).await;
+        let TopicProber { broker, new_topics, .. } = &self.prober;
+        let is_new = verdict == ProbeVerdict::Accepted && new_topics.contains(broker, topic);
+        if is_new && !new_topics.wait_saved().await {
+            let remark = "the proxy cannot record a new topic on its disk; retry later".to_owned();
+            return ProbeVerdict::Rejected { code: SYSTEM_BUSY, remark };
+        }
+        verdict
+    }
+
+    async fn verdict(
+        self: &Arc<Self>,
+        topic: &Bytes,
+        send: &Header,
+        grant: Option<Grant>,
+    ) -> ProbeVerdict {
         if self.is_cached(topic) {
             return ProbeVerdict::Accepted;
         }
