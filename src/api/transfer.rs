@@ -131,6 +131,8 @@ pub(crate) struct CheckedMessage {
     pub(crate) due_ms: i64,
     /// The hash in its cancel records.
     pub(crate) key_hash: u64,
+    /// Whether a former owner has imported it from a cancel backup.
+    pub(crate) is_restored: bool,
     /// The marks of the proxies that have held it, oldest first.
     pub(crate) origins: Vec<String>,
 }

@@ -14,18 +14,20 @@ pub(super) struct MessageIdentity {
     pub(super) due_ms: EpochMs,
     /// One entry for each proxy that has held the message, oldest first.
     pub(super) origins: Vec<Origin>,
-    /// Whether a backup has brought it back, so that an earlier cancel no longer counts.
+    /// Whether a former owner has brought it back from a backup, despite an earlier cancel.
     pub(super) is_restored: bool,
     key_hash: u64,
 }
 
 impl MessageIdentity {
     pub(super) fn of(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> Self {
+        // A line of a backup gets the mark after all its origins.
+        let earlier_origins = u8::try_from(origins.len().saturating_sub(1)).unwrap_or(u8::MAX);
         Self {
             topic: hold.lane.topic.clone(),
             due_ms: hold.due_ms,
             origins: origins.clone(),
-            is_restored: hold.is_restored(),
+            is_restored: hold.is_restored() && !hold.is_restored_since(earlier_origins),
             key_hash: MessageKey::of(TimerId(0), hold).hash,
         }
     }
@@ -40,6 +42,7 @@ impl MessageIdentity {
             topic: text(&self.topic),
             due_ms: self.due_ms,
             key_hash: self.key_hash,
+            is_restored: self.is_restored,
             origins: self.origins.iter().map(|origin| origin.mark.clone()).collect(),
         }
     }
@@ -51,7 +54,7 @@ impl MessageIdentity {
             topic: message.topic.clone().into(),
             due_ms: message.due_ms,
             origins: origins.filter(|origins| !origins.is_empty())?,
-            is_restored: false,
+            is_restored: message.is_restored,
             key_hash: message.key_hash,
         })
     }

@@ -285,9 +285,12 @@ impl Importer {
             _ => None,
         };
         let mut known = known_outcome::find(&self.timers, &messages, source).await?;
-        if let Some(outcomes) = at_peers.filter(|_| known.iter().any(|it| it.outcome.is_none())) {
-            for (known, outcome) in known.iter_mut().zip(outcomes?) {
-                known.outcome = known.outcome.take().or(outcome);
+        let is_needed = known.iter().any(|it| it.outcome.is_none());
+        let outcomes = at_peers.filter(|result| is_needed || result.is_ok()).transpose()?;
+        for (known, outcome) in known.iter_mut().zip(outcomes.into_iter().flatten()) {
+            // A peer may know what has become of a message that this proxy cannot account for.
+            if matches!(known.outcome, None | Some(ImportOutcome::Refused(_))) {
+                known.outcome = outcome.or(known.outcome.take());
             }
         }
         Ok(known)

@@ -53,11 +53,14 @@ fn known_outcome(
     let of_matches = matches.iter().filter_map(|it| of_match(it, source));
     let ranked = of_matches.chain(of_evidence(evidence, source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
-    if rank == Rank::Completed && message.is_restored && !source.is_file() {
-        // "Known" would make the source drop a message that an operator has brought back.
-        let cause = "it has completed here, and was then imported from a backup: cancel it at \
-                     the source, or evacuate it to another proxy";
-        return Some(ImportOutcome::Refused(cause.to_owned()));
+    if rank == Rank::Completed && message.is_restored {
+        // "Known" would drop a message that an operator has brought back.
+        let remedy = match source.is_file() {
+            true => "if it is still wanted, use send --from",
+            false => "cancel it at the source, or evacuate it to another proxy",
+        };
+        let cause = format!("it has completed here, and was also imported from a backup: {remedy}");
+        return Some(ImportOutcome::Refused(cause));
     }
     Some(outcome)
 }

@@ -78,6 +78,9 @@ async fn an_evacuation_does_not_drop_a_message_that_was_restored_from_a_backup()
     let backup = std::fs::read_to_string(saved).unwrap();
     assert_eq!(import(&first, "", &backup).await, ["known"]);
     assert_eq!(import(&second, "", &backup).await, ["held"]);
+    let (_, export) = second.get("/api/v1/export").await;
+    assert_eq!(import(&first, "", &export).await, ["refused"]);
+    assert_eq!(import(&second, "", &export).await, ["known"]);
     let evacuate = format!("/api/v1/evacuate?to={}", first.app.admin);
     let (_, result) = second.http("POST", &evacuate, "").await;
     assert!(result.contains("imported from a backup"), "{result}");
