@@ -122,12 +122,17 @@ impl Journal {
             if own.is_empty() {
                 return Ok(());
             }
-            // This limits what waits in the outbox.
-            self.check_not_recovering(broker)?;
+            // The few records that concern every queue must not make one broker block the others.
+            let must_wait = own.iter().any(|record| record.as_cancel().is_some());
+            if must_wait {
+                // This limits what waits in the outbox.
+                self.check_not_recovering(broker)?;
+            }
             let (sender, appended) = oneshot::channel();
             queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
             queue.wakeup.notify_one();
-            timeout(IMPORT_TIMEOUT, appended).await.map(drop).map_err(|_| queue.unavailable())
+            let is_late = timeout(IMPORT_TIMEOUT, appended).await.is_err();
+            if is_late && must_wait { Err(queue.unavailable()) } else { Ok(()) }
         };
         join_all(brokers.iter().map(add)).await.into_iter().collect()
     }
