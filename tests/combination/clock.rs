@@ -47,6 +47,13 @@ impl Timeline {
         self.peak_between(0, now_ms())
     }
 
+    /// A cancel of a message that is due later is certain. After a crash, the proxy knows the peak
+    /// only up to its next heartbeat, which matters once the clock is behind that.
+    pub(crate) fn attempt_bound(&self) -> i64 {
+        const HEARTBEAT_LEAD_MS: i64 = 20_000;
+        self.peak() + if self.was_set_back() { HEARTBEAT_LEAD_MS } else { 0 }
+    }
+
     /// The highest reading between two real times.
     pub(crate) fn peak_between(&self, from_ms: i64, to_ms: i64) -> i64 {
         let periods = self.earlier.iter().chain([&self.current]);

@@ -167,6 +167,10 @@ impl Ledger {
 
     fn check_reported_due(&self, entry: &Entry, record: &Record, report: &mut Report) {
         let Some((property, _)) = entry.message.delay().filter(|_| !entry.relayed) else { return };
+        if entry.rescheduled && self.may_duplicate(entry) && record.stored_ms < entry.scheduled_ms {
+            // The reschedule has moved a duplicate, and this copy had arrived before.
+            return;
+        }
         let cannot_report = entry.may_be_sender_signed(self.account_rejected)
             || record.number(Property::Level.name()).is_some();
         if cannot_report && record.get(DUE_TIMESTAMP) == entry.sent.get(DUE_TIMESTAMP) {

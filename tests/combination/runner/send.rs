@@ -79,7 +79,7 @@ impl Runner<'_> {
     /// A batch whose cancel came too late is stored all the same, so it counts like one with code
     /// 10. If every target was pending, the code stays and is a violation.
     fn excuse_failed_cancel(&self, targets: &[MessageId], response: &mut Packet) {
-        let now = self.ledger.clock.peak();
+        let now = self.ledger.clock.attempt_bound();
         let may_fail = targets.iter().any(|&target| !self.ledger.entries[target].is_pending(now));
         if response.code == NOT_CANCELLED && may_fail {
             response.code = UNCONFIRMED;

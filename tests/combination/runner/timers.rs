@@ -90,7 +90,7 @@ impl Runner<'_> {
         was_busy: bool,
     ) -> Expected {
         let entry = &mut self.ledger.entries[target];
-        let was_pending = entry.is_pending(self.ledger.clock.peak());
+        let was_pending = entry.is_pending(self.ledger.clock.attempt_bound());
         let is_valid = matches!(access, Expected::Accept | Expected::Either);
         if code == Some(OK) {
             entry.confirm_cancel();
@@ -176,7 +176,7 @@ impl Runner<'_> {
         let is_possible = outcome == "maybe"
             && clock.was_set_back()
             && !entry.is_pending(clock.peak() + super::TIMEOUT.as_millis() as i64);
-        if entry.is_pending(clock.peak())
+        if entry.is_pending(clock.attempt_bound())
             && outcome != success
             && outcome != "undecided"
             && !is_possible
