@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Runner;
-use crate::ledger::Obligation;
 use crate::ledger::audit::Evidence;
+use crate::ledger::{Entry, Obligation};
 use crate::model::Model;
 use crate::proxy::Timer;
 use crate::report::{Report, Violation};
@@ -59,6 +59,7 @@ impl Runner<'_> {
             let Some(listed) = this.proxy.timers(&this.scenario.name) else { return false };
             timers = listed;
             this.advance_far_timers(&timers);
+            this.advance_to_open_commits();
             unfinished.extend(this.unfinished_messages(&timers));
             unfinished.is_empty()
         });
@@ -127,6 +128,23 @@ impl Runner<'_> {
                 self.report.add(Violation::WrongDueTime, details);
             }
             self.step(&Step::Reschedule(id, 100));
+        }
+    }
+
+    /// A half message that was past due when it was sent may be one that the proxy cannot hold. If
+    /// the clock has gone back since, its commit stays open until it is due again.
+    fn advance_to_open_commits(&mut self) {
+        let Some(model) = self.backend.model() else { return };
+        let open = model.open_halves();
+        let waits = |entry: &&Entry| {
+            open.iter().any(|key| key == entry.sent.key())
+                && entry.transaction.decision.is_some()
+                && entry.earliest_due() <= entry.sent.born_ms
+        };
+        let due_ms = self.ledger.entries.iter().filter(waits).map(Entry::earliest_due).max();
+        let ahead_ms = due_ms.map_or(0, |due_ms| due_ms - self.ledger.clock.now());
+        if ahead_ms > 0 && self.ledger.clock.was_set_back() {
+            self.step(&Step::ShiftClock(ahead_ms));
         }
     }
 
