@@ -134,8 +134,10 @@ impl Runner<'_> {
             self.hurry(ROUND_MS, self.polls(3), has_files);
         }
         self.proxy.process.kill();
+        let mut originals = Vec::new();
         for path in self.far_files(kind.extension()) {
             let mut bytes = fs::read(&path).unwrap();
+            originals.push((path.clone(), bytes.clone()));
             match (damage, bytes.last_mut()) {
                 (Damage::FlipBit, Some(last)) => {
                     *last ^= 1;
@@ -145,6 +147,26 @@ impl Runner<'_> {
             }
             self.trace(format!("  damaged {}", path.display()));
             self.report.count(format!("store: damaged {kind:?}"));
+        }
+        let log_start = self.proxy.process.log().len();
+        self.restart();
+        self.restore_set_aside(originals, log_start);
+    }
+
+    /// If cancel records have expired while the clock was ahead, a slot cannot be repaired. This
+    /// follows the remedy in the log.
+    fn restore_set_aside(&mut self, mut originals: Vec<(PathBuf, Vec<u8>)>, log_start: usize) {
+        let log = self.proxy.process.log();
+        let lines: Vec<_> =
+            log[log_start..].lines().filter(|it| it.contains("set aside")).collect();
+        originals.retain(|(path, _)| lines.iter().any(|it| it.contains(path.to_str().unwrap())));
+        if originals.is_empty() {
+            return;
+        }
+        self.proxy.process.kill();
+        for (path, bytes) in originals {
+            fs::write(&path, bytes).unwrap();
+            self.trace(format!("  restored {}", path.display()));
         }
         self.restart();
     }
