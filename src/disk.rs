@@ -3,6 +3,8 @@
 //!
 //! Used by the store and for the JSON state files. All calls block: keep them off async workers.
 
+pub(crate) mod access;
+pub(crate) mod failure;
 pub(crate) mod filesystem_type;
 pub(crate) mod json_file;
 
@@ -14,6 +16,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
+
+use self::access::outlast_shortage;
+use self::failure::sync_error;
 
 /// Concurrency of one [`Disk::sync_all`] call.
 const SYNC_CONCURRENCY: usize = 8;
@@ -126,32 +131,38 @@ impl Disk {
 
     /// Makes the file's data durable (`fdatasync`).
     pub fn sync(&self, file: &File, path: &Path) -> io::Result<()> {
-        self.fault.before(DiskOp::Sync, path)?;
-        file.sync_data()
+        self.fault.before(DiskOp::Sync, path).and_then(|()| file.sync_data()).map_err(sync_error)
     }
 
     /// Syncs several files in parallel, so that they can share a file system journal commit.
     pub fn sync_all(&self, files: &[(&File, &Path)]) -> io::Result<()> {
         for (_, path) in files {
-            self.fault.before(DiskOp::Sync, path)?;
+            self.fault.before(DiskOp::Sync, path).map_err(sync_error)?;
         }
         let chunk_len = files.len().div_ceil(SYNC_CONCURRENCY).max(1);
         let syncs = files
             .chunks(chunk_len)
             .map(|files| move || files.iter().try_for_each(|(file, _)| file.sync_data()));
-        run_parallel(syncs).map(drop)
+        run_parallel(syncs).map(drop).map_err(sync_error)
     }
 
     /// Makes file creations, renames and removals in `dir` durable.
     pub fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.fault.before(DiskOp::Sync, dir)?;
-        File::open(dir)?.sync_all()
+        self.sync_open_dir(&access::open(dir)?, dir)
+    }
+
+    fn sync_open_dir(&self, handle: &File, dir: &Path) -> io::Result<()> {
+        self.fault.before(DiskOp::Sync, dir).and_then(|()| handle.sync_all()).map_err(sync_error)
     }
 
     /// Creates an empty file, truncating any existing one.
     pub fn create(&self, path: &Path) -> io::Result<File> {
-        self.fault.before(DiskOp::Create, path)?;
-        OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true).mode(0o600);
+        outlast_shortage(|| {
+            self.fault.before(DiskOp::Create, path)?;
+            options.open(path)
+        })
     }
 
     /// Atomically replaces the contents of `path`. After a crash the file has either the old or the
@@ -193,6 +204,8 @@ impl Disk {
 
     #[expect(clippy::disallowed_methods, reason = "syncs before and after the rename")]
     fn publish_all(&self, dir: &Path, files: &[(&File, &Path)]) -> io::Result<()> {
+        // Opened first, so that no temporary error follows a rename.
+        let handle = access::open(dir)?;
         let temporaries: Vec<_> = files.iter().map(|(_, path)| temporary(path)).collect();
         let written = files.iter().zip(&temporaries);
         self.sync_all(
@@ -202,15 +215,16 @@ impl Disk {
             self.fault.before(DiskOp::Rename, path)?;
             std::fs::rename(temporary, path)?;
         }
-        self.sync_dir(dir)
+        self.sync_open_dir(&handle, dir)
     }
 
     /// Durably renames `old` to the [`temporary`] name for `path`.
     #[expect(clippy::disallowed_methods, reason = "syncs after the rename")]
     pub fn withdraw(&self, old: &Path, path: &Path) -> io::Result<()> {
+        let handle = access::open(dir_of(path))?;
         self.fault.before(DiskOp::Rename, old)?;
         std::fs::rename(old, temporary(path))?;
-        self.sync_dir(dir_of(path))
+        self.sync_open_dir(&handle, dir_of(path))
     }
 
     /// Removes a file. A missing file is not an error.
@@ -250,12 +264,6 @@ pub(crate) fn prefetch(file: &File, offset: u64, len: u64) {
     // This is only a hint; a failure just makes the later read slower.
     let advised = fadvise(file, offset, NonZeroU64::new(len), Advice::WillNeed);
     advised.unwrap_or_default();
-}
-
-/// Whether the error means that the disk is full or a quota is exceeded.
-pub(crate) fn is_full(err: &io::Error) -> bool {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    matches!(err.kind(), StorageFull | QuotaExceeded)
 }
 
 fn dir_of(path: &Path) -> &Path {

@@ -88,8 +88,8 @@ pub enum HoldError {
         /// Maximum number of messages in memory.
         limit: u64,
     },
-    /// There is no disk space for another segment.
-    #[error("disk full: {0}")]
+    /// There is no disk space or descriptor for another segment.
+    #[error("{0}")]
     NoSpace(String),
     /// Free disk space is below `--min-free`.
     #[error("low disk space: {} MiB free, --min-free is {}", free >> 20, units::Bytes(*min_free))]

@@ -79,7 +79,9 @@ use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
 use crate::clock::{Clock, EpochMs};
-use crate::disk::{Disk, is_full};
+use crate::disk::Disk;
+use crate::disk::access::{ShortageWait, wait_during_shortages};
+use crate::disk::failure::is_temporary;
 use crate::metrics::Metrics;
 
 /// Maximum time that updates wait in the inbox before a round starts.
@@ -90,6 +92,12 @@ const DISK_FULL_RETRY_MS: i64 = 3_000;
 /// Returns the directory that contains the slot files.
 pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("far")
+}
+
+/// The far levels take a file that they cannot open for damaged, so their thread calls this.
+pub(super) fn wait_for_descriptors(queue: &Arc<CommitQueue>) -> ShortageWait {
+    let queue = Arc::clone(queue);
+    wait_during_shortages(move || queue.is_closing())
 }
 
 /// The state of the far levels as found by recovery.
@@ -227,9 +235,10 @@ impl Far {
         self.round_at = Some(EpochMs::MIN);
     }
 
-    /// Runs the far thread. After any failure other than a full disk the store rejects new holds,
-    /// but messages in slot files are still delivered.
+    /// Runs the far thread. After a failure that is not temporary the store rejects new holds, but
+    /// messages in slot files are still delivered.
     pub(super) fn run(mut self) {
+        let _wait = wait_for_descriptors(&self.ctx.queue);
         loop {
             if self.failed || self.ctx.queue.poisoned().is_some() {
                 return self.deliver_only();
@@ -283,7 +292,7 @@ impl Far {
     fn finish_job(&mut self, outcome: io::Result<()>) {
         match outcome {
             Ok(()) => {}
-            Err(err) if is_full(&err) => self.handle_disk_full(&err),
+            Err(err) if is_temporary(&err) => self.handle_disk_full(&err),
             Err(err) => {
                 self.failed = true;
                 self.ctx.queue.fail(&format!("cannot update slot files: {err}"));
@@ -394,13 +403,13 @@ impl Far {
     /// Handles a full disk: messages due soon are delivered from the timerlog, the rest wait there.
     fn handle_disk_full(&mut self, err: &io::Error) {
         if !self.disk_full {
-            tracing::error!(%err, "no disk space for slot files; messages stay in the timerlog");
+            tracing::error!(%err, "cannot write slot files for now; messages stay in the timerlog");
         }
         self.disk_full = true;
         self.abort_compaction();
         self.load_without_writing();
         match self.reclaim_space() {
-            Err(err) if is_full(&err) => {}
+            Err(err) if is_temporary(&err) => {}
             outcome => self.finish_job(outcome),
         }
         self.round_at = Some(self.ctx.clock.wall_ms().saturating_add(DISK_FULL_RETRY_MS));

@@ -271,6 +271,7 @@ impl Engine {
             initial.recovered,
         );
         let boundaries = Boundaries::at(self.clock.wall_ms());
+        let _wait = far::wait_for_descriptors(&self.queue);
         let mut far = far::Far::new(self.far_context(boundaries), initial.far)?;
         let mut writer = Writer {
             far: Arc::clone(&self.far),

@@ -24,7 +24,7 @@ use super::log::segments::Segments;
 use super::message::{Due, Held};
 use super::near::relocated::Relocations;
 use super::thread::spawn;
-use crate::disk::prefetch;
+use crate::disk::{access, prefetch};
 use crate::sync::{Condvar, Mutex};
 
 /// Up to this many cached records are read on the calling thread, which is cheaper than waking a
@@ -127,7 +127,10 @@ impl Reader {
 }
 
 impl RecordFiles {
-    fn run(&self, jobs: &ReadQueue) {
+    fn run(&self, jobs: &Arc<ReadQueue>) {
+        // A message that cannot be read is parked.
+        let queue = Arc::clone(jobs);
+        let _wait = access::wait_during_shortages(move || queue.state.lock().closed);
         while let Some(job) = jobs.pop() {
             // The caller may have stopped waiting.
             drop(job.reply.send(self.read(job.dues)));
@@ -140,7 +143,7 @@ impl RecordFiles {
             let dues: Vec<_> = dues.into_iter().map(|due| self.relocated.resolve(due)).collect();
             let (_, runs) = self.plan(&dues);
             for runs in runs.chunk_by(|a, b| a.file == b.file) {
-                if let Some(open) = self.open(runs[0].file) {
+                if let Ok(open) = self.open(runs[0].file) {
                     runs.iter().for_each(|run| open.prefetch(run.start, run.len));
                 }
             }
@@ -167,24 +170,28 @@ impl RecordFiles {
         let dues: Vec<_> = requested.iter().map(|due| self.relocated.resolve(*due)).collect();
         let (order, runs) = self.plan(&dues);
         let mut outcome: Vec<_> = dues.iter().map(|_| None).collect();
-        let mut take = |run: &ReadRun, open: &OpenFile, bytes: io::Result<Bytes>| {
+        let mut take = |run: &ReadRun, read: &dyn Fn(Due) -> Result<Held, ReadError>| {
             for &i in &order[run.indexes.clone()] {
-                outcome[i] = Some(self.decode_from_run(dues[i], run, open, &bytes));
+                outcome[i] = Some(read(dues[i]));
             }
         };
         let mut cold = Vec::new();
         for run in runs {
-            let Some(open) = self.open(run.file) else {
-                continue;
-            };
-            match open.read_cached(run.start, run.len) {
-                Some(bytes) => take(&run, &open, Ok(bytes)),
-                None => cold.push((run, open)),
+            match self.open(run.file) {
+                Ok(open) => match open.read_cached(run.start, run.len).map(Ok) {
+                    Some(bytes) => {
+                        take(&run, &|due| self.decode_from_run(due, &run, &open, &bytes))
+                    }
+                    None => cold.push((run, open)),
+                },
+                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+                Err(err) => take(&run, &|due| Err(self.io_error(due, &err))),
             }
         }
         // All of these have been prefetched, so the disk reads them in parallel.
         for (run, open) in cold {
-            take(&run, &open, open.read(run.start, run.len));
+            let bytes = open.read(run.start, run.len);
+            take(&run, &|due| self.decode_from_run(due, &run, &open, &bytes));
         }
         let read = dues.iter().zip(outcome);
         let read = read.map(|(due, read)| read.unwrap_or_else(|| Err(self.missing_error(*due))));
@@ -240,12 +247,14 @@ impl RecordFiles {
         }
     }
 
-    fn open(&self, file: RecordFileId) -> Option<OpenFile> {
+    fn open(&self, file: RecordFileId) -> io::Result<OpenFile> {
         match file {
-            RecordFileId::Segment(seq) => self.segments.get(seq).map(OpenFile::Segment),
+            RecordFileId::Segment(seq) => {
+                Ok(OpenFile::Segment(self.segments.get(seq).ok_or(io::ErrorKind::NotFound)?))
+            }
             // Not cached: few are read at a time, and an open handle would delay freeing the file.
             RecordFileId::Slot(number) => {
-                File::open(slot_path(&self.far_dir, number)).ok().map(OpenFile::Slot)
+                access::open(&slot_path(&self.far_dir, number)).map(OpenFile::Slot)
             }
         }
     }
@@ -280,7 +289,7 @@ impl RecordFiles {
     }
 
     fn missing_error(&self, due: Due) -> ReadError {
-        self.corrupt_error(due, "the file is missing or cannot be opened")
+        self.corrupt_error(due, "the file is missing")
     }
 
     fn path(&self, file: RecordFileId) -> PathBuf {

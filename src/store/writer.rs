@@ -27,13 +27,16 @@ use super::queues::to_writer::{
 use super::replication::{Replicator, StoredRecord};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Flush;
-use crate::disk::is_full;
+use crate::disk::failure::{Failure, is_temporary};
 use crate::metrics::Metrics;
 
 /// An idle log is synced this long after its last write.
 const IDLE_SYNC_DELAY: Duration = Duration::from_secs(1);
 /// `--flush async`: how long an acknowledged message may be unsynced.
 const ASYNC_SYNC_DELAY: Duration = Duration::from_millis(500);
+
+/// How often a write or an allocation is repeated after a temporary error.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest time a hold waits for others to share its sync.
 const MAX_LINGER: Duration = Duration::from_millis(1);
@@ -92,7 +95,9 @@ impl Writer {
     /// Runs until the queue closes; the log is synced when it returns.
     pub(super) fn run(mut self) {
         loop {
-            let work = self.queue.take(self.sync_in(), self.linger());
+            let retry_in = (!self.completions.is_empty()).then_some(RETRY_INTERVAL);
+            let idle_limit = self.sync_in().into_iter().chain(retry_in).min();
+            let work = self.queue.take(idle_limit, self.linger());
             let closing = work.closed;
             if self.queue.poisoned().is_some() {
                 self.deliver_only(work);
@@ -226,7 +231,7 @@ impl Writer {
     /// Returns the rejection for new holds if there is not enough disk space.
     fn check_space(&mut self) -> io::Result<Option<HoldError>> {
         match self.space.rejection() {
-            None => reject_if_full(self.log.ensure_spare()),
+            None => reject_if_temporary(self.log.ensure_spare()),
             low => Ok(low),
         }
     }
@@ -234,7 +239,7 @@ impl Writer {
     /// Rejects the next `waiting` holds together, so that a full disk is checked only once.
     fn reject(&mut self, waiting: usize, reason: &HoldError) {
         if self.rejected == 0 {
-            tracing::error!(%reason, "not enough disk space; rejecting new delayed messages");
+            tracing::error!(%reason, "rejecting new delayed messages");
         }
         self.rejected += self.queue.reject(waiting, reason);
     }
@@ -246,7 +251,7 @@ impl Writer {
         if self.log.batch_len() == 0 {
             return Ok(());
         }
-        if let Err(err) = self.log.write() {
+        if let Err(err) = self.write_batch() {
             let why = HoldError::Poisoned(err.to_string());
             self.queue.finish_holds(|_| Outcome::Refused(why.clone()));
             self.counts.release(encoded.len() as u64);
@@ -283,6 +288,23 @@ impl Writer {
         synced
     }
 
+    /// A file system that copies on write can run out of space although the segment is allocated.
+    /// The batch then waits, and its holds time out as on a disk that hangs.
+    fn write_batch(&mut self) -> io::Result<()> {
+        let mut is_first = true;
+        loop {
+            match self.log.write() {
+                Err(err) if is_temporary(&err) && !self.queue.is_closing() => {
+                    if std::mem::take(&mut is_first) {
+                        tracing::error!(%err, "cannot write the timerlog for now; retrying");
+                    }
+                    std::thread::sleep(RETRY_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+
     fn replicate<'a>(&self, synced: impl Iterator<Item = StoredRecord<'a>>) {
         if let Some(replicator) = &self.replicator {
             replicator.on_stored(&synced.collect::<Vec<_>>());
@@ -296,7 +318,7 @@ impl Writer {
         }
         if self.rejected > 0 {
             let rejected = std::mem::take(&mut self.rejected);
-            tracing::info!(rejected, "disk space is available; accepting delayed messages again");
+            tracing::info!(rejected, "the disk can be written; accepting delayed messages again");
         }
         let mut encoded = Vec::with_capacity(holds.len());
         let mut waiters = Vec::with_capacity(holds.len());
@@ -342,7 +364,7 @@ impl Writer {
         if self.log.is_dirty() {
             self.sync()?;
         }
-        reject_if_full(next(&mut self.log, self.clock.wall_ms()))
+        reject_if_temporary(next(&mut self.log, self.clock.wall_ms()))
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -385,6 +407,7 @@ impl Writer {
         self.queue.poison(&err.to_string());
         // These will never reach a slot file, so deliver them from the timerlog.
         self.timer.insert(self.uncopied.drain(..).map(|message| message.due).collect());
+        self.deliver_only(WriterWork::default());
     }
 
     /// Handles work after the store has failed: updates the counts, but writes nothing.
@@ -401,11 +424,12 @@ impl Writer {
     }
 }
 
-/// Turns a disk-full error into a rejection, so that it does not poison the store.
-fn reject_if_full(outcome: io::Result<()>) -> io::Result<Option<HoldError>> {
-    match outcome {
-        Ok(()) => Ok(None),
-        Err(err) if is_full(&err) => Ok(Some(HoldError::NoSpace(err.to_string()))),
-        Err(err) => Err(err),
+/// Turns a temporary error into a rejection, so that it does not poison the store.
+fn reject_if_temporary(outcome: io::Result<()>) -> io::Result<Option<HoldError>> {
+    let Err(err) = outcome else { return Ok(None) };
+    match Failure::of(&err) {
+        Failure::Full => Ok(Some(HoldError::NoSpace(format!("disk full: {err}")))),
+        Failure::Shortage => Ok(Some(HoldError::NoSpace(format!("cannot create a file: {err}")))),
+        Failure::Sync | Failure::Permanent => Err(err),
     }
 }

@@ -9,13 +9,13 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::clock::EpochMs;
-use crate::disk::Disk;
+use crate::disk::{Disk, access};
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelCause, CancelRecord};
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at, verify_crc};
 use crate::store::level::{Level, Slot};
@@ -146,7 +146,7 @@ impl CancelFiles {
     ) -> io::Result<(File, &mut CancelFile)> {
         if let Some(index) = self.files.iter().rposition(|file| file.slot == slot) {
             let path = cancel_file_path(context.dir, self.files[index].number);
-            match OpenOptions::new().write(true).open(path) {
+            match access::open_to_write(&path) {
                 Ok(file) if file.metadata()?.len() >= self.files[index].len => {
                     return Ok((file, &mut self.files[index]));
                 }
@@ -234,7 +234,7 @@ impl CancelFile {
         format: &Format,
         visit: &mut dyn FnMut(&CancelRecord),
     ) -> io::Result<bool> {
-        let mut file = BufReader::new(File::open(cancel_file_path(far_dir, self.number))?);
+        let mut file = BufReader::new(access::open(&cancel_file_path(far_dir, self.number))?);
         let mut bytes = vec![0; HEADER_LEN];
         file.read_exact(&mut bytes)?;
         if !KIND.has_header(&bytes, format.store_id) {

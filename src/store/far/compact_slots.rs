@@ -12,7 +12,7 @@ use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_pat
 use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
-use crate::disk::is_full;
+use crate::disk::failure::is_temporary;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
 use crate::store::log::record::RecordCodec;
@@ -100,8 +100,8 @@ impl Far {
         let pause_ms = match outcome {
             Ok(None) => return Ok(()),
             Ok(Some(pause_ms)) => pause_ms,
-            Err(err) if is_full(&err) => {
-                tracing::warn!(%err, "not enough disk space to compact a slot file; retrying");
+            Err(err) if is_temporary(&err) => {
+                tracing::warn!(%err, "cannot compact a slot file for now; retrying");
                 self.abort_compaction();
                 self.discard_uncommitted()?;
                 MAX_ROUND_DELAY_MS

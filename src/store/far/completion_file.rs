@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::FileState;
+use crate::disk::access;
 use crate::store::encoding::u32_at;
 
 /// The position of the generation in both headers.
@@ -45,7 +46,7 @@ pub(super) fn read<T>(
     none: T,
     decode: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    match std::fs::read(completion_file_path(far_dir, state)) {
+    match access::read(&completion_file_path(far_dir, state)) {
         Ok(bytes) if u32_at(&bytes, GENERATION_OFFSET) >= state.completions => Ok(decode(&bytes)),
         Ok(_) => Ok(None),
         Err(err) if err.kind() == io::ErrorKind::NotFound => {

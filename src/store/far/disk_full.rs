@@ -6,7 +6,8 @@ use std::io;
 
 use super::Far;
 use super::copy_from_log::{DISK_FULL_PASS_BYTES, count_fitting};
-use crate::disk::is_full;
+use crate::disk::access;
+use crate::disk::failure::is_temporary;
 
 impl Far {
     /// Removes uncommitted data and writes a checkpoint. Copies as many messages as fit into half
@@ -17,7 +18,7 @@ impl Far {
         let count = count_fitting(&self.uncopied, budget.min(DISK_FULL_PASS_BYTES));
         for count in [count, 0] {
             match self.pass(count) {
-                Err(err) if is_full(&err) => self.discard_uncommitted()?,
+                Err(err) if is_temporary(&err) => self.discard_uncommitted()?,
                 outcome => return outcome,
             }
         }
@@ -29,7 +30,7 @@ impl Far {
     pub(super) fn discard_uncommitted(&self) -> io::Result<()> {
         self.catalog.truncate_uncommitted()?;
         let disk = &self.catalog.disk;
-        for entry in std::fs::read_dir(&self.catalog.dir)? {
+        for entry in access::read_dir(&self.catalog.dir)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let (number, kind) = name.split_once('.').unwrap_or_default();

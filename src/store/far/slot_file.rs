@@ -17,9 +17,8 @@
 //! Key hashes (u64 each) are what a message is looked up by, besides its LSN. They are stored in
 //! entry order, so that the key index can be built without reading any record.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -27,7 +26,7 @@ use bytes::Bytes;
 use super::index_entry::SlotEntry;
 use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header, offset_units};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
-use crate::disk::{Disk, prefetch, temporary};
+use crate::disk::{Disk, access, prefetch, temporary};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::level::Slot;
@@ -113,13 +112,13 @@ impl SlotFile {
 
     pub(super) fn open(far_dir: &Path, number: u32) -> io::Result<Self> {
         let path = slot_path(far_dir, number);
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = access::open_to_write(&path)?;
         Ok(Self { number, path, file })
     }
 
     pub(in super::super) fn open_to_read(far_dir: &Path, number: u32) -> io::Result<Self> {
         let path = slot_path(far_dir, number);
-        let file = File::open(&path)?;
+        let file = access::open(&path)?;
         Ok(Self { number, path, file })
     }
 
@@ -130,7 +129,7 @@ impl SlotFile {
         format: &Format,
     ) -> io::Result<Result<(), &'static str>> {
         let mut found = [0; HEADER_LEN as usize];
-        match self.file.read_exact_at(&mut found, 0) {
+        match access::read_at(&self.file, &self.path, &mut found, 0) {
             Ok(()) if found == *encode_file_header(self.number, slot, format) => Ok(Ok(())),
             Ok(()) => Ok(Err("header is corrupt or belongs to another file")),
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => {
@@ -142,7 +141,7 @@ impl SlotFile {
 
     pub(in super::super) fn read(&self, offset: u64, len: u64) -> io::Result<Bytes> {
         let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-        self.file.read_exact_at(&mut bytes, offset)?;
+        access::read_at(&self.file, &self.path, &mut bytes, offset)?;
         Ok(bytes.into())
     }
 

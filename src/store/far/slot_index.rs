@@ -22,7 +22,7 @@ use super::checkpoint::FileState;
 use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use super::slot_file::{self, SlotFile};
 use crate::clock::EpochMs;
-use crate::disk::{Disk, temporary};
+use crate::disk::{Disk, access, temporary};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::lock_and_format::Format;
@@ -70,13 +70,13 @@ impl SlotIndex {
         format: &Format,
     ) -> io::Result<Option<Self>> {
         let path = index_path(far_dir, number);
-        let file = match File::open(&path) {
+        let file = match access::open(&path) {
             Ok(file) => file,
             Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(err) => return Err(err),
         };
         let mut header = [0; HEADER_LEN];
-        let read = file.read_exact_at(&mut header, 0).is_ok();
+        let read = access::read_at(&file, &path, &mut header, 0).is_ok();
         let lane_bytes = u64_at(&header, 48).unwrap_or_default();
         let ours = read
             && KIND.has_header(&header, format.store_id)
@@ -87,7 +87,7 @@ impl SlotIndex {
             return Ok(None);
         }
         let mut lanes = vec![0; usize::try_from(lane_bytes).unwrap_or_default()];
-        if file.read_exact_at(&mut lanes, HEADER_LEN as u64).is_err()
+        if access::read_at(&file, &path, &mut lanes, HEADER_LEN as u64).is_err()
             || u32_at(&header, 60) != Some(header_crc(&header, &lanes))
         {
             return Ok(None);
@@ -161,8 +161,8 @@ impl SlotIndex {
         };
         let len = usize::try_from(count).unwrap_or_default() * ENTRY_LEN;
         let mut bytes = vec![0; len + 8];
-        let read = File::open(path)
-            .and_then(|file| file.read_exact_at(&mut bytes, base + chunk * CHUNK_BYTES));
+        let read = access::open(path)
+            .and_then(|file| access::read_at(&file, path, &mut bytes, base + chunk * CHUNK_BYTES));
         match read {
             Ok(()) => {}
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -257,7 +257,12 @@ impl SlotIndex {
             }
             ChunkStorage::File { path, base, .. } => {
                 let mut bytes = [0; ENTRY_LEN];
-                File::open(path)?.read_exact_at(&mut bytes, base + chunk * CHUNK_BYTES)?;
+                access::read_at(
+                    &access::open(path)?,
+                    path,
+                    &mut bytes,
+                    base + chunk * CHUNK_BYTES,
+                )?;
                 Ok(SlotEntry::decode(&bytes))
             }
         }

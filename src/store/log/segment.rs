@@ -13,17 +13,16 @@
 //! system journal update and costs about half as much. Stale records are never accepted, because
 //! each record contains its own LSN, and [`END_MARKER_LEN`] zeros follow the last record.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use super::lock_and_format::Format;
 pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
-use crate::disk::{Disk, temporary};
+use crate::disk::{Disk, access, temporary};
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::message::{Lsn, TimerId};
 
@@ -61,7 +60,7 @@ pub(crate) fn index_path(log_dir: &Path, seq: SegmentSeq) -> PathBuf {
 /// Lists the segments in a directory, oldest first.
 pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(log_dir)? {
+    for entry in access::read_dir(log_dir)? {
         let name = entry?.file_name();
         let seq = name.to_str().and_then(|name| name.strip_suffix(".log")?.parse().ok());
         found.extend(seq.map(SegmentSeq));
@@ -94,7 +93,7 @@ pub(crate) struct StrayFiles {
 /// Finds the files that do not belong to `segments`, which must be sorted.
 pub(crate) fn stray_files(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result<StrayFiles> {
     let mut found = StrayFiles::default();
-    for entry in std::fs::read_dir(log_dir)? {
+    for entry in access::read_dir(log_dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let index = name.strip_suffix(".idx").and_then(|seq| seq.parse().ok()).map(SegmentSeq);
@@ -170,13 +169,13 @@ impl Segment {
     /// Opens segment `seq` for reading and writing; the header is checked by [`Segment::check`].
     pub(crate) fn open(log_dir: &Path, seq: SegmentSeq) -> io::Result<Self> {
         let path = log_path(log_dir, seq);
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
+        let file = access::open_to_write(&path)?;
         Ok(Self::new(seq, path, file))
     }
 
     pub(crate) fn open_to_read(log_dir: &Path, seq: SegmentSeq) -> io::Result<Self> {
         let path = log_path(log_dir, seq);
-        let file = File::open(&path)?;
+        let file = access::open(&path)?;
         Ok(Self::new(seq, path, file))
     }
 
@@ -187,7 +186,7 @@ impl Segment {
             return Ok(Err("wrong segment file size"));
         }
         let mut bytes = [0; HEADER_LEN as usize];
-        self.file.read_exact_at(&mut bytes, 0)?;
+        self.read_at(&mut bytes, 0)?;
         let expected = encode_header(self.seq, format, 0);
         let intact = Some(crc32fast::hash(&bytes[..60])) == u32_at(&bytes, 60);
         Ok(match intact {
@@ -201,7 +200,7 @@ impl Segment {
 
     /// Fills `buffer` with the bytes at `offset`.
     pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
+        access::read_at(&self.file, &self.path, buffer, offset)
     }
 }
 
@@ -216,6 +215,8 @@ fn encode_header(seq: SegmentSeq, format: &Format, now_ms: EpochMs) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt;
+
     use super::*;
 
     const FORMAT: Format = Format::for_test(5, 8192);

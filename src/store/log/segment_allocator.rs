@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use super::lock_and_format::Format;
 use super::segment::{Segment, SegmentSeq, index_path, log_path};
 use super::segment_index::SegmentContents;
 use crate::clock::Clock;
-use crate::disk::Disk;
+use crate::disk::failure::{Failure, with_context};
+use crate::disk::{Disk, temporary};
 use crate::store::thread::spawn;
 
 /// Reclaimed segments kept for reuse. A checkpoint releases several at once, and new segments are
@@ -21,6 +22,7 @@ use crate::store::thread::spawn;
 const MAX_RECYCLABLE_SEGMENTS: usize = 4;
 /// Idle time after which reclaimed segments are removed. The last one is kept until it is reused.
 const RECYCLE_IDLE_TIMEOUT: Duration = Duration::from_secs(45);
+const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 enum AllocatorTask {
     Prepare(SegmentSeq),
@@ -52,6 +54,13 @@ struct AllocatorThread {
     disk: Disk,
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
+    /// Oldest first. The oldest always goes first, because newer segments may contain the
+    /// completions of its messages.
+    reclaimed: VecDeque<Arc<Segment>>,
+    /// A segment before all of `reclaimed` whose files may still exist.
+    unremoved: Option<SegmentSeq>,
+    /// The next allocation reports it, and nothing more is removed.
+    sync_failure: Option<io::Error>,
 }
 
 impl SegmentAllocator {
@@ -64,7 +73,16 @@ impl SegmentAllocator {
     ) -> io::Result<Self> {
         let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
-        let worker = AllocatorThread { log_dir, format, disk, clock, spares: outgoing };
+        let worker = AllocatorThread {
+            log_dir,
+            format,
+            disk,
+            clock,
+            spares: outgoing,
+            reclaimed: VecDeque::new(),
+            unremoved: None,
+            sync_failure: None,
+        };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
         Ok(Self { tasks: Some(tasks), spares, thread: Some(thread) })
     }
@@ -99,54 +117,61 @@ impl SegmentAllocator {
 
 impl AllocatorThread {
     /// Removing files is slow on some disks and must not delay the next allocation, so reclaimed
-    /// segments are removed one at a time while idle. The newest few are kept for recycling. The
-    /// oldest always goes first, because newer segments may contain the completions of its
-    /// messages.
-    fn run(&self, incoming: &Receiver<AllocatorTask>) {
-        let mut reclaimed = VecDeque::new();
+    /// segments are removed one at a time while idle. The newest few are kept for recycling.
+    fn run(mut self, incoming: &Receiver<AllocatorTask>) {
         loop {
-            let task = match reclaimed.len() {
-                0 | 1 => incoming.recv().ok(),
-                2..=MAX_RECYCLABLE_SEGMENTS => incoming.recv_timeout(RECYCLE_IDLE_TIMEOUT).ok(),
-                _ => incoming.try_recv().ok(),
+            let task = match (self.reclaimed.len(), self.unremoved) {
+                (_, Some(_)) => incoming.recv_timeout(REMOVAL_RETRY_INTERVAL),
+                (0 | 1, None) => incoming.recv().map_err(RecvTimeoutError::from),
+                (2..=MAX_RECYCLABLE_SEGMENTS, None) => incoming.recv_timeout(RECYCLE_IDLE_TIMEOUT),
+                (_, None) => incoming.recv_timeout(Duration::ZERO),
             };
             match task {
-                Some(AllocatorTask::Prepare(seq)) => {
-                    drop(self.spares.send(self.allocate(seq, &mut reclaimed)))
+                Ok(AllocatorTask::Prepare(seq)) => {
+                    let segment = self.allocate(seq);
+                    drop(self.spares.send(segment));
                 }
-                Some(AllocatorTask::Seal(seq, contents)) => self.seal(seq, *contents),
-                Some(AllocatorTask::Remove(segment)) => reclaimed.push_back(segment),
-                None if reclaimed.is_empty() => return,
-                None => {
-                    // The last segment is removed only at shutdown.
-                    let count = if reclaimed.len() > MAX_RECYCLABLE_SEGMENTS {
-                        1
-                    } else {
-                        1.max(reclaimed.len() - 1)
-                    };
-                    reclaimed.drain(..count).for_each(|segment| self.remove(segment.seq));
-                }
+                Ok(AllocatorTask::Seal(seq, contents)) => self.seal(seq, *contents),
+                Ok(AllocatorTask::Remove(segment)) => self.reclaimed.push_back(segment),
+                // The last segment is removed only at shutdown.
+                Err(RecvTimeoutError::Timeout) => match self.reclaimed.len() {
+                    0..=MAX_RECYCLABLE_SEGMENTS => self.remove_all_but(1),
+                    count => self.remove_all_but(count - 1),
+                },
+                Err(RecvTimeoutError::Disconnected) => return self.remove_all_but(0),
             }
         }
     }
 
+    fn remove_all_but(&mut self, kept: usize) {
+        while self.finish_removal() && self.reclaimed.len() > kept {
+            self.unremoved = self.reclaimed.pop_front().map(|segment| segment.seq);
+        }
+    }
+
     /// Recycles the oldest reclaimed segment that has no readers, or creates a new one.
-    fn allocate(
-        &self,
-        seq: SegmentSeq,
-        reclaimed: &mut VecDeque<Arc<Segment>>,
-    ) -> io::Result<Segment> {
-        let (dir, now_ms) = (&self.log_dir, self.clock.wall_ms());
-        while let Some(segment) = reclaimed.pop_front() {
-            match Arc::try_unwrap(segment) {
-                Ok(old) => {
-                    self.disk.unlink(&index_path(dir, old.seq))?;
-                    return old.recycle(dir, seq, &self.format, now_ms, &self.disk);
-                }
-                Err(in_use) => self.remove(in_use.seq),
+    fn allocate(&mut self, seq: SegmentSeq) -> io::Result<Segment> {
+        while self.finish_removal()
+            && let Some(segment) = self.reclaimed.pop_front()
+        {
+            self.unremoved = Some(segment.seq);
+            if let Ok(old) = Arc::try_unwrap(segment) {
+                let recycled = self.recycle(old, seq)?;
+                self.unremoved = None;
+                return Ok(recycled);
             }
         }
-        Segment::create(dir, seq, &self.format, now_ms, &self.disk)
+        if let Some(err) = &self.sync_failure {
+            return Err(with_context(self.log_dir.display(), err));
+        }
+        Segment::create(&self.log_dir, seq, &self.format, self.clock.wall_ms(), &self.disk)
+    }
+
+    fn recycle(&self, old: Segment, seq: SegmentSeq) -> io::Result<Segment> {
+        let dir = &self.log_dir;
+        self.disk.unlink(&index_path(dir, old.seq))?;
+        old.recycle(dir, seq, &self.format, self.clock.wall_ms(), &self.disk)
+            .inspect_err(|_| drop(self.disk.unlink(&temporary(&log_path(dir, seq)))))
     }
 
     /// Writes the index. If that fails, the next startup scans the segment instead.
@@ -158,17 +183,28 @@ impl AllocatorThread {
         }
     }
 
-    /// Removes the index first. A segment without an index is only slower to read, but recovery
-    /// reports an index without a segment as data loss.
-    fn remove(&self, seq: SegmentSeq) {
-        for path in [index_path(&self.log_dir, seq), log_path(&self.log_dir, seq)] {
-            if let Err(err) = self.disk.unlink(&path) {
-                tracing::warn!(file = %path.display(), %err, "cannot remove an old timerlog file");
+    /// Returns whether no segment remains to be removed.
+    fn finish_removal(&mut self) -> bool {
+        let Some(seq) = self.unremoved.filter(|_| self.sync_failure.is_none()) else {
+            return self.unremoved.is_none();
+        };
+        match self.remove(seq) {
+            Ok(()) => self.unremoved = None,
+            Err(err) => {
+                let file = log_path(&self.log_dir, seq);
+                tracing::warn!(file = %file.display(), %err, "cannot remove an old timerlog file");
+                self.sync_failure = Some(err).filter(|err| Failure::of(err) == Failure::Sync);
             }
         }
-        if let Err(err) = self.disk.sync_dir(&self.log_dir) {
-            tracing::warn!(dir = %self.log_dir.display(), %err, "cannot sync the directory");
-        }
+        self.unremoved.is_none()
+    }
+
+    /// Removes the index first. A segment without an index is only slower to read, but recovery
+    /// reports an index without a segment as data loss.
+    fn remove(&self, seq: SegmentSeq) -> io::Result<()> {
+        self.disk.unlink(&index_path(&self.log_dir, seq))?;
+        self.disk.unlink(&log_path(&self.log_dir, seq))?;
+        self.disk.sync_dir(&self.log_dir)
     }
 }
 

@@ -14,6 +14,7 @@ use super::segment_index::{LogSnapshot, SegmentContents};
 use super::segments::Segments;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::disk::failure::Failure;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::encoding::u32_of;
 use crate::store::level::Level;
@@ -163,7 +164,7 @@ impl Timerlog {
             self.allocating = false;
             match self.allocator.spare() {
                 Ok(segment) => self.spares.push_back(segment),
-                Err(err) if tried => return Err(err),
+                Err(err) if tried || Failure::of(&err) == Failure::Sync => return Err(err),
                 // A stale failure: space may have been freed since.
                 Err(_) => {}
             }
@@ -257,7 +258,7 @@ impl Timerlog {
     }
 
     /// Writes the batch. On failure, positions are unchanged and the range is zeroed, so that
-    /// recovery does not find rejected messages.
+    /// recovery does not find rejected messages. The write may then be repeated.
     pub(crate) fn write(&mut self) -> io::Result<()> {
         if self.batch.bytes.is_empty() {
             return Ok(());
@@ -272,11 +273,13 @@ impl Timerlog {
         let len = self.batch.bytes.len() as u64;
         let free = self.format.segment_bytes - self.end - len;
         let end = usize::try_from(free).unwrap_or(usize::MAX).min(END_MARKER_LEN);
-        self.batch.bytes.resize(self.batch.bytes.len() + end, 0);
+        let batch_len = self.batch.bytes.len();
+        self.batch.bytes.resize(batch_len + end, 0);
         let (file, path) = (&self.open.file, &self.open.path);
         if let Err(err) = self.disk.write_at(file, path, &self.batch.bytes, self.end) {
             // Complete records may have been written. Zeroing gets at least as far as the write.
             drop(self.disk.zero(file, path, self.end, self.batch.bytes.len() as u64));
+            self.batch.bytes.truncate(batch_len);
             return Err(err);
         }
         self.end += len;

@@ -347,6 +347,10 @@ impl CommitQueue {
         self.lock().poisoned.clone()
     }
 
+    pub(crate) fn is_closing(&self) -> bool {
+        self.lock().phase == QueuePhase::Closing
+    }
+
     /// Becomes true when the disk fails.
     pub(crate) fn failed(&self) -> watch::Receiver<bool> {
         self.failed.subscribe()
