@@ -17,15 +17,17 @@ use bytes::Bytes;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
-    LogLevel, Options, WriteBatch,
+    Options, WriteBatch,
 };
 use tokio::runtime::Handle;
 
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::{Clock, EpochMs};
+use crate::disk::Disk;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{HistoryQuery, MessageKey};
 use crate::sync::Mutex;
+use crate::util::database::{check_room, limit_log};
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
@@ -71,6 +73,7 @@ struct DirGuard(PathBuf);
 
 impl Copies {
     pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
+        check_room(&Disk::default(), &dir)?;
         let dir = DirGuard(dir);
         let database = Database { db: DB::open(&options(clock)?, &dir.0)?, _dir: dir };
         let (messages, tombstones, highest_ids) = Default::default();
@@ -264,10 +267,7 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     options.set_max_open_files(MAX_OPEN_FILES);
     options.set_table_cache_num_shard_bits(0);
     options.set_bytes_per_sync(1 << 20);
-    options.set_log_level(LogLevel::Error);
-    options.set_keep_log_file_num(1);
-    options.set_stats_dump_period_sec(0);
-    options.set_stats_persist_period_sec(0);
+    limit_log(&mut options);
     options.set_compaction_filter("expiry", move |_, key, value| {
         if key.first() == Some(&CANCELS) {
             let oldest = cancels_from(clock.wall_ms().saturating_sub(CANCEL_TTL_MS));

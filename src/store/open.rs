@@ -342,6 +342,7 @@ impl Engine {
             far_dir: far::dir_of(&self.options.dir),
             format: self.format,
             key_index: Arc::clone(&self.keys),
+            disk: self.disk.clone(),
             metrics: self.metrics.clone(),
         }
     }

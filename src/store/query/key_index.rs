@@ -25,6 +25,7 @@ use super::key_index::database::{KeyCursor, KeyDatabase};
 pub(crate) use super::key_index::entries::SlotLocation;
 pub(crate) use super::key_index::indexer::KeyIndexer;
 use super::open_files::OpenSlotFiles;
+use crate::disk::failure::Failure;
 use crate::disk::run_parallel;
 use crate::store::far::Checkpoint;
 use crate::store::message::{Lsn, TimerId};
@@ -132,6 +133,17 @@ impl KeyIndex {
     fn mark_closed(&self) {
         self.lock().is_open = false;
         self.changed.notify_all();
+    }
+
+    /// Returns whether there is something for [`KeyIndex::next_checkpoint`] within `limit`.
+    fn wait_for_change(&self, generation: u64, limit: Duration) -> bool {
+        let is_unchanged = |state: &mut State| {
+            let latest = state.latest.as_ref().map_or(0, |it| it.generation);
+            !state.stopped && state.error.is_none() && latest <= generation
+        };
+        let mut state = self.lock();
+        self.changed.wait_while_for(&mut state, is_unchanged, limit);
+        !is_unchanged(&mut state)
     }
 
     /// Waits for a checkpoint newer than `generation`, which had `messages` messages, then lingers
@@ -276,6 +288,9 @@ impl KeyIndex {
         let database = self.database.read();
         let result = read(database.as_ref().ok_or(NotReady)?);
         result.map_err(|err| {
+            if Failure::of(&err) == Failure::Shortage {
+                return NotReady;
+            }
             let mut state = self.lock();
             state.error = Some(err);
             self.progress.send_modify(|progress| progress.failed = true);

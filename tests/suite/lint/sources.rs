@@ -11,7 +11,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sync", &[]),
     ("clock disk metrics shutdown", &["sync"]),
     ("config", &["clock"]),
-    ("util", &["config", "sync"]),
+    ("util", &["config", "disk", "sync"]),
     ("net", &["clock", "config", "metrics", "util"]),
     ("api", &["config", "net", "sync"]),
     ("remoting", &[]),

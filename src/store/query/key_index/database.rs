@@ -12,7 +12,7 @@ use std::sync::Arc;
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType,
-    DBRawIterator, IngestExternalFileOptions, LogLevel, Options, ReadOptions, SliceTransform,
+    DBRawIterator, Env, IngestExternalFileOptions, Options, ReadOptions, SliceTransform,
     SstFileWriter, UniversalCompactOptions, WriteBatch,
 };
 
@@ -21,9 +21,11 @@ use super::entries::{
     TOPICS_KEY, decode_locations, generation_of, group_prefix, lsn_of,
 };
 use super::live_ranges::{LiveRanges, LiveSnapshot};
-use crate::disk::prefetch;
+use crate::disk::failure::database_error;
+use crate::disk::{Disk, prefetch};
 use crate::store::encoding::u16_at;
 use crate::util::background::lower_database_priority;
+use crate::util::database::{check_room, limit_log};
 
 use crate::store::message::Lsn;
 
@@ -54,7 +56,9 @@ pub(super) struct KeyDatabase {
     db: DB,
     /// Options for writing SST files for ingestion.
     options: Options,
-    ingest_path: PathBuf,
+    dir: PathBuf,
+    /// `None` if the database is in memory.
+    disk: Option<Disk>,
     live: Arc<LiveRanges>,
 }
 
@@ -62,17 +66,39 @@ pub(super) struct KeyDatabase {
 
 impl KeyDatabase {
     /// Opens the database, creating it if it is missing.
-    pub(super) fn open(dir: &Path, live: &Arc<LiveRanges>) -> io::Result<Self> {
-        let options = options(Arc::clone(live)).map_err(io::Error::other)?;
-        let db = DB::open(&options, dir).map_err(io::Error::other)?;
+    pub(super) fn open(dir: &Path, live: &Arc<LiveRanges>, disk: &Disk) -> io::Result<Self> {
+        check_room(disk, dir)?;
+        let database = Self::open_with(dir, live, Some(disk.clone()))?;
+        database.prefetch_filters(dir);
+        Ok(database)
+    }
+
+    /// Creates an empty database that needs no disk space.
+    pub(super) fn in_memory(live: &Arc<LiveRanges>) -> io::Result<Self> {
+        Self::open_with(Path::new("/keys"), live, None)
+    }
+
+    fn open_with(dir: &Path, live: &Arc<LiveRanges>, disk: Option<Disk>) -> io::Result<Self> {
+        let mut options = options(Arc::clone(live)).map_err(database_error)?;
+        if disk.is_none() {
+            options.set_env(&Env::mem_env().map_err(database_error)?);
+        }
+        let db = DB::open(&options, dir).map_err(database_error)?;
         // By default these options rewrite every entry once a month, which is unnecessary.
         db.set_options(&[("ttl", "0"), ("periodic_compaction_seconds", "0")])
-            .map_err(io::Error::other)?;
-        let table =
-            Self { db, options, ingest_path: dir.join(INGEST_FILE), live: Arc::clone(live) };
-        table.migrate_progress_key().map_err(io::Error::other)?;
-        table.prefetch_filters(dir);
+            .map_err(database_error)?;
+        let table = Self { db, options, dir: dir.to_owned(), disk, live: Arc::clone(live) };
+        table.migrate_progress_key().map_err(database_error)?;
         Ok(table)
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.disk.is_none()
+    }
+
+    /// Whether it can write a new file.
+    pub(super) fn has_room(&self) -> bool {
+        self.disk.as_ref().is_none_or(|disk| check_room(disk, &self.dir).is_ok())
     }
 
     /// Renames the legacy progress key. Early releases cannot read grouped id entries, and without
@@ -99,14 +125,13 @@ impl KeyDatabase {
 
     /// Returns the recorded indexing progress, if any.
     pub(super) fn applied(&self) -> io::Result<Option<AppliedState>> {
-        let bytes = self.db.get(APPLIED_KEY).map_err(io::Error::other)?;
-        let first =
-            self.db.get(FIRST_GENERATIONS_KEY).map_err(io::Error::other)?.unwrap_or_default();
+        let bytes = self.db.get(APPLIED_KEY).map_err(database_error)?;
+        let first = self.db.get(FIRST_GENERATIONS_KEY).map_err(database_error)?.unwrap_or_default();
         Ok(bytes.and_then(|bytes| AppliedState::decode(&bytes, &first)))
     }
 
     pub(super) fn topics(&self) -> io::Result<Vec<Vec<u8>>> {
-        let bytes = self.db.get(TOPICS_KEY).map_err(io::Error::other)?.unwrap_or_default();
+        let bytes = self.db.get(TOPICS_KEY).map_err(database_error)?.unwrap_or_default();
         let mut rest = bytes.as_slice();
         let mut topics = Vec::new();
         while let Some(len) = u16_at(rest, 0) {
@@ -117,27 +142,28 @@ impl KeyDatabase {
         Ok(topics)
     }
 
-    /// Writes the batch and clears it.
+    /// Writes the batch and clears it. On a full disk, the memtables take what they can.
     pub(super) fn write(&self, batch: &mut IndexBatch) -> io::Result<()> {
-        if batch.len() >= MIN_INGEST_ENTRIES {
-            return self.ingest(batch).map_err(io::Error::other);
+        if batch.len() >= MIN_INGEST_ENTRIES && self.has_room() {
+            return self.ingest(batch).map_err(database_error);
         }
         let mut write_batch = WriteBatch::default();
         let Ok(()) = batch.drain(|key, value| {
             write_batch.put(key, value);
             Ok::<_, Infallible>(())
         });
-        self.db.write_without_wal(write_batch).map_err(io::Error::other)
+        self.db.write_without_wal(write_batch).map_err(database_error)
     }
 
     fn ingest(&self, batch: &mut IndexBatch) -> Result<(), rocksdb::Error> {
         let mut file = SstFileWriter::create(&self.options);
-        file.open(&self.ingest_path)?;
+        let path = self.dir.join(INGEST_FILE);
+        file.open(&path)?;
         batch.drain(|key, value| file.put(key, value))?;
         file.finish()?;
         let mut ingest_options = IngestExternalFileOptions::default();
         ingest_options.set_move_files(true);
-        self.db.ingest_external_file_opts(&ingest_options, vec![&self.ingest_path])
+        self.db.ingest_external_file_opts(&ingest_options, vec![&path])
     }
 
     /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
@@ -156,7 +182,7 @@ impl KeyDatabase {
 
     /// Flushes the memtable and cancels a running sweep.
     pub(super) fn close(&self) -> io::Result<()> {
-        let flushed = self.db.flush().map_err(io::Error::other);
+        let flushed = self.db.flush().map_err(database_error);
         self.db.cancel_all_background_work(true);
         flushed
     }
@@ -241,7 +267,7 @@ impl KeyCursor<'_> {
             }
             self.entries.next();
         }
-        self.entries.status().map_err(io::Error::other)
+        self.entries.status().map_err(database_error)
     }
 }
 
@@ -282,11 +308,7 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     options.set_table_cache_num_shard_bits(0);
     options.set_ratelimiter(MAX_WRITE_RATE, 100_000, 10);
     options.set_bytes_per_sync(1 << 20);
-    // Minimize RocksDB's own logging.
-    options.set_log_level(LogLevel::Error);
-    options.set_keep_log_file_num(1);
-    options.set_stats_dump_period_sec(0);
-    options.set_stats_persist_period_sec(0);
+    limit_log(&mut options);
     options.set_compaction_filter("ended", move |_, key, value| {
         let (live, generation) = (live.snapshot(), generation_of(key, value));
         let is_obsolete =
@@ -314,7 +336,7 @@ mod tests {
     #[test]
     fn distinguishes_hashes_ids_and_metadata_keys() {
         let dir = tempfile::tempdir().unwrap();
-        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
         let before = u64::from_be_bytes(*b"applied-") - 1;
         let mut batch = IndexBatch::default();
         batch.add(&entry(HOUR, 7), &[before - 1]);
@@ -357,13 +379,13 @@ mod tests {
     fn reads_legacy_database_and_renames_its_progress_key() {
         let dir = tempfile::tempdir().unwrap();
         let id_key = 7_u64.to_be_bytes();
-        let legacy = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        let legacy = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
         legacy.db.put(id_key, [6_i32.to_le_bytes(), 8_i32.to_le_bytes()].concat()).unwrap();
         legacy.db.put(LEGACY_APPLIED_KEY, AppliedState::default().encode()).unwrap();
         legacy.close().unwrap();
         drop(legacy);
 
-        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
         let mut locations = Vec::new();
         table.cursor().locate(7, Lsn(0), 10, &mut locations).unwrap();
         assert_eq!(
@@ -378,7 +400,7 @@ mod tests {
     #[test]
     fn many_sst_files_of_different_sizes_do_not_stall_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let table = KeyDatabase::open(dir.path(), &Arc::default()).unwrap();
+        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
         let (done, finished) = std::sync::mpsc::channel();
         let writer = std::thread::spawn(move || {
             let sizes = [128, 64, 32, 16, 8].map(|size| size * 1_000).into_iter().chain([500; 15]);

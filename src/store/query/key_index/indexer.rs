@@ -13,6 +13,8 @@ use super::entries::{AppliedState, IndexBatch, stored_generation};
 use super::live_ranges::LiveRanges;
 use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
+use crate::disk::Disk;
+use crate::disk::failure::{Failure, is_temporary, with_context};
 use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
@@ -22,6 +24,7 @@ use crate::store::log::record::RecordCodec;
 use crate::store::thread::spawn;
 use crate::util::background::lower_thread_priority;
 use crate::util::backoff::Backoff;
+use crate::util::database::check_room;
 
 /// A sweep starts when obsolete messages outnumber live ones and reach this count.
 const MIN_SWEEP_MESSAGES: u64 = 100_000;
@@ -33,6 +36,22 @@ const BACKOFF_RESET: Duration = Duration::from_secs(600);
 /// Minimum time between two log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
+/// An index of this many messages with two keys each takes about 250 MiB.
+const MAX_MESSAGES_IN_MEMORY: u64 = 4_000_000;
+/// An index in memory moves back to the disk once that has this much room for each message.
+const DISK_BYTES_PER_MESSAGE: u64 = 256;
+const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Where the next attempt gets its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The existing files, if they are usable.
+    Disk,
+    Rebuild,
+    /// It is built in memory, while the disk is full.
+    Memory,
+}
+
 /// Keeps the key index up to date with the checkpoints.
 pub(crate) struct KeyIndexer {
     /// The database directory.
@@ -40,24 +59,47 @@ pub(crate) struct KeyIndexer {
     pub(crate) far_dir: PathBuf,
     pub(crate) format: Format,
     pub(crate) key_index: Arc<KeyIndex>,
+    pub(crate) disk: Disk,
     pub(crate) metrics: Metrics,
 }
 
 impl KeyIndexer {
-    /// The thread's loop. After a failure it rebuilds the index; only lookups are affected.
+    /// The thread's loop. After a failure it reopens or rebuilds the index; only lookups are
+    /// affected.
     pub(crate) fn run(self) {
         lower_thread_priority();
         let (clock, mut backoff) = (SystemClock::new(), REBUILD_BACKOFF);
         let mut next_log = Duration::ZERO;
         let mut log_recovery = false;
+        let mut source = Source::Disk;
         let mut next = self.key_index.wait_for_start();
         while let Some(first) = next {
             let started = clock.monotonic();
-            let outcome = self.open_and_index(first, &mut log_recovery);
+            let fits_memory = first.messages() <= MAX_MESSAGES_IN_MEMORY;
+            let outcome = self.open_and_index(first, source, &mut log_recovery);
             self.metrics.store_keys_ready.set(0);
-            let Err(err) = outcome else { break };
+            let Err(err) = outcome else {
+                // It has stopped, or the disk has room again.
+                source = Source::Disk;
+                next = self.key_index.wait_to_rebuild(Duration::ZERO);
+                continue;
+            };
+            source = match Failure::of(&err) {
+                Failure::Full if fits_memory => Source::Memory,
+                Failure::Full | Failure::Shortage => source,
+                Failure::Sync | Failure::Permanent => {
+                    invalidate(&self.dir);
+                    Source::Rebuild
+                }
+            };
+            if source == Source::Memory && Failure::of(&err) == Failure::Full {
+                next = self.key_index.wait_to_rebuild(Duration::ZERO);
+                if next.is_some() {
+                    tracing::warn!(%err, "the disk is full; the key index moves to memory");
+                }
+                continue;
+            }
             self.key_index.mark_unavailable(true);
-            invalidate(&self.dir);
             let failures = self.metrics.store_keys_failed.inc() + 1;
             let now = clock.monotonic();
             if now >= started + BACKOFF_RESET {
@@ -70,7 +112,7 @@ impl KeyIndexer {
                     dir = %self.dir.display(),
                     failures,
                     "the key index failed: lookups, cancellations and delayed transactions are \
-                     unavailable until it is rebuilt, which is retried automatically; held \
+                     unavailable until it is reopened or rebuilt, which is retried automatically; held \
                      messages are still delivered. If this repeats, check the data directory's \
                      free space, permissions and disk, and the open file limit"
                 );
@@ -80,20 +122,29 @@ impl KeyIndexer {
         self.key_index.mark_closed();
     }
 
-    fn open_and_index(&self, first: Arc<Checkpoint>, log_recovery: &mut bool) -> io::Result<()> {
+    fn open_and_index(
+        &self,
+        first: Arc<Checkpoint>,
+        source: Source,
+        log_recovery: &mut bool,
+    ) -> io::Result<()> {
         let live = Arc::new(LiveRanges::default());
         let slots: Vec<_> = first.files.iter().map(|state| (state.slot, 0)).collect();
         live.set(slots.iter().copied());
-        let (table, applied) = self.open(&live, &first)?;
+        let (table, applied) = match source {
+            Source::Memory => (KeyDatabase::in_memory(&live)?, self.nothing_applied()),
+            // An attempt that has returned is no unclean start.
+            _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
+        };
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading =
             IndexerRun { indexer: self, live, slots, table, applied, topics, sweep: None };
         let outcome = reading.run(first, log_recovery);
         // Wait for running lookups before closing the database.
-        self.key_index.mark_unavailable(outcome.is_err());
-        let closed =
-            reading.table.close().and_then(|()| std::fs::remove_file(starts_path(&self.dir)));
+        self.key_index.mark_unavailable(false);
+        let closed = reading.table.close();
+        let closed = clear_starts(&self.dir).and(closed);
         if let Some((sweep, _)) = reading.sweep {
             // The result can be ignored: a panic in that thread ends the process.
             drop(sweep.join());
@@ -106,12 +157,13 @@ impl KeyIndexer {
         &self,
         live: &Arc<LiveRanges>,
         checkpoint: &Checkpoint,
+        source: Source,
     ) -> io::Result<(KeyDatabase, AppliedState)> {
         let open = || {
             record_start(&self.dir)?;
-            KeyDatabase::open(&self.dir, live)
+            KeyDatabase::open(&self.dir, live, &self.disk)
         };
-        let is_rebuild = self.key_index.has_failed();
+        let is_rebuild = source == Source::Rebuild;
         let found = if is_rebuild || is_invalid(&self.dir) {
             Ok(None)
         } else {
@@ -127,6 +179,7 @@ impl KeyIndexer {
                 "the index does not match the slot files".to_owned()
             }
             Ok(None) => "no usable index exists".to_owned(),
+            Err(err) if is_temporary(&err) => return Err(err),
             Err(err) => err.to_string(),
         };
         if !checkpoint.files.is_empty() && !is_rebuild {
@@ -137,7 +190,18 @@ impl KeyIndexer {
         }
         invalidate(&self.dir);
         directory::reset(&self.dir)?;
-        Ok((open()?, AppliedState { store_id: self.format.store_id, ..AppliedState::default() }))
+        Ok((open()?, self.nothing_applied()))
+    }
+
+    fn nothing_applied(&self) -> AppliedState {
+        AppliedState { store_id: self.format.store_id, ..AppliedState::default() }
+    }
+
+    /// Whether the disk has room for an index of this many messages.
+    fn has_room(&self, messages: u64) -> bool {
+        let needed = messages.saturating_mul(DISK_BYTES_PER_MESSAGE);
+        check_room(&self.disk, &self.dir).is_ok()
+            && self.disk.free(&self.dir).ok().is_none_or(|free| free / 2 >= needed)
     }
 
     fn matches_checkpoint(&self, applied: &AppliedState, checkpoint: &Checkpoint) -> bool {
@@ -163,6 +227,13 @@ fn starts_path(dir: &Path) -> PathBuf {
 
 fn record_start(dir: &Path) -> io::Result<()> {
     std::fs::OpenOptions::new().create(true).append(true).open(starts_path(dir))?.write_all(b".")
+}
+
+fn clear_starts(dir: &Path) -> io::Result<()> {
+    match std::fs::remove_file(starts_path(dir)) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 /// Prevents a failed database from being reused, even if it could still be opened.
@@ -223,6 +294,15 @@ impl IndexerRun<'_> {
                 IndexOutcome::Superseded => {}
                 IndexOutcome::Stopped => return Ok(()),
             }
+            while self.table.is_in_memory() {
+                let has_change = keys.wait_for_change(checkpoint.generation, FREE_SPACE_INTERVAL);
+                if self.indexer.has_room(checkpoint.messages()) {
+                    tracing::info!("the key index moves back to the disk");
+                    return Ok(());
+                } else if has_change {
+                    break;
+                }
+            }
             next = keys.next_checkpoint(checkpoint.generation, checkpoint.messages())?;
         }
         Ok(())
@@ -247,8 +327,8 @@ impl IndexerRun<'_> {
                 Ok(_) => {}
                 Err(err) if err.kind() != io::ErrorKind::NotFound => {
                     let (number, dir) = (state.number, self.indexer.far_dir.display());
-                    let why = format!("cannot open slot file {number} in {dir}: {err}");
-                    return Err(io::Error::new(err.kind(), why));
+                    let what = format!("cannot open slot file {number} in {dir}");
+                    return Err(with_context(what, &err));
                 }
                 Err(_) if self.is_superseded(checkpoint) => outcome = IndexOutcome::Superseded,
                 // The far thread reports the missing file.
@@ -332,7 +412,7 @@ impl IndexerRun<'_> {
         }
         let live = checkpoint.messages();
         let threshold = if live == 0 { 1 } else { live.max(MIN_SWEEP_MESSAGES) };
-        if self.applied.obsolete < threshold || self.sweep.is_some() {
+        if self.applied.obsolete < threshold || self.sweep.is_some() || !self.table.has_room() {
             return;
         }
         let table = Arc::clone(&self.table);
