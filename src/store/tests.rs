@@ -9,6 +9,7 @@ mod disk_faults;
 mod far;
 mod far_corruption;
 mod far_crash;
+mod fault_sweep;
 mod history;
 mod inspect;
 mod keys;

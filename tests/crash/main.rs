@@ -10,6 +10,7 @@
     reason = "tests and their helpers fail by panicking"
 )]
 
+mod bad_host;
 mod canary;
 mod graceful_shutdown;
 mod harness;

@@ -16,6 +16,7 @@ pub mod peer;
 pub mod process;
 pub mod seed;
 pub mod tls;
+pub mod tmpfs;
 
 use std::future::Future;
 use std::time::Duration;

@@ -2,8 +2,6 @@
 //! the proxy recovers without a restart.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command as Process;
 use std::sync::{Arc, Mutex};
 
 use rocketmq_timer_proxy::config::Config;
@@ -13,6 +11,7 @@ use super::cluster_binding::until_ready_reports;
 use super::harness::{Proxy, START, TestClock, cluster_body, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::tmpfs::Tmpfs;
 use crate::support::with_timeout;
 
 const MINUTE: i64 = 60_000;
@@ -20,32 +19,6 @@ const DAY: i64 = 24 * 60 * MINUTE;
 /// Used in rotation, so that messages wait in memory and in the slot files of every level.
 const DELAYS: [i64; 4] = [2 * MINUTE, 30 * MINUTE, 2 * DAY, 20 * DAY];
 const BODY_BYTES: usize = 64 << 10;
-
-/// A tmpfs that is unmounted on drop.
-struct Tmpfs(PathBuf);
-
-impl Tmpfs {
-    fn mount(at: &Path, mib: usize) -> Self {
-        let size = format!("size={mib}m");
-        let mount =
-            Process::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
-        let mount = mount.unwrap();
-        assert!(
-            mount.status.success(),
-            "cannot mount a tmpfs; this test must run as root: {}",
-            String::from_utf8_lossy(&mount.stderr)
-        );
-        Self(at.to_path_buf())
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        // Unmount lazily, because a failing test leaves files open.
-        let umount = Process::new("umount").arg("-l").arg(&self.0).status();
-        assert!(umount.unwrap().success() || std::thread::panicking());
-    }
-}
 
 /// Delivery counts by message number.
 type DeliveryCounts = Arc<Mutex<BTreeMap<usize, usize>>>;
