@@ -165,16 +165,23 @@ impl App {
         let readiness = Readiness::new();
         let mut tasks = JoinSet::new();
         let listen = namesrv.local_addr()?;
+        let disk = &store.disk().clone();
         let nameservers =
-            discovery::name_servers(config, listen, &credentials, &metrics, &mut tasks).await?;
-        let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness);
+            discovery::name_servers(config, listen, &credentials, &metrics, disk, &mut tasks)
+                .await?;
+        let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness)?;
         let (services, evacuator) =
             SharedServices::open(&settings, &store, attempts, &credentials, &clock, &metrics)?;
         let options = credentials.broker_options();
         let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
         let dir = &config.data_dir;
-        let brokers =
-            BrokerRegistry::new(nameservers.clone(), cluster.clone(), broker_pool.clone(), dir);
+        let brokers = BrokerRegistry::new(
+            nameservers.clone(),
+            cluster.clone(),
+            broker_pool.clone(),
+            disk,
+            dir,
+        )?;
         let mut context = AppContext {
             clock,
             metrics: metrics.clone(),
@@ -194,7 +201,8 @@ impl App {
         context.start_journal(journal, &mut tasks)?;
         let config = &context.settings.config;
         let settings = OrderSettings::in_dir(&config.data_dir);
-        let (ordered, order_refresh) = order::watch(context.nameservers.clone(), settings);
+        let (ordered, order_refresh) =
+            order::try_watch(disk.clone(), context.nameservers.clone(), settings)?;
         let sessions = context.build_sessions(&store, ordered);
         let mut app = Self {
             namesrv: listen,
@@ -214,10 +222,10 @@ impl App {
             drain_tasks: JoinSet::new(),
             tasks,
         };
-        let gate = app.spawn_admin(admin, &context, evacuator);
+        let gate = app.spawn_admin(admin, &context, evacuator)?;
         app.spawn_reloaders(&context);
         app.tasks.spawn(order_refresh.map(Ok));
-        app.spawn_network(namesrv, due, gate, &context).await;
+        app.spawn_network(namesrv, due, gate, &context).await?;
         app.readiness.set(Latch::Ports);
         Ok(app)
     }
@@ -292,7 +300,7 @@ impl App {
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
         context: &AppContext,
-    ) {
+    ) -> anyhow::Result<()> {
         let (config, cluster) = (&context.settings.config, &context.cluster);
         self.sync_latch(Latch::NameServer, cluster.answered(), |answered| *answered);
         self.sync_latch(Latch::OwnCluster, cluster.bound(), |bound| !bound.is_foreign());
@@ -306,18 +314,21 @@ impl App {
             file: config.data_dir.join("endpoints.json"),
             clock: Arc::clone(&context.clock),
         };
-        let endpoints = Endpoints::start(settings, cluster.clone(), created);
+        let disk = self.store.disk();
+        let routes = LastRoutes::try_start(
+            disk.clone(),
+            RouteSettings::in_dir(&config.data_dir),
+            Arc::clone(&context.clock),
+            context.metrics.clone(),
+        )?;
+        let endpoints = Endpoints::try_start(disk.clone(), settings, cluster.clone(), created)?;
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),
             endpoints,
-            routes: LastRoutes::start(
-                RouteSettings::in_dir(&config.data_dir),
-                Arc::clone(&context.clock),
-                context.metrics.clone(),
-            ),
+            routes,
             budget: Budget::new(NAMESRV_FRAME_BUDGET_BYTES),
             metrics: context.metrics.clone(),
             clock: Arc::clone(&context.clock),
@@ -329,6 +340,7 @@ impl App {
             facade::run(namesrv, parts, acceptor).await;
             Ok(())
         });
+        Ok(())
     }
 
     /// Keeps a readiness latch in sync with a watched value.

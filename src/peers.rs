@@ -28,6 +28,7 @@ use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
+use crate::disk::Disk;
 use crate::net::tls::UpstreamConnector;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
@@ -74,7 +75,9 @@ struct Candidate {
 impl Peers {
     pub(crate) fn new(
         names: Vec<String>,
-        (data_dir, store): (&Path, u64),
+        disk: &Disk,
+        data_dir: &Path,
+        store: u64,
         tls: Option<Arc<UpstreamConnector>>,
         token: TokenSource,
     ) -> std::io::Result<Self> {
@@ -84,7 +87,7 @@ impl Peers {
             names,
             process: new_rng().random::<u64>().to_string(),
             store: format!("{store:x}"),
-            members: PeerMembers::read(data_dir)?,
+            members: PeerMembers::read(disk, data_dir)?,
             own_addresses: DashSet::new(),
             suspects: DashSet::new(),
             tls,

@@ -15,6 +15,7 @@ use crate::admin::handlers::AdminServices;
 use crate::admin::status::StatusService;
 use crate::admin::topic_sampler::TopicSampler;
 use crate::config::adoption::Mode;
+use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
 use crate::transfer::{Evacuator, Importer, TopicCreation};
@@ -25,17 +26,20 @@ impl App {
         context: &AppContext,
         evacuator: Evacuator,
         guard: &StartupGuard,
-    ) -> AdminServices {
+    ) -> Result<AdminServices, LoadError> {
         let (settings, shared) = (&context.settings, &context.services);
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
-        let renames = RenameDetector::new(RenameParts {
-            cluster: context.cluster.clone(),
-            nameservers: context.nameservers.clone(),
-            pool: context.broker_pool.clone(),
-            overrides: Arc::clone(&shared.overrides),
-            new_topics: context.brokers.new_topics.clone(),
-            data_dir: settings.config.data_dir.clone(),
-        });
+        let renames = RenameDetector::new(
+            self.store.disk(),
+            RenameParts {
+                cluster: context.cluster.clone(),
+                nameservers: context.nameservers.clone(),
+                pool: context.broker_pool.clone(),
+                overrides: Arc::clone(&shared.overrides),
+                new_topics: context.brokers.new_topics.clone(),
+                data_dir: settings.config.data_dir.clone(),
+            },
+        )?;
         let missing_brokers = renames.missing_brokers();
         self.tasks.spawn(renames.run().map(Ok));
         let status = Arc::new(StatusService {
@@ -83,7 +87,7 @@ impl App {
             self.final_steps.peers = Some(Arc::clone(&peers));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
-        AdminServices { timers, importer, evacuation, status, peers, audit }
+        Ok(AdminServices { timers, importer, evacuation, status, peers, audit })
     }
 
     /// The returned gate opens when deliveries may start.
@@ -92,10 +96,10 @@ impl App {
         listener: TcpListener,
         context: &AppContext,
         evacuator: Evacuator,
-    ) -> StartupGate {
+    ) -> Result<StartupGate, LoadError> {
         let tokens = context.credentials.tokens.clone();
         let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
-        let services = self.spawn_services(context, evacuator, &guard);
+        let services = self.spawn_services(context, evacuator, &guard)?;
         let (due, wall) = (self.store.clone(), Arc::clone(clock));
         let mut admin_state = admin::ServerOptions::from(admin::State {
             metrics: context.metrics.clone(),
@@ -126,6 +130,6 @@ impl App {
                 Ok(())
             });
         }
-        guard.gate()
+        Ok(guard.gate())
     }
 }

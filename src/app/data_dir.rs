@@ -6,12 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
 
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::disk::filesystem_type::FilesystemType;
+use crate::disk::state_file::survey::{DamagedStateFile, find_damaged};
 use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
@@ -33,9 +34,21 @@ pub(super) fn open_store(
     let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
         .map_err(|err| explain_open_error(err, &config.data_dir))?;
     log_location(&config.data_dir, is_new);
+    report_damaged_state_files(&config.data_dir, metrics)?;
     let store = opening.store.clone();
-    let attempts = AttemptBound::load(&config.data_dir, lead_ms, store, Arc::clone(clock));
+    let attempts = AttemptBound::load(&config.data_dir, lead_ms, store, Arc::clone(clock))?;
     Ok((opening, Arc::new(attempts)))
+}
+
+/// Raises the alert for all of them, whether their owners repair them or read them only later.
+fn report_damaged_state_files(dir: &Path, metrics: &Metrics) -> anyhow::Result<()> {
+    let damaged = find_damaged(dir).with_context(|| format!("cannot list {}", dir.display()))?;
+    for DamagedStateFile { path, cause, consequence } in damaged {
+        metrics.store_damaged.inc();
+        let file = path.display();
+        tracing::error!(%file, cause, "damaged state file: {}", consequence.describe());
+    }
+    Ok(())
 }
 
 /// Logs the absolute path, and warns if the file system is not persistent.

@@ -10,6 +10,8 @@ use super::credentials::AppCredentials;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::config::Config;
 use crate::config::address_server::AddressServerUrl;
+use crate::disk::Disk;
+use crate::disk::state_file::LoadError;
 use crate::metrics::Metrics;
 use crate::store::Store;
 use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
@@ -22,6 +24,7 @@ pub(super) async fn name_servers(
     listen: SocketAddr,
     credentials: &AppCredentials,
     metrics: &Metrics,
+    disk: &Disk,
     tasks: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<NameServers> {
     let settings = NameServerSettings::default();
@@ -31,7 +34,8 @@ pub(super) async fn name_servers(
     };
     let nameservers = NameServers::discovered(settings, metrics.clone(), options);
     let own = OwnAddress { listen, advertise: config.advertise.clone() };
-    let poller = AddressServerPoller::start(url, own, nameservers.clone(), &config.data_dir).await;
+    let dir = &config.data_dir;
+    let poller = AddressServerPoller::start(url, own, nameservers.clone(), disk, dir).await?;
     tasks.spawn(poller.run().map(Ok));
     Ok(nameservers)
 }
@@ -42,11 +46,12 @@ pub(super) fn track_cluster(
     nameservers: &NameServers,
     store: &Store,
     readiness: &Readiness,
-) -> Cluster {
+) -> Result<Cluster, LoadError> {
     let settings =
         ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
+    let disk = store.disk();
     let store = store.clone();
     let readiness = readiness.clone();
     let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
-    Cluster::start_with_store(nameservers.clone(), settings, Arc::new(has_pending))
+    Cluster::start_with_store(disk, nameservers.clone(), settings, Arc::new(has_pending))
 }

@@ -32,10 +32,11 @@ impl SharedServices {
         metrics: &Metrics,
     ) -> anyhow::Result<(Self, Evacuator)> {
         let data_dir = &settings.config.data_dir;
-        let overrides = OverrideStore::load(data_dir, Arc::clone(clock), Arc::clone(&attempts));
+        let overrides =
+            OverrideStore::load(store.disk(), data_dir, Arc::clone(clock), Arc::clone(&attempts));
         let overrides = Arc::new(overrides.context(
-            "cannot load the overrides; restore the file, or delete it to drop all pauses, rate \
-             limits and redirects",
+            "cannot load the overrides; restore the file, or delete it and its .version file to \
+             drop all pauses, rate limits and redirects",
         )?);
         let timer_settings = TimerSettings {
             history: settings.config.history,
@@ -51,16 +52,18 @@ impl SharedServices {
         let peers = Arc::new(
             Peers::new(
                 settings.peers.clone(),
-                (data_dir, store.store_id()),
+                store.disk(),
+                data_dir,
+                store.store_id(),
                 credentials.tls.peers.clone(),
                 token,
             )
             .context(
-                "cannot load the saved peer list; restore the file, or delete it while all peers \
-                 are running",
+                "cannot load the saved peer list; restore the file, or delete it and its .version \
+                 file while all peers are running",
             )?,
         );
-        let handoff_files = Arc::new(HandoffFiles::open(data_dir, Arc::clone(&timers)));
+        let handoff_files = Arc::new(HandoffFiles::open(data_dir, Arc::clone(&timers))?);
         let evacuator = Evacuator::open(
             Arc::clone(&timers),
             Arc::clone(&handoff_files),

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 pub(crate) use self::state_file::last_write_lead_ms;
 use self::state_file::{NEAR_RANGE_MS, Period, Running, State};
 use crate::clock::{Clock, EpochMs, since_boot};
+use crate::disk::state_file::LoadError;
 use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
 
@@ -55,10 +56,10 @@ impl AttemptBound {
         lead_ms: Option<i64>,
         store: Store,
         clock: Arc<dyn Clock>,
-    ) -> Self {
+    ) -> Result<Self, LoadError> {
         let file = state_file::path(data_dir);
-        let state = State::read(&file, clock.wall_ms(), lead_ms);
-        Self {
+        let state = State::read(&file, clock.wall_ms(), lead_ms)?;
+        Ok(Self {
             unrecorded: state.unrecorded,
             earlier: state.into_periods(clock.wall_ms()),
             file,
@@ -68,7 +69,7 @@ impl AttemptBound {
             recorded_offset_ms: AtomicI64::new(i64::MIN),
             write_requested: Notify::new(),
             is_closed: Mutex::new(false),
-        }
+        })
     }
 
     /// The latest wall time at which an earlier process may have attempted this record.
@@ -162,7 +163,8 @@ impl AttemptBound {
         let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
         let running = Some(running).filter(|_| !is_last);
         let earlier = self.periods().collect();
-        State { earlier, reached_ms, running, unrecorded: self.unrecorded() }.write(&self.file)?;
+        let state = State { earlier, reached_ms, running, unrecorded: self.unrecorded() };
+        state.write(self.store.disk(), &self.file)?;
         self.recorded_offset_ms.store(offset_ms, SeqCst);
         Ok(())
     }

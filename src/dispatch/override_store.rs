@@ -1,7 +1,7 @@
 //! Persists operator overrides. Each change is written to disk before the dispatcher applies it.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,8 @@ use super::admin_handle::Controls;
 use super::attempt_bound::AttemptBound;
 use super::overrides::Overrides;
 use crate::clock::{Clock, EpochMs};
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{Policy, StateFile};
 use crate::upstream::broker_names::BrokerNames;
 
 /// Maximum number of overrides, including removals that are remembered for peers.
@@ -23,7 +24,7 @@ type Observer = Box<dyn Fn(&Overrides, &Overrides) + Send + Sync>;
 
 /// The persistent overrides.
 pub(crate) struct OverrideStore {
-    file: PathBuf,
+    file: StateFile<Overrides>,
     clock: Arc<dyn Clock>,
     attempts: Arc<AttemptBound>,
     /// Set once the dispatcher has started.
@@ -39,12 +40,13 @@ pub(crate) struct OverrideStore {
 impl OverrideStore {
     /// Loads the persisted overrides.
     pub(crate) fn load(
+        disk: &Disk,
         data_dir: &Path,
         clock: Arc<dyn Clock>,
         attempts: Arc<AttemptBound>,
     ) -> io::Result<Self> {
-        let file = data_dir.join("steering.json");
-        let current = ArcSwap::from_pointee(json_file::try_read(&file)?.unwrap_or_default());
+        let file = StateFile::new(disk.clone(), data_dir.join("steering.json"), Policy::Required);
+        let current = ArcSwap::from_pointee(file.load()?.unwrap_or_default());
         let (version, write_lock) = (AtomicU64::new(0), Semaphore::new(1));
         Ok(Self {
             file,
@@ -112,7 +114,7 @@ impl OverrideStore {
                  days"
             )));
         }
-        json_file::write(&self.file, overrides.clone()).await?;
+        self.file.save(overrides.clone()).await?;
         let before = self.current.swap(Arc::new(overrides.clone()));
         if let Some(observer) = self.observer.get() {
             observer(&before, &overrides);
@@ -129,7 +131,7 @@ impl OverrideStore {
                 overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.
-            drop(json_file::write(&self.file, overrides.clone()).await);
+            drop(self.file.save(overrides.clone()).await);
             self.current.store(Arc::new(overrides));
         }
         Ok(())

@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::failover::Route;
 use super::override_store::OverrideStore;
 use super::overrides::{Override, Overrides};
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::code::response::SUCCESS;
 use crate::upstream::broker_stores::{
     BrokerStores, Candidate, LogStart, Master, Masters, ProbeResult, probe_store,
@@ -49,9 +50,8 @@ pub(crate) struct RenameParts {
 
 pub(crate) struct RenameDetector {
     parts: RenameParts,
-    file: PathBuf,
+    file: StateFile<BrokerStores>,
     stores: BrokerStores,
-    saved: Option<BrokerStores>,
     /// The masters at the start of the current round of probes, and when the next one starts.
     masters: Masters,
     next_round: Instant,
@@ -62,23 +62,22 @@ pub(crate) struct RenameDetector {
 }
 
 impl RenameDetector {
-    pub(crate) fn new(parts: RenameParts) -> Self {
-        let file = parts.data_dir.join("broker-stores.json");
-        let saved = json_file::read::<BrokerStores>(&file);
+    pub(crate) fn new(disk: &Disk, parts: RenameParts) -> Result<Self, LoadError> {
+        let path = parts.data_dir.join("broker-stores.json");
+        let file = StateFile::new(disk.clone(), path, Policy::Cache);
         let masters = masters_of(&parts.cluster);
-        let stores = saved.clone().unwrap_or_else(|| BrokerStores::from_masters(&masters));
+        let stores = file.load()?.unwrap_or_else(|| BrokerStores::from_masters(&masters));
         parts.new_topics.set_renamed(stores.former_names());
-        Self {
+        Ok(Self {
             stores,
             parts,
             file,
-            saved,
             masters,
             next_round: Instant::now(),
             running: BTreeMap::new(),
             previous: BTreeMap::new(),
             missing: watch::Sender::default(),
-        }
+        })
     }
 
     pub(crate) fn missing_brokers(&self) -> watch::Receiver<MissingBrokers> {
@@ -121,11 +120,7 @@ impl RenameDetector {
         stores.limit_size(&self.masters);
         self.parts.new_topics.set_renamed(stores.former_names());
         self.stores = stores;
-        if self.saved.as_ref() != Some(&self.stores) {
-            json_file::write(&self.file, self.stores.clone()).await?;
-            self.saved = Some(self.stores.clone());
-        }
-        Ok(())
+        self.file.save(self.stores.clone()).await
     }
 
     async fn probe(&mut self) {

@@ -12,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::header::EntryHeader;
 use super::view::LastEntry;
-use crate::disk::{Disk, json_file};
+use crate::disk::Disk;
+use crate::disk::state_file::{self, Policy, StateFile};
 
 /// The last entry is by one of the latest processes, unless none of them reached the broker.
 const MAX_PROCESSES: usize = 64;
@@ -47,37 +48,27 @@ pub(super) struct ProcessRecord {
 
 impl OwnerState {
     pub(super) fn read_all(data_dir: &Path) -> io::Result<Vec<Self>> {
-        let files = match std::fs::read_dir(dir_of(data_dir)) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            files => files?,
-        };
         let mut all = Vec::new();
-        for file in files {
-            let path = file?.path();
-            if path.extension().is_some_and(|it| it == "json") {
-                all.extend(json_file::try_read(&path)?);
-            }
+        for path in state_file::list(&dir_of(data_dir))? {
+            // Nothing is written, so no fault injection hook is needed.
+            all.extend(StateFile::<Self>::new(Disk::default(), path, Policy::Required).load()?);
         }
         Ok(all)
     }
 
-    pub(super) async fn save(self, data_dir: &Path) -> io::Result<()> {
-        json_file::write(&self.path(data_dir), self).await
+    pub(super) async fn save(self, disk: &Disk, data_dir: &Path) -> io::Result<()> {
+        self.file(disk, data_dir).save(self).await
     }
 
-    pub(super) async fn remove(&self, data_dir: &Path) -> io::Result<()> {
-        let (path, dir) = (self.path(data_dir), dir_of(data_dir));
-        let remove = move || match std::fs::remove_file(path) {
-            Err(err) if err.kind() != io::ErrorKind::NotFound => Err(err),
-            _ => Disk::default().sync_dir(&dir),
-        };
-        tokio::task::spawn_blocking(remove).await?
+    pub(super) async fn remove(&self, disk: &Disk, data_dir: &Path) -> io::Result<()> {
+        self.file(disk, data_dir).remove().await
     }
 
     /// A broker's name may contain any character, so the file name has its hash.
-    fn path(&self, data_dir: &Path) -> PathBuf {
+    fn file(&self, disk: &Disk, data_dir: &Path) -> StateFile<Self> {
         let broker = xxh3_64(self.broker.as_bytes());
-        dir_of(data_dir).join(format!("{}-{broker:016x}.json", self.journal))
+        let path = dir_of(data_dir).join(format!("{}-{broker:016x}.json", self.journal));
+        StateFile::new(disk.clone(), path, Policy::Required)
     }
 
     pub(super) fn owner(&self) -> u64 {

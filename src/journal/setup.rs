@@ -19,7 +19,6 @@ use super::supervisor::Supervisor;
 use crate::acl::ProxyAccount;
 use crate::config::Settings;
 use crate::config::journal::JournalSettings;
-use crate::disk::Disk;
 use crate::store::Replicator;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
@@ -137,6 +136,6 @@ fn prepare_directory(context: &JournalContext) -> std::io::Result<()> {
     }
     std::fs::create_dir_all(context.copies_dir())?;
     std::fs::create_dir_all(owner_state::dir_of(&context.data_dir))?;
-    Disk::default().sync_dir(&context.data_dir.join("journal"))?;
-    Disk::default().sync_dir(&context.data_dir)
+    context.store().disk().sync_dir(&context.data_dir.join("journal"))?;
+    context.store().disk().sync_dir(&context.data_dir)
 }

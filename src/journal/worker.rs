@@ -239,7 +239,8 @@ impl Worker {
         self.finish_saving().await;
         if let Some(state) = &self.state {
             self.context.store().sync().await?;
-            state.remove(&self.context.data_dir).await.context("cannot update journal/owned")?;
+            let removed = state.remove(self.context.store().disk(), &self.context.data_dir).await;
+            removed.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
         (self.refill_base, self.diverged_at) = (None, None);
@@ -257,7 +258,8 @@ impl Worker {
         async move {
             let Some(state) = state else { return Ok(()) };
             context.store().sync().await?;
-            state.save(&context.data_dir).await.context("cannot write to journal/owned")
+            let saved = state.save(context.store().disk(), &context.data_dir).await;
+            saved.context("cannot write to journal/owned")
         }
     }
 

@@ -22,13 +22,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::file_format::EndpointsFile;
 pub use self::port_lease::{InUse, Lease};
 pub(crate) use self::ports::{LISTEN_BACKLOG, bind};
 use self::ports::{PortAllocator, PortPair};
 use crate::clock::Clock;
 use crate::config::BrokerPorts;
 use crate::config::broker_map::BrokerMap;
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::{AddressMapper, BrokerId};
 use crate::upstream::cluster::Cluster;
 
@@ -154,18 +156,40 @@ impl Endpoints {
         cluster: Cluster,
         created: mpsc::Sender<NewEndpoint>,
     ) -> Self {
+        let file = StateFile::new(Disk::default(), settings.file.clone(), Policy::Cache);
+        Self::start_from(file.load_or_log(), file, settings, cluster, created)
+    }
+
+    /// Like [`Endpoints::start`], but fails if the file cannot be read.
+    pub(crate) fn try_start(
+        disk: Disk,
+        settings: EndpointSettings,
+        cluster: Cluster,
+        created: mpsc::Sender<NewEndpoint>,
+    ) -> Result<Self, LoadError> {
+        let file = StateFile::new(disk, settings.file.clone(), Policy::Cache);
+        Ok(Self::start_from(file.load()?, file, settings, cluster, created))
+    }
+
+    fn start_from(
+        saved: Option<EndpointsFile>,
+        file: StateFile<EndpointsFile>,
+        settings: EndpointSettings,
+        cluster: Cluster,
+        created: mpsc::Sender<NewEndpoint>,
+    ) -> Self {
         let bound = Arc::new(ArcSwap::default());
         let (requests, receiver) = mpsc::channel(64);
         let advertise = match settings.advertise.parse() {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]"),
             _ => settings.advertise.clone(),
         };
-        let assigned = file_format::read(&settings.file);
+        let assigned = saved.unwrap_or_default().into_ports();
         let task = EndpointTask {
             ports: PortAllocator::new(settings.ip, settings.ports, settings.map),
             saved: assigned.clone(),
             assigned,
-            file: settings.file,
+            file,
             targets: BTreeMap::new(),
             last_used: BTreeMap::new(),
             clock: settings.clock,
@@ -243,7 +267,7 @@ struct EndpointTask {
     /// The file's contents. Unchanged assignments are not rewritten, so a full disk does not
     /// prevent a restart.
     saved: BTreeMap<BrokerId, u16>,
-    file: PathBuf,
+    file: StateFile<EndpointsFile>,
     /// The target address of each broker that has listeners.
     targets: BTreeMap<BrokerId, watch::Sender<Option<String>>>,
     /// When each assigned pair was last used (monotonic clock). Resets on restart.
@@ -400,10 +424,9 @@ impl EndpointTask {
         if self.saved == self.assigned {
             return Ok(());
         }
-        let written =
-            json_file::write(&self.file, file_format::EndpointsFile::new(&self.assigned)).await;
-        written.map_err(|err| EndpointError::Kept {
-            file: self.file.display().to_string(),
+        let saved = self.file.save(EndpointsFile::new(&self.assigned)).await;
+        saved.map_err(|err| EndpointError::Kept {
+            file: self.file.path().display().to_string(),
             why: err.to_string(),
         })?;
         self.saved = self.assigned.clone();

@@ -14,9 +14,11 @@ use bytes::Bytes;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use self::file_format::{RoutesFile, into_table};
 use self::lru_cache::RouteTable;
 use crate::clock::Clock;
-use crate::disk;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::metrics::Metrics;
 use crate::remoting::route::{RouteError, ids_are_quoted, with_ids_quoted};
 use crate::sync::{Mutex, MutexGuard};
@@ -62,12 +64,34 @@ struct State {
 impl LastRoutes {
     /// Loads the cache file. If it is unreadable, logs the error and starts empty.
     pub fn start(settings: RouteSettings, clock: Arc<dyn Clock>, metrics: Metrics) -> Self {
-        let table = file_format::read(&settings.file);
+        let file = StateFile::new(Disk::default(), settings.file, Policy::Cache);
+        Self::start_from(file.load_or_log(), file, settings.write_after, clock, metrics)
+    }
+
+    /// Like [`LastRoutes::start`], but fails if the file cannot be read.
+    pub(crate) fn try_start(
+        disk: Disk,
+        settings: RouteSettings,
+        clock: Arc<dyn Clock>,
+        metrics: Metrics,
+    ) -> Result<Self, LoadError> {
+        let file = StateFile::new(disk, settings.file, Policy::Cache);
+        Ok(Self::start_from(file.load()?, file, settings.write_after, clock, metrics))
+    }
+
+    fn start_from(
+        saved: Option<RoutesFile>,
+        file: StateFile<RoutesFile>,
+        write_after: Duration,
+        clock: Arc<dyn Clock>,
+        metrics: Metrics,
+    ) -> Self {
+        let table = saved.map(|saved| into_table(saved, file.path())).unwrap_or_default();
         tracing::debug!(routes = table.len(), "loaded cached routes");
         let state = Mutex::new(State { table, dirty: false, outage: None });
         let shared = Arc::new(Inner { state, changed: Notify::new(), clock, metrics });
         let (flush, flushes) = mpsc::channel(1);
-        tokio::spawn(run_writer(Arc::clone(&shared), settings, flushes));
+        tokio::spawn(run_writer(Arc::clone(&shared), file, write_after, flushes));
         Self { shared, flush }
     }
 
@@ -166,7 +190,8 @@ impl Inner {
 /// Writes the file shortly after each change, and on each flush request.
 async fn run_writer(
     shared: Arc<Inner>,
-    settings: RouteSettings,
+    file: StateFile<RoutesFile>,
+    write_after: Duration,
     mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let mut due = None;
@@ -181,7 +206,7 @@ async fn run_writer(
         let waiter = tokio::select! {
             () = wait => {
                 if due.is_none() {
-                    due = Some(Instant::now() + settings.write_after);
+                    due = Some(Instant::now() + write_after);
                     continue;
                 }
                 None
@@ -191,12 +216,12 @@ async fn run_writer(
                 None => return,
             },
         };
-        let written = save(&shared, &settings.file).await;
+        let written = save(&shared, &file).await;
         // Retry a failed write, but log only the first failure.
-        due = written.is_err().then(|| Instant::now() + settings.write_after);
+        due = written.is_err().then(|| Instant::now() + write_after);
         match written {
             Err(why) if !failing => {
-                tracing::error!(file = %settings.file.display(), why, "cannot save the route cache");
+                tracing::error!(file = %file.path().display(), why, "cannot save the route cache");
                 failing = true;
             }
             Err(_) => {}
@@ -208,7 +233,7 @@ async fn run_writer(
     }
 }
 
-async fn save(shared: &Inner, file: &Path) -> Result<(), String> {
+async fn save(shared: &Inner, file: &StateFile<RoutesFile>) -> Result<(), String> {
     let (routes, quotes) = {
         let mut state = shared.state();
         if !std::mem::take(&mut state.dirty) {
@@ -216,7 +241,7 @@ async fn save(shared: &Inner, file: &Path) -> Result<(), String> {
         }
         (state.table.all(), state.table.quotes)
     };
-    let written = disk::json_file::write(file, file_format::RoutesFile::new(&routes, quotes)).await;
+    let written = file.save(RoutesFile::new(&routes, quotes)).await;
     let outcome = written.map_err(|err| err.to_string());
     if outcome.is_err() {
         shared.state().dirty = true;

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::{Mutex, MutexGuard};
 
 const MAX_MEMBERS: usize = 1_000;
@@ -40,15 +41,15 @@ struct State {
 }
 
 pub(crate) struct PeerMembers {
-    file: PathBuf,
+    file: StateFile<State>,
     state: Mutex<State>,
     writer: Semaphore,
 }
 
 impl PeerMembers {
-    pub(super) fn read(data_dir: &Path) -> io::Result<Self> {
-        let file = data_dir.join("peers.json");
-        let state = Mutex::new(json_file::try_read(&file)?.unwrap_or_default());
+    pub(super) fn read(disk: &Disk, data_dir: &Path) -> io::Result<Self> {
+        let file = StateFile::new(disk.clone(), data_dir.join("peers.json"), Policy::Required);
+        let state = Mutex::new(file.load()?.unwrap_or_default());
         Ok(Self { state, file, writer: Semaphore::new(1) })
     }
 
@@ -96,7 +97,7 @@ impl PeerMembers {
         let _permit = self.writer.acquire().await;
         let snapshot = Some(self.lock().clone()).filter(|state| state.is_unsaved);
         let Some(snapshot) = snapshot else { return Ok(()) };
-        json_file::write(&self.file, snapshot.clone()).await?;
+        self.file.save(snapshot.clone()).await?;
         let mut state = self.lock();
         state.is_unsaved = state.peers != snapshot.peers;
         Ok(())

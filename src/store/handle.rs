@@ -31,6 +31,7 @@ use super::replication::Replicator;
 use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
+use crate::disk::Disk;
 
 /// A store that is being opened.
 pub struct Opening {
@@ -58,6 +59,7 @@ pub(super) struct Inner {
     pub(super) reader: Reader,
     pub(super) finder: Finder,
     pub(super) history: Arc<History>,
+    pub(super) disk: Disk,
     pub(super) max_record_bytes: u64,
     pub(super) space: Arc<FreeSpace>,
     pub(super) closed: watch::Receiver<bool>,
@@ -188,6 +190,11 @@ impl Store {
     /// Every later record has at least this position. Valid after recovery.
     pub(crate) fn log_end(&self) -> Lsn {
         self.shared.finder.log_end()
+    }
+
+    /// The file operations of the data directory, with the store's fault injection hook.
+    pub(crate) fn disk(&self) -> &Disk {
+        &self.shared.disk
     }
 
     /// Writes the history that is still in memory, so that it survives a crash of the process.

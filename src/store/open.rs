@@ -139,6 +139,7 @@ fn open(
             reader: Reader::start(&source)?,
             finder: Finder::new(source.clone(), Arc::clone(&keys)),
             history: Arc::clone(&history),
+            disk: disk.clone(),
             max_record_bytes: format.largest_record(),
             space: Arc::new(FreeSpace::from_options(&options, disk.clone(), metrics)),
             closed: ended_rx,

@@ -60,8 +60,8 @@ impl Evacuator {
         in_doubt: Gauge,
     ) -> anyhow::Result<Self> {
         let Outgoing { sequence, intent } = files.read_outgoing().context(
-            "cannot tell which messages were being evacuated; restore the file, or delete it and accept that up \
-             to 10000 messages may be delivered twice",
+            "cannot tell which messages were being evacuated; restore the file, or delete it and \
+             its .version file and accept that up to 10000 messages may be delivered twice",
         )?;
         let (unreported, final_target) = (Evacuated::default(), None);
         let mut this = Self {

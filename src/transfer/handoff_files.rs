@@ -6,7 +6,7 @@
 //! activity.json       a time after the last transfer or import
 //! ```
 //!
-//! Each file is replaced atomically. A corrupt one is never treated as absent.
+//! Each file is replaced atomically. A damaged one is never treated as absent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,13 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
 use crate::api::transfer::ImportOutcome;
 use crate::clock::EpochMs;
-use crate::disk::{Disk, json_file};
+use crate::disk::state_file::{self, LoadError, Policy, StateFile};
 use crate::timers::TimerService;
 
 const OUTGOING: &str = "outgoing.json";
@@ -81,14 +82,28 @@ pub(crate) struct HandoffFiles {
 }
 
 impl HandoffFiles {
-    pub(crate) fn open(data_dir: &Path, timers: Arc<TimerService>) -> Self {
-        let (dir, just_now) = (data_dir.join("handoffs"), Activity { until_ms: timers.now_ms() });
-        if let Some(Activity { until_ms }) =
-            json_file::try_read(&dir.join(ACTIVITY)).unwrap_or(Some(just_now))
-        {
-            timers.transfers_until_ms.store(until_ms, Ordering::Release);
+    pub(crate) fn open(data_dir: &Path, timers: Arc<TimerService>) -> Result<Self, LoadError> {
+        let dir = data_dir.join("handoffs");
+        let files = Self { dir, timers, activity_writer: Semaphore::new(1) };
+        let file = files.file::<Activity>(ACTIVITY);
+        let activity = match file.load() {
+            Err(err @ LoadError::Damaged { .. }) => {
+                tracing::error!(%err, "assuming that messages were transferred just now");
+                let just_now = Activity { until_ms: files.timers.now_ms() };
+                // Otherwise the next start does the same.
+                drop(file.save_blocking(&just_now));
+                Some(just_now)
+            }
+            loaded => loaded?,
+        };
+        if let Some(Activity { until_ms }) = activity {
+            files.timers.transfers_until_ms.store(until_ms, Ordering::Release);
         }
-        Self { dir, timers, activity_writer: Semaphore::new(1) }
+        Ok(files)
+    }
+
+    fn file<T>(&self, name: &str) -> StateFile<T> {
+        StateFile::new(self.timers.store.disk().clone(), self.dir.join(name), Policy::Required)
     }
 
     /// Call before messages change their owner.
@@ -103,7 +118,7 @@ impl HandoffFiles {
     }
 
     pub(super) fn read_outgoing(&self) -> io::Result<Outgoing> {
-        Ok(json_file::try_read(&self.dir.join(OUTGOING))?.unwrap_or_default())
+        Ok(self.file(OUTGOING).load()?.unwrap_or_default())
     }
 
     pub(super) async fn write_outgoing(&self, outgoing: Outgoing) -> io::Result<()> {
@@ -111,8 +126,8 @@ impl HandoffFiles {
     }
 
     pub(super) async fn read_receipt(&self, source: u64) -> io::Result<HandoffReceipt> {
-        let file = self.dir.join(receipt_name(source));
-        Ok(spawn_blocking(move || json_file::try_read(&file)).await??.unwrap_or_default())
+        let file = self.file(&receipt_name(source));
+        Ok(spawn_blocking(move || file.load()).await??.unwrap_or_default())
     }
 
     pub(super) async fn write_receipt(
@@ -125,26 +140,24 @@ impl HandoffFiles {
 
     /// The ids of the source stores that have a receipt here.
     pub(super) fn sources(&self) -> Vec<u64> {
-        let source = |entry: std::fs::DirEntry| {
-            u64::from_str_radix(
-                entry.file_name().to_str()?.strip_prefix("from-")?.strip_suffix(".json")?,
-                16,
-            )
-            .ok()
+        let source = |path: &PathBuf| {
+            u64::from_str_radix(path.file_stem()?.to_str()?.strip_prefix("from-")?, 16).ok()
         };
-        std::fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(source).collect()
+        state_file::list(&self.dir).unwrap_or_default().iter().filter_map(source).collect()
     }
 
-    async fn write(&self, name: &str, contents: impl Serialize + Send + 'static) -> io::Result<()> {
+    async fn write<T>(&self, name: &str, contents: T) -> io::Result<()>
+    where
+        T: Serialize + DeserializeOwned + Send + 'static,
+    {
         let dir = self.dir.clone();
+        let disk = self.timers.store.disk().clone();
         let create = move || match std::fs::create_dir(&dir) {
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            created => {
-                created.and_then(|()| Disk::default().sync_dir(dir.parent().unwrap_or(&dir)))
-            }
+            created => created.and_then(|()| disk.sync_dir(dir.parent().unwrap_or(&dir))),
         };
         spawn_blocking(create).await??;
-        json_file::write(&self.dir.join(name), contents).await
+        self.file(name).save(contents).await
     }
 }
 

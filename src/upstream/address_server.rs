@@ -7,7 +7,7 @@ mod own_address;
 mod removed_servers;
 mod response;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -20,7 +20,8 @@ use self::removed_servers::RemovedServers;
 use super::nameservers::NameServers;
 use crate::api::client::{AdminClient, ClientError, Request};
 use crate::config::address_server::AddressServerUrl;
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,9 +82,7 @@ pub(crate) struct AddressServerPoller {
     url: AddressServerUrl,
     own: OwnAddress,
     nameservers: NameServers,
-    file: PathBuf,
-    /// The contents of the file.
-    saved: Option<SavedList>,
+    file: StateFile<SavedList>,
     is_failing: bool,
     /// `None` during the first request: the saved servers may be those of another site.
     removed: Option<RemovedServers>,
@@ -96,18 +95,18 @@ impl AddressServerPoller {
         url: AddressServerUrl,
         own: OwnAddress,
         nameservers: NameServers,
+        disk: &Disk,
         data_dir: &Path,
-    ) -> Self {
-        let file = data_dir.join("nameservers.json");
-        let saved = json_file::read::<SavedList>(&file).filter(|it| it.url == url.to_string());
-        if let Some(saved) = &saved {
+    ) -> Result<Self, LoadError> {
+        let path = data_dir.join("nameservers.json");
+        let file = StateFile::<SavedList>::new(disk.clone(), path, Policy::Cache);
+        if let Some(saved) = file.load()?.filter(|it| it.url == url.to_string()) {
             nameservers.set_addresses(&saved.addresses);
         }
-        let mut poller =
-            Self { url, own, nameservers, file, saved, is_failing: false, removed: None };
+        let mut poller = Self { url, own, nameservers, file, is_failing: false, removed: None };
         poller.poll().await;
         poller.removed = Some(RemovedServers::default());
-        poller
+        Ok(poller)
     }
 
     pub(crate) async fn run(mut self) {
@@ -145,15 +144,10 @@ impl AddressServerPoller {
         let mut listed = self.nameservers.addresses();
         listed.retain(|address| addresses.contains(address));
         let list = SavedList { url: self.url.to_string(), addresses: listed };
-        if self.saved.as_ref() == Some(&list) {
-            return;
-        }
-        match json_file::write(&self.file, list.clone()).await {
-            Ok(()) => self.saved = Some(list),
-            // Retried after the next poll.
-            Err(err) => {
-                tracing::error!(file = %self.file.display(), %err, "cannot save the name servers");
-            }
+        // Retried after the next poll.
+        if let Err(err) = self.file.save(list).await {
+            let file = self.file.path().display();
+            tracing::error!(%file, %err, "cannot save the name servers");
         }
     }
 

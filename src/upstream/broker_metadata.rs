@@ -5,9 +5,10 @@
 //! them is slow keeps accepting holds for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -24,7 +25,8 @@ use super::signature_probe::SignatureProbe;
 use super::size_probe::SizeProbe;
 use super::topic_probe::TopicCache;
 use crate::config::format_levels;
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{Policy, StateFile};
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
 
@@ -40,7 +42,7 @@ pub(crate) struct BrokerRegistry {
     by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.
     without_acl: watch::Sender<BTreeSet<(String, String)>>,
-    file: PathBuf,
+    file: StateFile<BrokerAclFile>,
     levels_in_effect: LevelsInEffect,
 }
 
@@ -63,23 +65,25 @@ impl BrokerRegistry {
         nameservers: NameServers,
         cluster: Cluster,
         pool: Pool,
+        disk: &Disk,
         data_dir: &Path,
-    ) -> Self {
-        let file = data_dir.join("broker-acl.json");
-        let without_acl = watch::Sender::new(
-            json_file::read::<BrokerAclFile>(&file).unwrap_or_default().without_acl,
-        );
-        let new_topics = NewTopics::load(data_dir);
-        Self {
+    ) -> anyhow::Result<Self> {
+        let file = StateFile::new(disk.clone(), data_dir.join("broker-acl.json"), Policy::Cache);
+        let saved: BrokerAclFile = file.load()?.unwrap_or_default();
+        let levels_in_effect = LevelsInEffect::load(disk, data_dir).context(
+            "cannot tell which delay levels the brokers use; restore the file, or restart the \
+             brokers whose messageDelayLevel was changed and delete it and its .version file",
+        )?;
+        Ok(Self {
             nameservers,
             cluster,
             pool,
-            new_topics,
+            new_topics: NewTopics::load(disk, data_dir)?,
             by_master: Mutex::default(),
-            without_acl,
+            without_acl: watch::Sender::new(saved.without_acl),
             file,
-            levels_in_effect: LevelsInEffect::load(data_dir),
-        }
+            levels_in_effect,
+        })
     }
 
     pub(crate) fn without_acl(&self) -> BrokersWithoutAcl {
@@ -166,12 +170,11 @@ impl BrokerRegistry {
 
     async fn save(&self) {
         let saved = BrokerAclFile { without_acl: self.without_acl.borrow().clone() };
-        if let Err(err) = json_file::write(&self.file, saved).await {
-            let file = self.file.display();
+        if let Err(err) = self.file.save(saved).await {
+            let file = self.file.path().display();
             tracing::error!(%file, %err, "cannot save which brokers have ACL disabled");
             // An outdated file could name a broker that has enabled ACL since.
-            let file = self.file.clone();
-            drop(tokio::task::spawn_blocking(move || std::fs::remove_file(file)).await);
+            drop(self.file.remove().await);
         }
     }
 }

@@ -6,6 +6,7 @@
 //! is published through a watch channel.
 
 mod file_format;
+mod files;
 mod merge;
 mod standby_polling;
 
@@ -16,19 +17,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::file_format::{BrokerTableFile, load_table};
+use self::files::ClusterFiles;
 pub(crate) use self::merge::replica_ids;
 use self::merge::{NameServerViews, has_replica, register};
 use self::standby_polling::{StandbyPoller, StandbyResponse};
 use super::client::{Request, UpstreamResponse};
 use super::cluster_binding::{ClusterBinding, ClusterIdentity};
 use super::nameservers::{NameServer, NameServers};
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::LoadError;
 use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
 use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
@@ -63,6 +64,10 @@ impl ClusterSettings {
             adopt: false,
         }
     }
+
+    fn files(&self, disk: &Disk) -> ClusterFiles {
+        ClusterFiles::new(disk, self.file.clone(), self.bound.clone())
+    }
 }
 
 /// Reports whether the store holds any messages; `None` if not yet known.
@@ -80,21 +85,39 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Loads the saved table and starts polling. An unreadable file is logged, and replaced after
-    /// the first response.
+    /// Loads the saved table and starts polling. An unreadable table is logged, and replaced after
+    /// the first response. An unreadable binding needs [`ClusterSettings::adopt`].
     pub fn start(nameservers: NameServers, settings: ClusterSettings) -> Self {
-        Self::start_with_store(nameservers, settings, Arc::new(|| Some(true)))
+        let files = settings.files(&Disk::default());
+        let log = |err: &LoadError| tracing::error!(%err, "cannot load the cluster metadata");
+        let table = files.load_table().inspect_err(log).unwrap_or_default();
+        let binding = files.load_binding(&table).inspect_err(log);
+        let binding = binding.unwrap_or_else(|_| ClusterBinding::lost());
+        Self::start_from(table, binding, files, nameservers, settings, Arc::new(|| Some(true)))
     }
 
-    /// Like [`Cluster::start`], but a store without messages is rebound to any cluster it finds.
+    /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
+    /// rebound to any cluster it finds.
     pub(crate) fn start_with_store(
+        disk: &Disk,
+        nameservers: NameServers,
+        settings: ClusterSettings,
+        has_messages: HasMessages,
+    ) -> Result<Self, LoadError> {
+        let files = settings.files(disk);
+        let table = files.load_table()?;
+        let binding = files.load_binding(&table)?;
+        Ok(Self::start_from(table, binding, files, nameservers, settings, has_messages))
+    }
+
+    fn start_from(
+        saved: Addresses,
+        binding: ClusterBinding,
+        files: ClusterFiles,
         nameservers: NameServers,
         settings: ClusterSettings,
         has_messages: HasMessages,
     ) -> Self {
-        let saved = settings.file.as_deref().map_or_else(Addresses::new, load_table);
-        let binding =
-            settings.bound.as_deref().map_or_else(ClusterBinding::default, ClusterBinding::load);
         let cluster = Self::with_task(saved, binding.clone(), |published, refresh_rx| {
             let poller = ClusterPoller {
                 published,
@@ -104,9 +127,8 @@ impl Cluster {
                 standbys: StandbyPoller::default(),
                 missing: HashMap::new(),
                 nameservers_down: false,
-                saved_table: None,
-                logged_binding: binding.clone(),
-                saved_binding: binding,
+                files,
+                logged_binding: binding,
                 has_messages,
             };
             poller.run(refresh_rx)
@@ -281,9 +303,7 @@ struct ClusterPoller {
     /// When each broker first went missing from the responses.
     missing: HashMap<BrokerId, Instant>,
     nameservers_down: bool,
-    /// The table that this process last wrote to the file.
-    saved_table: Option<Addresses>,
-    saved_binding: ClusterBinding,
+    files: ClusterFiles,
     /// The binding as last logged.
     logged_binding: ClusterBinding,
     has_messages: HasMessages,
@@ -303,7 +323,7 @@ impl ClusterPoller {
                     if let Some(brokers) = brokers.filter(|_| self.nameservers.is_listed(server)) {
                         self.views.record(server, requested, brokers);
                         self.update_table();
-                        self.save_table().await;
+                        self.save().await;
                     }
                     continue;
                 }
@@ -345,8 +365,7 @@ impl ClusterPoller {
                 self.views.record(server.id, requested, brokers);
                 self.update_table();
                 self.standbys.poll(&self.nameservers, server.id);
-                self.save_table().await;
-                self.save_binding().await;
+                self.save().await;
             }
             Err(why) if !std::mem::replace(&mut self.nameservers_down, true) => {
                 let all = self.nameservers.describe();
@@ -427,26 +446,10 @@ impl ClusterPoller {
         self.missing.retain(|broker, _| table.contains_key(broker));
     }
 
-    /// Persists the table if it has changed.
-    async fn save_table(&mut self) {
+    async fn save(&mut self) {
         let table = self.published.table.borrow().clone();
-        if self.saved_table.as_ref() != Some(&table)
-            && let Some(file) = &self.settings.file
-            && write(file, BrokerTableFile::from_table(&table)).await
-        {
-            self.saved_table = Some(table);
-        }
-    }
-
-    /// Persists the cluster binding if it has changed.
-    async fn save_binding(&mut self) {
         let binding = self.published.binding.borrow().clone();
-        if !self.saved_binding.saves_same_as(&binding)
-            && let Some(file) = &self.settings.bound
-            && write(file, binding.to_saved()).await
-        {
-            self.saved_binding = binding;
-        }
+        self.files.save(table, binding).await;
     }
 }
 
@@ -461,15 +464,6 @@ pub(super) fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, Str
         return Err(format!("code {}: {}", header.code, String::from_utf8_lossy(&remark)));
     }
     broker_addresses(&body).map_err(|err| err.to_string())
-}
-
-/// Returns whether the write succeeded. A failed write is retried after the next poll.
-async fn write<T: Serialize + Send + 'static>(file: &Path, saved: T) -> bool {
-    let written = json_file::write(file, saved).await;
-    if let Err(err) = &written {
-        tracing::error!(file = %file.display(), %err, "cannot save the cluster metadata");
-    }
-    written.is_ok()
 }
 
 fn log_changes(before: &Addresses, after: &Addresses) {

@@ -11,14 +11,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::json_file;
-
 /// Maximum number of addresses shown in logs and remarks.
 const MAX_SHOWN_ADDRESSES: usize = 3;
+const LOST_MESSAGE: &str = "cluster.json is damaged, so the cluster of the messages held here is \
+    unknown: restore the file, or check --namesrv and start once with --adopt-store";
 
 /// The clusters that a data directory's messages belong to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,6 +26,8 @@ pub struct ClusterBinding {
     ours: ClusterIdentity,
     /// The clusters that the name servers report, if they do not match `ours`.
     foreign: ClusterIdentity,
+    /// Whether the saved binding is damaged, so that no cluster is known to be the right one.
+    is_lost: bool,
 }
 
 /// The name in release 0.1.0.
@@ -48,13 +49,17 @@ impl ClusterBinding {
         Self::from_identity(ClusterIdentity { clusters, addresses: BTreeSet::new() })
     }
 
-    fn from_identity(ours: ClusterIdentity) -> Self {
-        Self { ours, foreign: ClusterIdentity::default() }
+    pub(super) fn from_identity(ours: ClusterIdentity) -> Self {
+        Self { ours, ..Self::default() }
     }
 
-    /// Whether the name servers belong to a different cluster.
+    pub(super) fn lost() -> Self {
+        Self { is_lost: true, ..Self::default() }
+    }
+
+    /// Whether the name servers belong to a different cluster, or may do so.
     pub fn is_foreign(&self) -> bool {
-        !self.foreign.clusters.is_empty()
+        self.is_lost || !self.foreign.clusters.is_empty()
     }
 
     /// Returns the reason if messages may not be held for, or delivered to, this cluster.
@@ -67,6 +72,9 @@ impl ClusterBinding {
     }
 
     fn foreign_message(&self) -> String {
+        if self.is_lost {
+            return LOST_MESSAGE.to_owned();
+        }
         let (ours, foreign) = (&self.ours, &self.foreign);
         match ours.clusters.is_disjoint(&foreign.clusters) {
             true => mismatch_message(&join_names(&ours.clusters), &join_names(&foreign.clusters)),
@@ -83,10 +91,10 @@ impl ClusterBinding {
         } else if self.ours.matches(&found) {
             let clusters = self.ours.clusters.union(&found.clusters).cloned().collect();
             Self::from_identity(ClusterIdentity { clusters, addresses: found.addresses })
-        } else if self.ours.clusters.is_empty() || adopt {
+        } else if (self.ours.clusters.is_empty() && !self.is_lost) || adopt {
             Self::from_identity(found)
         } else {
-            Self { ours: self.ours.clone(), foreign: found }
+            Self { foreign: found, ..self.clone() }
         }
     }
 
@@ -128,19 +136,9 @@ impl ClusterBinding {
         }
     }
 
-    /// Loads the binding. If the file is unreadable, the next response creates a new binding.
-    pub(super) fn load(file: &Path) -> Self {
-        Self::from_identity(json_file::read(file).unwrap_or_default())
-    }
-
-    /// The part of the binding that is persisted.
-    pub(super) fn to_saved(&self) -> ClusterIdentity {
-        self.ours.clone()
-    }
-
-    /// Whether both bindings persist the same data.
-    pub(super) fn saves_same_as(&self, other: &Self) -> bool {
-        self.ours == other.ours
+    /// The part of the binding that is persisted, if it is bound.
+    pub(super) fn to_saved(&self) -> Option<ClusterIdentity> {
+        (!self.ours.clusters.is_empty()).then(|| self.ours.clone())
     }
 }
 
@@ -197,6 +195,7 @@ mod tests {
         let foreign = |ours: &[&str], theirs: &[&str]| ClusterBinding {
             ours: identity(ours, &["1"]),
             foreign: identity(theirs, &["1"]),
+            is_lost: false,
         };
         let to = |ours: &[&str]| binding_of(ours, &["1"]);
         for (before, found, adopt, after) in [
@@ -222,8 +221,7 @@ mod tests {
     fn same_name_at_other_addresses_is_a_foreign_cluster() {
         let before = binding_of(&["a"], &["1", "2"]);
         let elsewhere = identity(&["a"], &["3", "4"]);
-        let foreign =
-            ClusterBinding { ours: identity(&["a"], &["1", "2"]), foreign: elsewhere.clone() };
+        let foreign = ClusterBinding { foreign: elsewhere.clone(), ..before.clone() };
         assert_eq!(before.updated(elsewhere.clone(), false), foreign);
         assert_eq!(
             before.updated(elsewhere.clone(), true),
@@ -254,20 +252,14 @@ mod tests {
         assert!(reason.contains(expected), "{reason}");
     }
 
-    #[tokio::test]
-    async fn file_round_trips_and_corrupt_file_is_ignored() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("cluster.json");
-        assert_eq!(ClusterBinding::load(&file), ClusterBinding::default());
-        let binding = binding_of(&["a", "\"b\""], &["10.0.0.1:9876"]);
-        json_file::write(&file, binding.to_saved()).await.unwrap();
-        assert_eq!(ClusterBinding::load(&file), binding);
-        for text in ["", "{", r#"{"format":2,"clusters":["a"]}"#] {
-            std::fs::write(&file, text).unwrap();
-            assert_eq!(ClusterBinding::load(&file), ClusterBinding::default(), "{text}");
+    #[test]
+    fn a_lost_binding_rejects_every_cluster_until_one_is_adopted() {
+        let lost = ClusterBinding::lost();
+        let reported = lost.updated(identity(&["a"], &["1"]), false);
+        for binding in [&lost, &reported, &lost.updated(identity(&[], &[]), true)] {
+            assert_eq!(binding.refusal("a").as_deref(), Some(LOST_MESSAGE));
+            assert_eq!(binding.to_saved(), None);
         }
-        // Without addresses, as in earlier releases.
-        std::fs::write(&file, r#"{"format":1,"clusters":["a"]}"#).unwrap();
-        assert_eq!(ClusterBinding::load(&file), binding_of(&["a"], &[]));
+        assert_eq!(reported.updated(identity(&["a"], &["1"]), true), binding_of(&["a"], &["1"]));
     }
 }

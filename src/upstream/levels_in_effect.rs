@@ -4,7 +4,7 @@
 //! uses, so that is saved for the proxy's next run.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use super::broker_config::{BrokerConfig, DelayLevels};
 use crate::config::{format_levels, parse_delay_levels};
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::BrokerId;
 
 /// The contents of `broker-levels.json`.
@@ -34,14 +35,16 @@ struct SavedTable {
 #[derive(Clone)]
 pub(super) struct LevelsInEffect {
     tables: watch::Sender<LevelsFile>,
-    file: PathBuf,
+    file: StateFile<LevelsFile>,
 }
 
 impl LevelsInEffect {
-    pub(super) fn load(data_dir: &Path) -> Self {
-        let file = data_dir.join("broker-levels.json");
-        let tables = watch::Sender::new(json_file::read(&file).unwrap_or_default());
-        Self { tables, file }
+    /// The file is required: the table that a broker reports could make messages early.
+    pub(super) fn load(disk: &Disk, data_dir: &Path) -> Result<Self, LoadError> {
+        let path = data_dir.join("broker-levels.json");
+        let file = StateFile::new(disk.clone(), path, Policy::Required);
+        let tables = watch::Sender::new(file.load()?.unwrap_or_default());
+        Ok(Self { tables, file })
     }
 
     /// A configuration with the saved table and its data version, or an empty one.
@@ -82,8 +85,8 @@ impl LevelsInEffect {
         async move {
             while changes.changed().await.is_ok() {
                 let tables = changes.borrow_and_update().clone();
-                if let Err(err) = json_file::write(&file, tables).await {
-                    let file = file.display();
+                if let Err(err) = file.save(tables).await {
+                    let file = file.path().display();
                     tracing::error!(%file, %err, "cannot save the delay levels that brokers use");
                 }
             }

@@ -8,7 +8,7 @@
 //! A message is acknowledged only after its entry is saved. If an entry is lost, it is parked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +19,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::nameservers::NameServers;
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::queue_count;
 
 /// Beyond this, other entries are dropped.
@@ -41,7 +42,7 @@ pub(crate) struct NewTopics {
     saved_inserts: watch::Sender<u64>,
     /// The current name of each renamed broker, by its former name.
     renamed: Arc<ArcSwap<BTreeMap<String, String>>>,
-    file: Arc<PathBuf>,
+    file: StateFile<NewTopicsFile>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -54,16 +55,16 @@ fn key(broker: &str, topic: &[u8]) -> BrokerTopic {
 }
 
 impl NewTopics {
-    pub(crate) fn load(data_dir: &Path) -> Self {
-        let file = data_dir.join("new-topics.json");
-        let saved = json_file::read::<NewTopicsFile>(&file).unwrap_or_default();
-        Self {
+    pub(crate) fn load(disk: &Disk, data_dir: &Path) -> Result<Self, LoadError> {
+        let file = StateFile::new(disk.clone(), data_dir.join("new-topics.json"), Policy::Cache);
+        let saved: NewTopicsFile = file.load()?.unwrap_or_default();
+        Ok(Self {
             topics: watch::Sender::new(saved.topics),
             inserts: Arc::default(),
             saved_inserts: watch::Sender::new(0),
             renamed: Arc::default(),
-            file: Arc::new(file),
-        }
+            file,
+        })
     }
 
     /// Whether a delivery to `broker` may create the topic. `home` is the broker that the producer
@@ -131,8 +132,9 @@ impl NewTopics {
                 let topics = changes.borrow_and_update();
                 (NewTopicsFile { topics: topics.clone() }, self.inserts.load(Ordering::Acquire))
             };
-            if let Err(err) = json_file::write(&self.file, saved).await {
-                tracing::error!(file = %self.file.display(), %err, "cannot save the new topics");
+            if let Err(err) = self.file.save(saved).await {
+                let file = self.file.path().display();
+                tracing::error!(%file, %err, "cannot save the new topics");
                 sleep(SAVE_RETRY_INTERVAL).await;
                 changes.mark_changed();
             } else {
@@ -171,20 +173,20 @@ mod tests {
     #[tokio::test]
     async fn an_entry_is_in_the_file_once_it_is_reported_as_saved() {
         let dir = tempfile::tempdir().unwrap();
-        let topics = NewTopics::load(dir.path());
+        let topics = NewTopics::load(&Disk::default(), dir.path()).unwrap();
         topics.insert("a", b"New");
         tokio::select! {
             biased;
             is_saved = topics.wait_saved() => assert!(is_saved),
             () = topics.save_changes() => unreachable!(),
         }
-        assert!(NewTopics::load(dir.path()).contains("a", b"New"));
+        assert!(NewTopics::load(&Disk::default(), dir.path()).unwrap().contains("a", b"New"));
     }
 
     #[test]
     fn redirect_creates_a_topic_unless_it_leads_to_the_same_store() {
         let dir = tempfile::tempdir().unwrap();
-        let topics = NewTopics::load(dir.path());
+        let topics = NewTopics::load(&Disk::default(), dir.path()).unwrap();
         topics.set_renamed(BTreeMap::from([("a".to_owned(), "renamed".to_owned())]));
         topics.insert("a", b"New");
         for (topic, broker, is_redirected, expected) in [

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::nameservers::NameServers;
-use crate::disk::json_file;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::code::request::GET_KVLIST_BY_NAMESPACE;
 use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS};
 use crate::remoting::command::Command;
@@ -47,25 +48,48 @@ pub fn watch(
     nameservers: NameServers,
     settings: OrderSettings,
 ) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
-    let saved = load_topics(&settings.file);
-    let (topics, receiver) = watch::channel(Arc::new(saved.clone()));
+    let file = StateFile::new(Disk::default(), settings.file, Policy::Cache);
+    let saved = file.load_or_log();
+    watch_from(saved, file, nameservers, settings.every)
+}
+
+/// Like [`watch`], but fails if the file cannot be read.
+pub(crate) fn try_watch(
+    disk: Disk,
+    nameservers: NameServers,
+    settings: OrderSettings,
+) -> Result<(watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send), LoadError> {
+    let file = StateFile::new(disk, settings.file, Policy::Cache);
+    Ok(watch_from(file.load()?, file, nameservers, settings.every))
+}
+
+fn watch_from(
+    saved: Option<OrderTopicsFile>,
+    file: StateFile<OrderTopicsFile>,
+    nameservers: NameServers,
+    every: Duration,
+) -> (watch::Receiver<Arc<OrderTopics>>, impl Future<Output = ()> + Send) {
+    let has_file = file.path().exists();
+    let saved = saved.into_iter().flat_map(|saved| saved.topics).map(Bytes::from).collect();
+    let (topics, receiver) = watch::channel(Arc::new(saved));
     let poller =
-        OrderTopicsPoller { topics, nameservers, settings, saved: Some(saved), is_failing: false };
+        OrderTopicsPoller { topics, nameservers, every, file, has_file, is_failing: false };
     (receiver, poller.run())
 }
 
 struct OrderTopicsPoller {
     topics: watch::Sender<Arc<OrderTopics>>,
     nameservers: NameServers,
-    settings: OrderSettings,
-    /// The current contents of the file.
-    saved: Option<OrderTopics>,
+    every: Duration,
+    file: StateFile<OrderTopicsFile>,
+    /// No file is created while no topic is ordered.
+    has_file: bool,
     is_failing: bool,
 }
 
 impl OrderTopicsPoller {
     async fn run(mut self) {
-        let mut tick = interval(self.settings.every);
+        let mut tick = interval(self.every);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut list = self.nameservers.watch();
         loop {
@@ -112,16 +136,14 @@ impl OrderTopicsPoller {
     /// Persists the topics if they have changed.
     async fn save(&mut self) {
         let topics = Arc::clone(&self.topics.borrow());
-        if self.saved.as_ref() == Some(&*topics) {
+        self.has_file |= !topics.is_empty();
+        if !self.has_file {
             return;
         }
-        match json_file::write(&self.settings.file, OrderTopicsFile::from_topics(&topics)).await {
-            Ok(()) => self.saved = Some(OrderTopics::clone(&topics)),
-            Err(err) => {
-                // Retried after the next poll. Until then, a restart loads an outdated set.
-                let file = self.settings.file.display();
-                tracing::error!(%file, %err, "cannot save the ordered topics");
-            }
+        if let Err(err) = self.file.save(OrderTopicsFile::from_topics(&topics)).await {
+            // Retried after the next poll. Until then, a restart loads an outdated set.
+            let file = self.file.path().display();
+            tracing::error!(%file, %err, "cannot save the ordered topics");
         }
     }
 }
@@ -140,9 +162,4 @@ impl OrderTopicsFile {
         topics.sort_unstable();
         Self { topics }
     }
-}
-
-fn load_topics(file: &Path) -> OrderTopics {
-    let saved = json_file::read::<OrderTopicsFile>(file);
-    saved.into_iter().flat_map(|saved| saved.topics).map(Bytes::from).collect()
 }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::since_boot_ms;
 use crate::clock::{Clock, EpochMs, SystemClock};
-use crate::disk::{Disk, json_file};
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile, encoding};
 use crate::store::Lsn;
 
 const FILE_BYTES: usize = 512;
@@ -92,9 +93,15 @@ impl Running {
 }
 
 impl State {
-    pub(super) fn read(file: &Path, now_ms: EpochMs, lead_ms: Option<i64>) -> Self {
-        let (reached_ms, unrecorded) = match json_file::try_read(file) {
-            Ok(Some(state)) => return state,
+    pub(super) fn read(
+        path: &Path,
+        now_ms: EpochMs,
+        lead_ms: Option<i64>,
+    ) -> Result<Self, LoadError> {
+        let file = StateFile::new(Disk::default(), path.to_owned(), Policy::Required);
+        let (reached_ms, unrecorded) = match file.load() {
+            Ok(Some(state)) => return Ok(state),
+            Err(err @ LoadError::Unreadable { .. }) => return Err(err),
             Ok(None) => {
                 let until_ms = lead_ms.map(|ms| now_ms.saturating_add(ms + NEAR_RANGE_MS));
                 let is_set_back = lead_ms > Some(FILE_TIME_TOLERANCE_MS);
@@ -106,7 +113,7 @@ impl State {
                 (EpochMs::MAX, None)
             }
         };
-        Self { earlier: Vec::new(), reached_ms, running: None, unrecorded }
+        Ok(Self { earlier: Vec::new(), reached_ms, running: None, unrecorded })
     }
 
     /// The bounds of all processes so far, oldest first.
@@ -123,10 +130,9 @@ impl State {
         periods
     }
 
-    pub(super) fn write(self, file: &Path) -> io::Result<()> {
-        let mut text = json_file::to_line(self)?;
+    pub(super) fn write(self, disk: &Disk, file: &Path) -> io::Result<()> {
+        let mut text = encoding::to_line(&self)?;
         text.resize(FILE_BYTES.max(text.len()), b' ');
-        let disk = Disk::default();
         let has_same_size = |it: &std::fs::File| {
             it.metadata().is_ok_and(|metadata| metadata.len() == text.len() as u64)
         };
@@ -189,12 +195,14 @@ mod tests {
         for reached_ms in [EpochMs::MIN, 7] {
             let running = Some(Running::new(i64::MAX, i64::MIN, i64::MIN));
             let earlier = vec![period; MAX_PERIODS];
-            State { earlier, reached_ms, running, unrecorded: Some(period) }.write(&file).unwrap();
+            State { earlier, reached_ms, running, unrecorded: Some(period) }
+                .write(&Disk::default(), &file)
+                .unwrap();
             assert_eq!(file.metadata().unwrap().len(), FILE_BYTES as u64);
-            assert_eq!(State::read(&file, NOW, None).reached_ms, reached_ms);
+            assert_eq!(State::read(&file, NOW, None).unwrap().reached_ms, reached_ms);
         }
         std::fs::write(&file, "{").unwrap();
-        assert_eq!(State::read(&file, NOW, None).reached_ms, EpochMs::MAX);
+        assert_eq!(State::read(&file, NOW, None).unwrap().reached_ms, EpochMs::MAX);
     }
 
     #[test]
@@ -211,7 +219,8 @@ mod tests {
             (written + 60 * minute, 75, 75),
         ] {
             log.set_modified(modified).unwrap();
-            let state = State::read(&path(dir.path()), NOW, last_write_lead_ms(dir.path()));
+            let state =
+                State::read(&path(dir.path()), NOW, last_write_lead_ms(dir.path())).unwrap();
             let minutes = |at_ms: EpochMs| (at_ms - NOW + 30_000).div_euclid(60_000);
             assert_eq!(minutes(state.reached_ms), reached);
             assert_eq!(minutes(state.unrecorded.unwrap().until_ms), estimated);

@@ -5,6 +5,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::*;
+use crate::disk::Disk;
 use crate::journal::owner_state::{OwnerState, ProcessRecord, dir_of, lock_identity};
 use crate::journal::view::LastEntry;
 
@@ -42,7 +43,7 @@ async fn the_sample_file_is_read_and_removed() {
     let dir = data_dir();
     fs::write(dir_of(dir.path()).join("a-ac005878a351cf19.json"), sample_text()).unwrap();
     assert_eq!(OwnerState::read_all(dir.path()).unwrap(), [state()]);
-    state().remove(dir.path()).await.unwrap();
+    state().remove(&Disk::default(), dir.path()).await.unwrap();
     assert_eq!(OwnerState::read_all(dir.path()).unwrap(), []);
 }
 
@@ -61,12 +62,12 @@ async fn each_queue_has_one_file() {
     for needs_reset in [false, true] {
         for state in &mut all {
             state.needs_reset = needs_reset;
-            state.clone().save(dir.path()).await.unwrap();
+            state.clone().save(&Disk::default(), dir.path()).await.unwrap();
         }
         assert_eq!(read(), all);
     }
     for _attempt in 0..2 {
-        all[0].remove(dir.path()).await.unwrap();
+        all[0].remove(&Disk::default(), dir.path()).await.unwrap();
         assert_eq!(read(), all[1..]);
     }
 }

@@ -1,11 +1,10 @@
-//! The JSON file that persists broker port assignments.
+//! The JSON file that persists broker port assignments. Ports are derived from a stable hash, so
+//! most brokers get the same port again if it is lost.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -31,15 +30,12 @@ impl EndpointsFile {
         });
         Self { endpoints: endpoints.collect() }
     }
-}
 
-/// Returns an empty table if the file is missing or unreadable. Ports are derived from a stable
-/// hash, so most brokers then get the same port again.
-pub(super) fn read(file: &Path) -> BTreeMap<BrokerId, u16> {
-    let saved = json_file::read::<EndpointsFile>(file).unwrap_or_default();
-    let endpoints = saved.endpoints.into_iter().map(|endpoint| {
-        let (cluster, name, id) = (endpoint.cluster, endpoint.name, endpoint.id);
-        (BrokerId { cluster, name, id }, endpoint.port)
-    });
-    endpoints.collect()
+    pub(super) fn into_ports(self) -> BTreeMap<BrokerId, u16> {
+        let endpoints =
+            self.endpoints.into_iter().map(|SavedEndpoint { cluster, name, id, port }| {
+                (BrokerId { cluster, name, id }, port)
+            });
+        endpoints.collect()
+    }
 }

@@ -40,14 +40,16 @@ fn first_port_choice_is_stable() {
 #[tokio::test]
 async fn file_round_trips_and_corrupt_file_reads_as_empty() {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("endpoints.json");
+    let path = directory.path().join("endpoints.json");
+    let file = StateFile::<EndpointsFile>::new(Disk::default(), path, Policy::Cache);
+    let read = || file.load().unwrap().unwrap_or_default().into_ports();
     let ports = BTreeMap::from([(broker("broker-a", 0), 20_002), (broker("b\"\u{e9}", 1), 3)]);
-    assert_eq!(file_format::read(&file), BTreeMap::new());
-    json_file::write(&file, file_format::EndpointsFile::new(&ports)).await.unwrap();
-    assert_eq!(file_format::read(&file), ports);
+    assert_eq!(read(), BTreeMap::new());
+    file.save(EndpointsFile::new(&ports)).await.unwrap();
+    assert_eq!(read(), ports);
     for corrupt in ["", "{", r#"{"format":2,"endpoints":[]}"#] {
-        std::fs::write(&file, corrupt).unwrap();
-        assert_eq!(file_format::read(&file), BTreeMap::new(), "{corrupt:?}");
+        std::fs::write(file.path(), corrupt).unwrap();
+        assert_eq!(read(), BTreeMap::new(), "{corrupt:?}");
     }
 }
 

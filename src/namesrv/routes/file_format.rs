@@ -6,7 +6,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::lru_cache::RouteTable;
-use crate::disk;
 use crate::remoting::route::broker_addresses;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,12 +31,8 @@ impl RoutesFile {
     }
 }
 
-/// Returns an empty table if the file is missing or unreadable.
-pub(super) fn read(file: &Path) -> RouteTable {
-    disk::json_file::read(file).map(|saved| into_table(saved, file)).unwrap_or_default()
-}
-
-fn into_table(saved: RoutesFile, file: &Path) -> RouteTable {
+/// `file` is only for the log.
+pub(super) fn into_table(saved: RoutesFile, file: &Path) -> RouteTable {
     let mut table = RouteTable::default();
     table.quotes = saved.quotes;
     for SavedRoute { topic, body } in saved.routes {

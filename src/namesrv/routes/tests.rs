@@ -6,6 +6,11 @@ fn body(address: &str) -> String {
     format!(r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}"}},"brokerName":"a"}}]}}"#)
 }
 
+fn read_file(path: &Path) -> RouteTable {
+    let file = StateFile::new(Disk::default(), path.to_owned(), Policy::Cache);
+    file.load().unwrap().map(|saved| into_table(saved, path)).unwrap_or_default()
+}
+
 fn quoted(body: &str) -> String {
     body.replace("{0:", "{\"0\":")
 }
@@ -62,7 +67,7 @@ async fn routes_are_saved_and_reloaded() {
     routes.learn("T \"\u{e9}", &quoted(&body("h:1")).into(), true).unwrap();
     routes.learn("U", &body("h:2").into(), false).unwrap();
     let written = async {
-        while file_format::read(&fixture.settings.file).len() < 2 {
+        while read_file(&fixture.settings.file).len() < 2 {
             tokio::task::yield_now().await;
         }
     };
@@ -85,7 +90,7 @@ async fn skips_corrupt_files_and_entries() {
     let fixture = Fixture::new();
     for corrupt in ["", "{", r#"{"format":2,"quotes":null,"routes":[]}"#] {
         std::fs::write(&fixture.settings.file, corrupt).unwrap();
-        assert_eq!(file_format::read(&fixture.settings.file).len(), 0, "{corrupt:?}");
+        assert_eq!(read_file(&fixture.settings.file).len(), 0, "{corrupt:?}");
     }
     let good = serde_json::to_string(&body("h:1")).unwrap();
     let text = format!(

@@ -1,11 +1,8 @@
 //! The broker table's file format.
 
-use std::path::Path;
-
 use serde::{Deserialize, Serialize};
 
 use super::Addresses;
-use crate::disk::json_file;
 use crate::remoting::route::BrokerId;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -31,15 +28,11 @@ impl BrokerTableFile {
         });
         Self { brokers: brokers.collect() }
     }
-}
 
-pub(super) fn load_table(file: &Path) -> Addresses {
-    let brokers =
-        json_file::read::<BrokerTableFile>(file).unwrap_or_default().brokers.into_iter().map(
-            |saved| {
-                let (cluster, name, id) = (saved.cluster, saved.name, saved.id);
-                (BrokerId { cluster, name, id }, saved.address)
-            },
-        );
-    brokers.collect()
+    pub(super) fn into_table(self) -> Addresses {
+        let brokers = self.brokers.into_iter().map(|SavedBroker { cluster, name, id, address }| {
+            (BrokerId { cluster, name, id }, address)
+        });
+        brokers.collect()
+    }
 }

@@ -290,7 +290,9 @@ fn corrupt_peers_or_overrides_prevent_a_start() {
             process.spawn();
             assert!(!process.exit_within(crate::runner::TIMEOUT).success());
             assert!(process.log().contains(name));
-            std::fs::remove_file(file).unwrap();
+            std::fs::remove_file(&file).unwrap();
+            // Only a file that has been saved has one.
+            drop(std::fs::remove_file(file.with_added_extension("version")));
         }
     });
 }

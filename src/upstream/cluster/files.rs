@@ -1,0 +1,110 @@
+//! The files of the broker table and of the cluster binding.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Addresses;
+use super::file_format::BrokerTableFile;
+use crate::disk::Disk;
+use crate::disk::state_file::{LoadError, Policy, StateFile};
+use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
+
+pub(super) struct ClusterFiles {
+    table: Option<StateFile<BrokerTableFile>>,
+    binding: Option<StateFile<ClusterIdentity>>,
+}
+
+impl ClusterFiles {
+    pub(super) fn new(disk: &Disk, table: Option<PathBuf>, binding: Option<PathBuf>) -> Self {
+        Self {
+            table: table.map(|path| StateFile::new(disk.clone(), path, Policy::Cache)),
+            binding: binding.map(|path| StateFile::new(disk.clone(), path, Policy::Required)),
+        }
+    }
+
+    pub(super) fn load_table(&self) -> Result<Addresses, LoadError> {
+        let Some(file) = &self.table else { return Ok(Addresses::new()) };
+        Ok(file.load()?.unwrap_or_default().into_table())
+    }
+
+    /// A directory that has never saved a binding belongs to the brokers in its `table`, if any.
+    pub(super) fn load_binding(&self, table: &Addresses) -> Result<ClusterBinding, LoadError> {
+        let Some(file) = &self.binding else { return Ok(ClusterBinding::default()) };
+        match file.load() {
+            Ok(Some(saved)) => Ok(ClusterBinding::from_identity(saved)),
+            Ok(None) => Ok(ClusterBinding::from_identity(ClusterIdentity {
+                clusters: table.keys().map(|broker| broker.cluster.clone()).collect(),
+                addresses: table.values().cloned().collect(),
+            })),
+            Err(err @ LoadError::Damaged { .. }) => {
+                tracing::error!(%err, "the cluster of the data directory is unknown");
+                Ok(ClusterBinding::lost())
+            }
+            Err(err) => Err(err),
+        }
+    }
+
+    /// Saves what has changed. A failed write is retried after the next poll.
+    pub(super) async fn save(&self, table: Addresses, binding: ClusterBinding) {
+        let is_binding_saved = match binding.to_saved() {
+            Some(identity) => save(self.binding.as_ref(), identity).await,
+            None => false,
+        };
+        // The table stands in for a binding that is not on disk, so it must not name other brokers.
+        if is_binding_saved || !binding.is_foreign() {
+            save(self.table.as_ref(), BrokerTableFile::from_table(&table)).await;
+        }
+    }
+}
+
+/// Returns whether the write succeeded.
+async fn save<T>(file: Option<&StateFile<T>>, value: T) -> bool
+where
+    T: Serialize + DeserializeOwned + Send + 'static,
+{
+    let Some(file) = file else { return true };
+    let saved = file.save(value).await;
+    if let Err(err) = &saved {
+        tracing::error!(file = %file.path().display(), %err, "cannot save the cluster metadata");
+    }
+    saved.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remoting::route::BrokerId;
+
+    fn table_of(cluster: &str, address: &str) -> Addresses {
+        let broker = BrokerId { cluster: cluster.to_owned(), name: "broker-a".to_owned(), id: 0 };
+        Addresses::from([(broker, address.to_owned())])
+    }
+
+    #[tokio::test]
+    async fn a_binding_is_lost_only_if_one_was_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        let files = ClusterFiles::new(&Disk::default(), None, Some(path.clone()));
+        let load = || files.load_binding(&Addresses::new()).unwrap();
+        assert_eq!(load(), ClusterBinding::default());
+        // As in a directory whose first binding could not be saved.
+        let table = table_of("a", "10.0.0.1:10911");
+        let derived = files.load_binding(&table).unwrap();
+        assert!(derived.refusal("a").is_none() && derived.refusal("b").is_some());
+        // Without addresses, as in earlier releases.
+        std::fs::write(&path, r#"{"format":1,"clusters":["a"]}"#).unwrap();
+        assert_eq!(load(), ClusterBinding::to(["a".to_owned()]));
+
+        files.save(table.clone(), derived.clone()).await;
+        assert_eq!(load(), derived);
+        for text in ["", "{", r#"{"format":2,"clusters":["a"]}"#] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(load(), ClusterBinding::lost(), "{text}");
+        }
+        std::fs::remove_file(&path).unwrap();
+        files.save(table, ClusterBinding::lost()).await;
+        assert_eq!(load(), ClusterBinding::lost());
+    }
+}
