@@ -44,6 +44,8 @@ main() {
     export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed
     say "Crashing a store 2,000 times"
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=2000 cargo test --locked --lib many_crashes -- --nocapture
+    say "Failing two disk operations in a row"
+    ROCKETMQ_TIMER_PROXY_TEST_FAULT_LENGTH=2 cargo test --locked --lib fault_sweep
     say "Killing a proxy 200 times under load"
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=200 cargo test --locked --test crash random_kills -- --nocapture
     say "Running all pairs of features against stock brokers"

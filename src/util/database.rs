@@ -8,10 +8,11 @@ use std::path::Path;
 
 use rocksdb::{LogLevel, Options};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, temporary};
 
 /// Far more than the header needs, because another program may be filling the disk.
 const MIN_FREE_BYTES: u64 = 16 << 20;
+const PROBE_BYTES: u64 = 256 << 10;
 
 pub(crate) fn limit_log(options: &mut Options) {
     options.set_log_level(LogLevel::Header);
@@ -26,5 +27,10 @@ pub(crate) fn check_room(disk: &Disk, dir: &Path) -> io::Result<()> {
     if disk.free(existing)? < MIN_FREE_BYTES {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "less than 16 MiB are free"));
     }
-    Ok(())
+    // Only an allocation reveals a user's quota.
+    let probe = temporary(&existing.join(dir.file_name().unwrap_or_default()));
+    disk.unlink(&probe)?;
+    let allocated = disk.allocate(&probe, PROBE_BYTES);
+    disk.unlink(&probe)?;
+    allocated.map(drop)
 }

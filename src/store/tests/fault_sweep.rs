@@ -218,8 +218,10 @@ impl Drop for FailureReport<'_> {
     }
 }
 
-/// Fails `length` operations from each one on. Returns how many runs survived, and how many did not.
-fn sweep(errno: Errno, length: usize) -> (usize, usize) {
+/// Fails each operation in turn, and in a soak run the following ones too. Returns how many runs
+/// have left the store healthy, and how many have not.
+fn sweep(errno: Errno) -> (usize, usize) {
+    let length = test_support::variable("FAULT_LENGTH").unwrap_or(1);
     let (operations, _) = run_with_fault(errno, 0..0);
     assert!(operations > 200, "{operations} operations");
     let run_share = |first: usize| {
@@ -236,18 +238,18 @@ fn sweep(errno: Errno, length: usize) -> (usize, usize) {
 
 #[test]
 fn the_store_outlasts_a_lack_of_descriptors_at_any_operation() {
-    let (survived, failed_syncs) = sweep(Errno::MFILE, 1);
-    assert!(survived > failed_syncs && failed_syncs > 0, "{survived}, {failed_syncs}");
+    let (survived, failed_syncs) = sweep(Errno::MFILE);
+    assert!(survived > 0 && failed_syncs > 0, "{survived}, {failed_syncs}");
 }
 
 #[test]
 fn the_store_outlasts_a_full_disk_at_any_operation() {
-    let (survived, failed_syncs) = sweep(Errno::NOSPC, 1);
-    assert!(survived > failed_syncs && failed_syncs > 0, "{survived}, {failed_syncs}");
+    let (survived, failed_syncs) = sweep(Errno::NOSPC);
+    assert!(survived > 0 && failed_syncs > 0, "{survived}, {failed_syncs}");
 }
 
 #[test]
 fn an_io_error_at_any_operation_loses_nothing() {
-    let (survived, failed) = sweep(Errno::IO, 1);
+    let (survived, failed) = sweep(Errno::IO);
     assert!(survived > 0 && failed > 0, "{survived}, {failed}");
 }

@@ -112,9 +112,9 @@ impl KeyIndexer {
                     dir = %self.dir.display(),
                     failures,
                     "the key index failed: lookups, cancellations and delayed transactions are \
-                     unavailable until it is reopened or rebuilt, which is retried automatically; held \
-                     messages are still delivered. If this repeats, check the data directory's \
-                     free space, permissions and disk, and the open file limit"
+                     unavailable until it is reopened or rebuilt, which is retried \
+                     automatically; held messages are still delivered. If this repeats, check the \
+                     data directory's free space, permissions and disk, and the open file limit"
                 );
             }
             next = self.key_index.wait_to_rebuild(backoff.next());
