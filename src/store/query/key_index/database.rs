@@ -80,8 +80,10 @@ impl KeyDatabase {
 
     fn open_with(dir: &Path, live: &Arc<LiveRanges>, disk: Option<Disk>) -> io::Result<Self> {
         let mut options = options(Arc::clone(live)).map_err(database_error)?;
-        if disk.is_none() {
-            options.set_env(&Env::mem_env().map_err(database_error)?);
+        match disk {
+            Some(_) => options.set_ratelimiter(MAX_WRITE_RATE, 100_000, 10),
+            // RocksDB aborts if this is combined with a rate limit.
+            None => options.set_env(&Env::mem_env().map_err(database_error)?),
         }
         let db = DB::open(&options, dir).map_err(database_error)?;
         // By default these options rewrite every entry once a month, which is unnecessary.
@@ -306,7 +308,6 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     options.set_max_open_files(MAX_OPEN_FILES);
     // With the default sharding each shard fits one file, so lookups would keep reopening files.
     options.set_table_cache_num_shard_bits(0);
-    options.set_ratelimiter(MAX_WRITE_RATE, 100_000, 10);
     options.set_bytes_per_sync(1 << 20);
     limit_log(&mut options);
     options.set_compaction_filter("ended", move |_, key, value| {
@@ -324,6 +325,7 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
 mod tests {
     use super::*;
     use crate::store::far::SlotEntry;
+    use crate::store::level::{Level, Slot};
 
     use crate::store::query::key_index::entries::GROUP_BITS;
 
@@ -373,6 +375,27 @@ mod tests {
             batch.add(&entry(HOUR, 7), &[]);
         }
         assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
+    }
+
+    #[test]
+    fn a_database_in_memory_flushes_ingests_and_compacts() {
+        let live = Arc::new(LiveRanges::default());
+        live.set([(Slot::of(Level::Hour, HOUR), 0)]);
+        let table = KeyDatabase::in_memory(&live).unwrap();
+        let mut lsns = 1..;
+        for count in [10, MIN_INGEST_ENTRIES, 10] {
+            let mut batch = IndexBatch::default();
+            for lsn in lsns.by_ref().take(count) {
+                batch.add(&entry(HOUR, lsn), &[7]);
+            }
+            table.write(&mut batch).unwrap();
+            table.db.flush().unwrap();
+        }
+        table.sweep();
+        let mut locations = Vec::new();
+        table.cursor().locate(7, Lsn(0), usize::MAX, &mut locations).unwrap();
+        assert_eq!(locations.len(), MIN_INGEST_ENTRIES + 20);
+        table.close().unwrap();
     }
 
     #[test]
