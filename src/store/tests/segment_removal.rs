@@ -84,8 +84,9 @@ fn messages_are_accepted_while_many_segments_are_removed() {
 struct AllocationCounter(AtomicU64);
 
 impl Fault for AllocationCounter {
-    fn before(&self, op: DiskOp, _: &Path) -> io::Result<()> {
-        self.0.fetch_add(u64::from(op == DiskOp::Allocate), Ordering::Relaxed);
+    fn before(&self, op: DiskOp, path: &Path) -> io::Result<()> {
+        let is_segment = path.extension().is_some_and(|kind| kind == "log");
+        self.0.fetch_add(u64::from(op == DiskOp::Allocate && is_segment), Ordering::Relaxed);
         Ok(())
     }
 }
