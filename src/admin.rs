@@ -9,12 +9,12 @@ pub(crate) mod auth;
 mod compat;
 mod console;
 pub(crate) mod handlers;
+mod listener;
 pub mod readiness;
 mod route;
 mod routes;
 pub mod stats;
 pub(crate) mod status;
-mod tls_listener;
 pub(crate) mod tokens;
 pub(crate) mod topic_sampler;
 mod warnings;
@@ -37,15 +37,16 @@ use tokio::net::TcpListener;
 use self::auth::AuthState;
 pub use self::compat::Pages;
 use self::handlers::AdminServices;
+use self::listener::AdminListener;
 use self::readiness::Readiness;
 use self::stats::Stats;
-use self::tls_listener::AdminTlsListener;
 use self::warnings::warnings;
 use crate::api::header;
 use crate::api::status::{Live, Ready};
 use crate::config::Config;
 use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
+use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::tls::ClientAcceptor;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stopping};
@@ -101,6 +102,8 @@ pub struct ServerOptions {
     pub(crate) api: Option<(Arc<AdminServices>, AuthState)>,
     /// `None` if the server only speaks plain HTTP.
     pub(crate) tls_acceptor: Option<Arc<ClientAcceptor>>,
+    /// Limits the number of connections.
+    pub(crate) descriptors: DescriptorBudget,
 }
 
 impl FromRef<ServerOptions> for State {
@@ -118,18 +121,11 @@ pub async fn serve(
 ) {
     let mut options = options.into();
     let tls_acceptor = options.tls_acceptor.take();
-    let (metrics, router) = (options.state.metrics.clone(), router(options));
-    // Both listeners retry accept errors internally, so this future never completes.
-    let server = async {
-        match tls_acceptor {
-            None => axum::serve(listener, router).await,
-            Some(tls_acceptor) => {
-                axum::serve(AdminTlsListener::new(listener, tls_acceptor, metrics), router).await
-            }
-        }
-    };
+    let descriptors = options.descriptors.clone();
+    let metrics = options.state.metrics.clone();
+    let server = AdminListener::new(router(options), tls_acceptor, descriptors, metrics);
     tokio::select! {
-        _ = server => {}
+        () = server.run(listener) => {}
         () = stopping.reached(Stage::Cut) => {}
     }
 }

@@ -4,9 +4,10 @@
 //! components are connected only here.
 
 mod admin_server;
-mod connection_limit;
 mod credentials;
 mod data_dir;
+mod descriptor_monitor;
+mod descriptor_plan;
 mod discovery;
 mod disk_monitor;
 mod journal;
@@ -26,8 +27,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::connection_limit::connection_limit;
 use self::credentials::AppCredentials;
+use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
+use self::descriptor_plan::MAX_CLIENTS;
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
@@ -43,6 +45,7 @@ use crate::metrics::Metrics;
 use crate::namesrv::endpoints::{EndpointSettings, Endpoints, NewEndpoint};
 use crate::namesrv::facade;
 use crate::namesrv::routes::{LastRoutes, RouteSettings};
+use crate::net::descriptor_budget::DescriptorBudget;
 use crate::remoting::frame;
 use crate::session;
 use crate::session::local_requests::{self, LocalRequests};
@@ -133,7 +136,7 @@ struct AppContext {
     brokers: Arc<BrokerRegistry>,
     credentials: AppCredentials,
     budget: Budget,
-    max_connections: usize,
+    descriptors: DescriptorBudget,
     stopping: Stopping,
     observed: ObservationRecorder,
     services: SharedServices,
@@ -149,6 +152,7 @@ impl App {
     ) -> anyhow::Result<Self> {
         let settings = settings.into();
         frame::set_max_frame_size(settings.max_frame);
+        raise_open_file_limit();
         Self::start_with(settings, clock).await
     }
 
@@ -191,7 +195,7 @@ impl App {
             brokers: Arc::new(brokers),
             credentials,
             budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
-            max_connections: connection_limit(),
+            descriptors: DescriptorBudget::default(),
             stopping,
             services,
             observed: ObservationRecorder::default(),
@@ -222,6 +226,7 @@ impl App {
             drain_tasks: JoinSet::new(),
             tasks,
         };
+        app.tasks.spawn(DescriptorMonitor::start(&context, Arc::clone(&app.sessions)).await.run());
         let gate = app.spawn_admin(admin, &context, evacuator)?;
         app.spawn_reloaders(&context);
         app.tasks.spawn(order_refresh.map(Ok));
@@ -333,13 +338,11 @@ impl App {
             metrics: context.metrics.clone(),
             clock: Arc::clone(&context.clock),
             stopping: context.stopping.clone(),
-            max_connections: context.max_connections,
+            max_connections: MAX_CLIENTS as usize,
         };
         let acceptor = context.credentials.tls.clients.clone();
-        self.drain_tasks.spawn(async move {
-            facade::run(namesrv, parts, acceptor).await;
-            Ok(())
-        });
+        let descriptors = context.descriptors.clone();
+        self.drain_tasks.spawn(facade::run(namesrv, parts, acceptor, descriptors).map(Ok));
         Ok(())
     }
 
@@ -439,7 +442,8 @@ impl AppContext {
             budget: self.budget.clone(),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
-            max_connections: self.max_connections,
+            // The descriptor budget sets the limit, which depends on the number of brokers.
+            max_connections: usize::MAX,
         };
         let requests = LocalRequests::new(local_requests::LocalRequestParts {
             store: store.clone(),

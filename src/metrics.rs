@@ -87,6 +87,14 @@ pub mod why {
     /// The broker has not responded, so the request cannot be authorized; the client may retry.
     pub(crate) const UNAVAILABLE: &str = "unavailable";
 
+    /// The kinds of port that limit their connections.
+    pub(crate) const NAME_SERVER_PORT: &str = "namesrv";
+    pub(crate) const BROKER_PORT: &str = "broker";
+    pub(crate) const ADMIN_PORT: &str = "admin";
+    /// An open client connection was closed, because the proxy needed its file descriptors.
+    pub(crate) const SHED: &str = "shed";
+    pub(super) const OVER_LIMIT: [&str; 4] = [NAME_SERVER_PORT, BROKER_PORT, ADMIN_PORT, SHED];
+
     /// The delay properties that cause a send to be held.
     pub const HELD: [&str; 5] =
         ["DELAY", "__STARTDELIVERTIME", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"];
@@ -159,6 +167,10 @@ pub struct Metrics {
     pub session_open: Gauge,
     /// Connections closed for protocol or TLS errors, by probable cause.
     pub session_rejected: ByWhy,
+    /// Connections rejected or closed because there were too many.
+    pub(crate) session_over_limit: ByWhy,
+    /// How many clients the open file limit allows.
+    pub(crate) session_max_clients: Gauge,
     /// Sends held, by delay property.
     pub intercept_held: ByWhy,
     /// Sends rejected, by reason.
@@ -257,10 +269,13 @@ impl Metrics {
         let mut families = Families(Registry::with_prefix("rocketmq_timer_proxy"));
         let f = &mut families;
         let refused = zeroed_counters(&[why::REFUSED.as_slice(), &why::BY_BROKER].concat());
+        let over_limit = zeroed_counters(&why::OVER_LIMIT);
         Self {
             session_opened: f.add(help::SESSION_OPENED),
             session_open: f.add(help::SESSION_OPEN),
             session_rejected: f.add(help::SESSION_REJECTED),
+            session_over_limit: f.register(help::SESSION_OVER_LIMIT, over_limit),
+            session_max_clients: f.add(help::SESSION_MAX_CLIENTS),
             intercept_held: f.register(help::INTERCEPT_HELD, zeroed_counters(&why::HELD)),
             intercept_refused: f.register(help::INTERCEPT_REFUSED, refused),
             intercept_relayed: f.register(

@@ -1,6 +1,8 @@
-//! Sockets: accepting, TLS, and closing with a reset.
+//! Sockets: accepting, connection limits, TLS, and closing with a reset.
 
 pub(crate) mod accept;
+pub(crate) mod connection_gate;
+pub(crate) mod descriptor_budget;
 pub(crate) mod reset;
 pub(crate) mod stream;
 pub(crate) mod tls;

@@ -102,6 +102,11 @@ impl Peers {
         !self.names.is_empty()
     }
 
+    /// The number of other proxies that have responded before.
+    pub(crate) fn count(&self) -> usize {
+        if self.is_enabled() { self.members.count() } else { 0 }
+    }
+
     fn has_one_responsive_peer(&self) -> bool {
         self.members.count() == 1 && self.suspects.is_empty()
     }

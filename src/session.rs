@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 pub use self::compat::{Door, Parts, Shared};
@@ -48,6 +48,8 @@ use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::namesrv::endpoints::Lease;
+use crate::net::connection_gate::{ClientPort, ConnectionGate};
+use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::tls::Tls;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
@@ -121,7 +123,9 @@ pub struct SessionShared {
     brokers: Option<Arc<BrokerRegistry>>,
     /// `None`: commits, recalls and queries are relayed to the broker.
     requests: Option<Arc<LocalRequests>>,
-    connections: Arc<Semaphore>,
+    gate: ConnectionGate,
+    /// Only counts the listeners, which also belong to `tasks`.
+    listeners: TaskTracker,
     tasks: TaskTracker,
     log: LogLimiter,
     /// Rate-limits warnings about out-of-range delay levels, per topic.
@@ -148,6 +152,7 @@ pub(crate) struct SessionExtras {
     pub(crate) uses_broker_levels: bool,
     pub(crate) observed: ObservationRecorder,
     pub(crate) journal: Option<Arc<Journal>>,
+    pub(crate) descriptors: DescriptorBudget,
 }
 
 /// The dependencies and limits of [`SessionShared`].
@@ -183,7 +188,15 @@ impl SessionShared {
             uses_broker_levels,
             observed,
             journal,
+            descriptors,
         } = extras;
+        let gate = ConnectionGate::new(
+            ClientPort::Broker,
+            parts.max_connections,
+            descriptors,
+            &parts.metrics,
+            Arc::clone(&parts.clock),
+        );
         Arc::new(Self {
             brokers,
             requests: requests.map(Arc::new),
@@ -195,7 +208,8 @@ impl SessionShared {
             budget: parts.budget,
             metrics: parts.metrics,
             stopping: parts.stopping,
-            connections: Arc::new(Semaphore::new(parts.max_connections)),
+            gate,
+            listeners: TaskTracker::new(),
             tasks: TaskTracker::new(),
             log: LogLimiter::default(),
             level_warnings: TopicLogLimiter::default(),
@@ -212,6 +226,11 @@ impl SessionShared {
     /// The names of the brokers that refuse connections, so that producers cannot send to them.
     pub(crate) fn closed_brokers(&self) -> watch::Receiver<BTreeSet<String>> {
         self.closed_brokers.subscribe()
+    }
+
+    /// The number of broker ports that are served, including VIP ports.
+    pub(crate) fn listener_count(&self) -> usize {
+        self.listeners.len()
     }
 
     /// Records whether a port is closed. Only a master's main port counts, since producers send to

@@ -6,6 +6,7 @@
 # kill -9. Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
 #
 # `tests/soak.sh cancels` runs only the cancels, with one proxy, a pair and a journal side by side.
+# `tests/soak.sh clients` holds 10,000 clients under the documented open file limit, or as many as the hard limit allows.
 set -euo pipefail
 shopt -s extglob
 
@@ -23,8 +24,13 @@ soak_cancels() {
     ROCKETMQ_TIMER_PROXY_TEST_SECONDS=$seconds cargo test --locked --test combination -- --nocapture --test-threads $# "$@"
 }
 
+soak_clients() {
+    say "Holding as many clients as the capacity guide promises, with a hard open file limit of $(ulimit -Hn)"
+    cargo test --locked --test suite holds_the_documented_number_of_clients -- --ignored --nocapture
+}
+
 main() {
-    [[ $* == @(|cancels) ]] || fail "usage: tests/soak.sh [cancels]"
+    [[ $* == @(|cancels|clients) ]] || fail "usage: tests/soak.sh [cancels|clients]"
     prepare_cache
     install_needed
     claim_target
@@ -33,6 +39,11 @@ main() {
     if [[ $* == cancels ]]; then
         export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed ROCKETMQ_TIMER_PROXY_TEST_JOBS=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-2}
         soak_cancels "${ROCKETMQ_TIMER_PROXY_TEST_SECONDS:-1800}" random::store pair::seeded:: journal::seeded::
+        say "OK"
+        return
+    fi
+    soak_clients
+    if [[ $* == clients ]]; then
         say "OK"
         return
     fi

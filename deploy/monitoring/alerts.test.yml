@@ -302,3 +302,18 @@ tests:
                 from journal/set-aside/ with `import --again`, then delete the files. See
                 docs/guide/troubleshooting.md.
       - { alertname: TimerProxyJournalSetAside, eval_time: 2m, exp_alerts: [] }
+  - interval: 1m
+    input_series:
+      - { series: 'rocketmq_timer_proxy_session_over_limit_total{instance="a",why="admin"}', values: "0+5x10" }
+      - { series: 'rocketmq_timer_proxy_session_over_limit_total{instance="a",why="broker"}', values: "0 0 0 7x7" }
+    alert_rule_test:
+      - { alertname: TimerProxyTooManyClients, eval_time: 2m, exp_alerts: [] }
+      - alertname: TimerProxyTooManyClients
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: clients are rejected because there are too many connections"
+              description: >-
+                Raise the open file limit to the value in the log, or add a proxy. See
+                docs/guide/capacity.md.

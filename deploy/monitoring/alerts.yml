@@ -59,6 +59,14 @@ groups:
             Below --min-free, new delayed messages are rejected. Enlarge the volume or delete
             other data, but never files in the data directory. See
             docs/guide/troubleshooting.md.
+      - alert: TimerProxyTooManyClients
+        expr: sum without (why) (increase(rocketmq_timer_proxy_session_over_limit_total{why!="admin"}[5m])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: clients are rejected because there are too many connections"
+          description: >-
+            Raise the open file limit to the value in the log, or add a proxy. See
+            docs/guide/capacity.md.
       - alert: TimerProxyCommitsOpen
         expr: rocketmq_timer_proxy_transactions_open_commits > 0
         for: 2m

@@ -2,9 +2,11 @@
 
 pub use super::ServerOptions as Pages;
 use super::{ServerOptions, State};
+use crate::net::descriptor_budget::DescriptorBudget;
 
 impl From<State> for ServerOptions {
     fn from(state: State) -> Self {
-        Self { flags: state.config.flags(), state, api: None, tls_acceptor: None }
+        let descriptors = DescriptorBudget::default();
+        Self { flags: state.config.flags(), state, api: None, tls_acceptor: None, descriptors }
     }
 }

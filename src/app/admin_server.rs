@@ -114,6 +114,7 @@ impl App {
         });
         admin_state.flags = settings.flags();
         admin_state.tls_acceptor = context.credentials.tls.admin.clone();
+        admin_state.descriptors = context.descriptors.clone();
         let gate = AuthState {
             access: AccessPolicy::new(self.admin, tokens.clone()),
             audit: services.audit.clone(),

@@ -55,6 +55,7 @@ impl AppContext {
             uses_broker_levels: self.settings.own_levels().is_none(),
             observed: self.observed.clone(),
             journal: self.journal.clone(),
+            descriptors: self.descriptors.clone(),
         }
     }
 }

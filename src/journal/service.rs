@@ -42,6 +42,10 @@ impl Journal {
         Self { context, queues, has_started: false.into(), has_set_aside_files: false.into() }
     }
 
+    pub(crate) fn queue_count(&self) -> usize {
+        self.queues.all().len()
+    }
+
     pub(crate) fn permits(&self) -> PermitSource {
         let queues = Arc::clone(&self.queues);
         Arc::new(move |lane| Arc::clone(&queues.of_lane(&lane.broker).outbox.lock().permit))

@@ -12,6 +12,20 @@ pub(super) const SESSION_OPENED: MetricInfo =
 pub(super) const SESSION_OPEN: MetricInfo =
     ("session_open", "Client connections currently open on broker endpoints");
 
+pub(super) const SESSION_OVER_LIMIT: MetricInfo = (
+    "session_over_limit",
+    "Connections rejected or closed because there were too many. Label `why`: `namesrv` and \
+     `broker` (a client was rejected at that port), `shed` (a client was disconnected because the \
+     store or the cluster grew), `admin` (an admin connection made room for a new one). Alert on \
+     any increase except for `admin`",
+);
+
+pub(super) const SESSION_MAX_CLIENTS: MetricInfo = (
+    "session_max_clients",
+    "How many clients the open file limit allows, if each connects to the name server port and to \
+     every broker",
+);
+
 pub(super) const SESSION_REJECTED: MetricInfo = (
     "session_rejected",
     "Connections closed because of a protocol or TLS error. An increase usually means that a \

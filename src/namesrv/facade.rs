@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::compat::serve;
@@ -28,6 +28,8 @@ use super::routes::LastRoutes;
 use crate::clock::Clock;
 use crate::metrics::{Metrics, Why};
 use crate::net::accept::accept;
+use crate::net::connection_gate::{ClientPort, ConnectionGate};
+use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::reset::ClientStream;
 use crate::net::stream::MaybeTlsStream;
 use crate::net::tls::ClientAcceptor;
@@ -86,7 +88,15 @@ pub(crate) async fn run(
     listener: TcpListener,
     parts: Parts,
     tls_acceptor: Option<Arc<ClientAcceptor>>,
+    descriptors: DescriptorBudget,
 ) {
+    let gate = ConnectionGate::new(
+        ClientPort::NameServer,
+        parts.max_connections,
+        descriptors,
+        &parts.metrics,
+        Arc::clone(&parts.clock),
+    );
     let facade = Arc::new(Facade {
         responder: Responder {
             nameservers: parts.nameservers,
@@ -98,7 +108,7 @@ pub(crate) async fn run(
         metrics: parts.metrics,
         clock: parts.clock,
         log_limiter: LogLimiter::default(),
-        connections: Arc::new(Semaphore::new(parts.max_connections)),
+        gate,
         tasks: TaskTracker::new(),
         tls_acceptor,
     });
@@ -114,7 +124,7 @@ struct Facade {
     metrics: Metrics,
     clock: Arc<dyn Clock>,
     log_limiter: LogLimiter,
-    connections: Arc<Semaphore>,
+    gate: ConnectionGate,
     tasks: TaskTracker,
     tls_acceptor: Option<Arc<ClientAcceptor>>,
 }
@@ -138,16 +148,11 @@ impl Facade {
     }
 
     fn open(self: &Arc<Self>, socket: TcpStream, peer: SocketAddr, stopping: Stopping) {
-        let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
-            if let Some(unlogged) = self.may_log("full") {
-                tracing::error!(%peer, unlogged, "client rejected: too many name server connections");
-            }
-            return;
-        };
+        let Some(permit) = self.gate.admit(peer) else { return };
         let facade = Arc::clone(self);
         self.tasks.spawn(async move {
             if let Err(ConnectionRejection { kind, why }) =
-                facade.serve_connection(socket, stopping).await
+                facade.serve_connection(socket, stopping, permit.revoked()).await
             {
                 facade.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
                 if let Some(unlogged) = facade.may_log(kind) {
@@ -162,6 +167,7 @@ impl Facade {
         self: &Arc<Self>,
         socket: TcpStream,
         mut stopping: Stopping,
+        revoked: CancellationToken,
     ) -> Result<(), ConnectionRejection> {
         let stream = match &self.tls_acceptor {
             None => socket.into(),
@@ -169,6 +175,7 @@ impl Facade {
                 let handshake = tokio::select! {
                     biased;
                     () = stopping.reached(Stage::LameDuck) => return Ok(()),
+                    () = revoked.cancelled() => return Ok(()),
                     handshake = tls_acceptor.accept(socket) => handshake,
                 };
                 match handshake {
@@ -182,8 +189,8 @@ impl Facade {
             }
         };
         let mut connection = Connection::new(stream, self);
-        let result = connection.run(stopping).await;
-        if connection.disconnect.is_some() {
+        let result = revoked.run_until_cancelled(connection.run(stopping)).await.unwrap_or(Ok(()));
+        if connection.disconnect.is_some() || revoked.is_cancelled() {
             ClientStream::new(connection.socket).close().await;
         }
         result

@@ -1,4 +1,4 @@
-//! Accepts connections, retrying after errors. Used by the broker and name server listeners.
+//! Accepts connections, retrying after errors. Used by all listeners.
 
 use std::io;
 use std::net::SocketAddr;

@@ -69,6 +69,8 @@ pub(super) enum CloseReason {
     BrokerMoved,
     /// Neither side sent data for [`IDLE_TIMEOUT`].
     Idle,
+    /// The proxy needs the file descriptors.
+    Shed,
 }
 
 impl Session {
@@ -182,16 +184,18 @@ impl Session {
         }
     }
 
-    /// Waits for a broker address change, the idle timeout or shutdown.
+    /// Waits for a broker address change, the idle timeout, a revoked permit or shutdown.
     pub(super) async fn interrupted(
         &self,
         mut target: watch::Receiver<Option<String>>,
         address: &str,
+        revoked: &CancellationToken,
     ) -> CloseReason {
         let mut stopping = self.shared.stopping.clone();
         tokio::select! {
             () = address_changed(&mut target, address) => CloseReason::BrokerMoved,
             () = self.idle_timeout() => CloseReason::Idle,
+            () = revoked.cancelled() => CloseReason::Shed,
             () = stopping.reached(Stage::Draining) => CloseReason::Drained,
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::broker_port::BrokerPort;
 use super::{BrokerEndpoint, SessionShared, relay};
@@ -41,6 +42,7 @@ pub fn open(endpoint: NewEndpoint, host: Option<IpAddr>, shared: &Arc<SessionSha
 pub fn spawn(listener: TcpListener, endpoint: BrokerEndpoint, shared: Arc<SessionShared>) {
     let tasks = shared.tasks.clone();
     tasks.spawn(async move {
+        let _counted = shared.listeners.token();
         let port = Arc::new(BrokerPort::new(endpoint));
         let mut stopping = shared.stopping.clone();
         tokio::select! {
@@ -94,6 +96,7 @@ pub(super) async fn serve_client(
     peer: SocketAddr,
     port: Arc<BrokerPort>,
     shared: Arc<SessionShared>,
+    revoked: CancellationToken,
 ) {
     let mut stopping = shared.stopping.clone();
     let client = match &shared.tls.clients {
@@ -102,6 +105,7 @@ pub(super) async fn serve_client(
             let negotiated = tokio::select! {
                 biased;
                 () = stopping.reached(Stage::Draining) => return,
+                () = revoked.cancelled() => return,
                 negotiated = client.negotiate_tls(acceptor) => negotiated,
             };
             match negotiated {
@@ -110,7 +114,7 @@ pub(super) async fn serve_client(
             }
         }
     };
-    relay::serve(client, peer, port, shared).await;
+    relay::serve(client, peer, port, shared, revoked).await;
 }
 
 fn report_tls_rejection(
@@ -133,17 +137,12 @@ fn admit(
     port: &Arc<BrokerPort>,
     shared: &Arc<SessionShared>,
 ) {
-    let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
-        if let Some(unlogged) = shared.log.may_log("full", shared.clock.monotonic()) {
-            let broker = &port.broker.name;
-            tracing::error!(%peer, %broker, unlogged, "client rejected: too many connections");
-        }
-        return;
-    };
+    let Some(permit) = shared.gate.admit(peer) else { return };
     shared.metrics.session_opened.inc();
     shared.metrics.session_open.inc();
     let in_use = port.lease.connected();
-    let session = serve_client(client, peer, Arc::clone(port), Arc::clone(shared));
+    let session =
+        serve_client(client, peer, Arc::clone(port), Arc::clone(shared), permit.revoked());
     let open = shared.metrics.session_open.clone();
     shared.tasks.spawn(async move {
         session.await;

@@ -11,6 +11,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::SessionShared;
 use super::broker_port::{BrokerPort, connect};
@@ -32,6 +33,7 @@ pub(super) async fn serve(
     peer: SocketAddr,
     port: Arc<BrokerPort>,
     shared: Arc<SessionShared>,
+    revoked: CancellationToken,
 ) {
     let Ok(local) = client.socket().local_addr() else {
         return;
@@ -42,7 +44,7 @@ pub(super) async fn serve(
     let mut is_reconnect = false;
     loop {
         let session = Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local.ip());
-        let reason = connect_and_relay(&session, &mut client, is_reconnect).await;
+        let reason = connect_and_relay(&session, &mut client, is_reconnect, &revoked).await;
         report_close(&session, &reason);
         match reason {
             CloseReason::VipUpstreamClosed => is_reconnect = true,
@@ -62,13 +64,14 @@ async fn connect_and_relay(
     session: &Session,
     client: &mut MaybeTlsStream,
     is_reconnect: bool,
+    revoked: &CancellationToken,
 ) -> CloseReason {
     let mut target = session.port.target.clone();
     let Some(address) = target.borrow_and_update().clone() else {
         tracing::debug!(client = session.client, broker = %session.port.broker.name, "broker has no address");
         return CloseReason::BrokerDown;
     };
-    let mut interrupted = pin!(session.interrupted(target, &address));
+    let mut interrupted = pin!(session.interrupted(target, &address, revoked));
     let opened = async {
         if is_reconnect {
             match client.wait_for_data().await {

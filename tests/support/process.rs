@@ -34,6 +34,8 @@ pub struct Settings {
     pub flags: Vec<String>,
     /// Additional environment variables.
     pub env: Vec<(&'static str, OsString)>,
+    /// The soft and hard open file limit. `None` inherits them.
+    pub open_files: Option<u64>,
 }
 
 impl Settings {
@@ -52,6 +54,7 @@ impl Settings {
             log: dir.join("stderr.log"),
             flags: Vec::new(),
             env: Vec::new(),
+            open_files: None,
         }
     }
 
@@ -63,6 +66,11 @@ impl Settings {
     /// Builds the command, removing inherited environment variables that would affect the proxy.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
+        if let Some(limit) = self.open_files {
+            command = Command::new("sh");
+            command.arg("-c").arg(format!(r#"ulimit -n {limit} && exec "$0" "$@""#));
+            command.arg(&self.binary);
+        }
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with(ENV_PREFIX) {
                 command.env_remove(name);

@@ -3,9 +3,10 @@
 use tokio::net::TcpListener;
 
 use super::Parts;
+use crate::net::descriptor_budget::DescriptorBudget;
 
 /// Serves plain TCP until shutdown reaches [`crate::shutdown::Stage::LameDuck`], then waits for all
 /// connections to close.
 pub async fn serve(listener: TcpListener, parts: Parts) {
-    super::run(listener, parts, None).await;
+    super::run(listener, parts, None, DescriptorBudget::default()).await;
 }

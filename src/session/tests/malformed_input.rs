@@ -112,8 +112,9 @@ async fn an_idle_session_is_small() {
     let (client, _broker) = harness.connect_pair().await;
     let peer = client.peer_addr().unwrap();
     let port = Arc::new(BrokerPort::new(harness.endpoint.clone()));
+    let shared = Arc::clone(&harness.shared);
     let session =
-        listener::serve_client(ClientStream::new(client), peer, port, Arc::clone(&harness.shared));
+        listener::serve_client(ClientStream::new(client), peer, port, shared, Default::default());
     let size = size_of_val(&session);
     assert!(size <= 4096, "{size} bytes for each idle client");
 }

@@ -12,7 +12,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("clock disk metrics shutdown", &["sync"]),
     ("config", &["clock"]),
     ("util", &["config", "disk", "sync"]),
-    ("net", &["clock", "config", "metrics", "util"]),
+    ("net", &["clock", "config", "metrics", "sync", "util"]),
     ("api", &["config", "net", "sync"]),
     ("remoting", &[]),
     ("acl", &["config", "remoting", "util"]),

@@ -1,0 +1,128 @@
+//! Accepts the connections of the admin port, with or without TLS, and serves HTTP on each.
+//!
+//! Their number is limited. At the limit, a new connection replaces the one that has been idle the
+//! longest, so idle connections can neither use up the descriptors nor lock out a probe.
+
+mod connections;
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use self::connections::{Connection, Connections};
+use crate::clock::{Clock, SystemClock};
+use crate::metrics::{Metrics, Why, why};
+use crate::net::accept::accept;
+use crate::net::descriptor_budget::DescriptorBudget;
+use crate::net::stream::{MaybeTlsStream, Stream};
+use crate::net::tls::ClientAcceptor;
+use crate::util::log_limit::LogLimiter;
+
+/// While a new connection waits, another one is told to close this often.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct AdminListener {
+    router: Router,
+    tls_acceptor: Option<Arc<ClientAcceptor>>,
+    descriptors: DescriptorBudget,
+    metrics: Metrics,
+    log: LogLimiter,
+    clock: SystemClock,
+}
+
+impl AdminListener {
+    pub(super) fn new(
+        router: Router,
+        tls_acceptor: Option<Arc<ClientAcceptor>>,
+        descriptors: DescriptorBudget,
+        metrics: Metrics,
+    ) -> Arc<Self> {
+        let log = LogLimiter::default();
+        let clock = SystemClock::new();
+        Arc::new(Self { router, tls_acceptor, descriptors, metrics, log, clock })
+    }
+
+    /// Never returns. When it is dropped, each connection closes after its current request.
+    pub(super) async fn run(self: Arc<Self>, listener: TcpListener) {
+        let connections = Connections::new();
+        let failed = |err| {
+            if let Some(unlogged) = self.may_log("accept") {
+                tracing::error!(%err, unlogged, "cannot accept connections to the admin address");
+            }
+        };
+        loop {
+            let (socket, peer) = accept(&listener, failed).await;
+            self.make_room(&connections).await;
+            tokio::spawn(Arc::clone(&self).serve(socket, peer, connections.add()));
+        }
+    }
+
+    async fn make_room(&self, connections: &Connections) {
+        while connections.count() >= self.descriptors.admin_connections() {
+            if connections.evict_one() {
+                self.metrics.session_over_limit.get_or_create(&Why { why: why::ADMIN_PORT }).inc();
+                if let Some(unlogged) = self.may_log("full") {
+                    tracing::warn!(
+                        limit = self.descriptors.admin_connections(),
+                        unlogged,
+                        "too many admin connections; closing the least recently used one"
+                    );
+                }
+            }
+            drop(timeout(EVICTION_INTERVAL, connections.one_closed()).await);
+        }
+    }
+
+    async fn serve(self: Arc<Self>, socket: TcpStream, peer: SocketAddr, connection: Connection) {
+        let stream = tokio::select! {
+            stream = self.negotiate_tls(socket, peer) => stream,
+            () = connection.evicted() => return,
+        };
+        let Some(stream) = stream else { return };
+        let router = TowerToHyperService::new(self.router.clone());
+        let service = service_fn(|request| connection.track(router.call(request)));
+        let mut http = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        // An error means that the client has left or sent invalid HTTP, which hyper responds to.
+        tokio::select! {
+            biased;
+            _ = &mut http => return,
+            () = connection.evicted() => http.as_mut().graceful_shutdown(),
+        }
+        tokio::select! {
+            biased;
+            _ = http => {}
+            () = connection.grace_expired() => {}
+        }
+    }
+
+    /// `None` if the client is rejected.
+    async fn negotiate_tls(&self, socket: TcpStream, peer: SocketAddr) -> Option<Stream> {
+        let negotiated = match &self.tls_acceptor {
+            Some(acceptor) => acceptor.accept(socket).await,
+            None => Ok(MaybeTlsStream::from(socket)),
+        };
+        let reason = match negotiated {
+            Ok(stream) => return Some(stream.into_stream()),
+            Err(reason) => reason,
+        };
+        let kind = reason.kind()?;
+        self.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
+        if let Some(unlogged) = self.may_log(kind) {
+            tracing::warn!(%peer, %reason, unlogged, "rejected a connection to the admin address");
+        }
+        None
+    }
+
+    fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.log.may_log(kind, self.clock.monotonic())
+    }
+}

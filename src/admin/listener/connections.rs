@@ -1,0 +1,189 @@
+//! The open connections of the admin port, and the choice of one to close.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::sync::Mutex;
+
+/// The time that a new connection has for its first request before it may be closed.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
+/// The time that an evicted connection has to finish its request, and then to send the response.
+const REQUEST_GRACE: Duration = Duration::from_secs(60);
+const RESPONSE_GRACE: Duration = Duration::from_secs(5);
+
+/// Dropping it evicts all connections.
+pub(super) struct Connections(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    table: Mutex<Table>,
+    closed: Notify,
+}
+
+#[derive(Default)]
+struct Table {
+    next_number: u64,
+    open: HashMap<u64, Arc<Usage>>,
+}
+
+struct Usage {
+    /// The phase, and when it began.
+    phase: watch::Sender<(Phase, Instant)>,
+    evicted: CancellationToken,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// No request has arrived yet.
+    New,
+    Handling,
+    /// The last response may still be on its way.
+    Idle,
+}
+
+/// One connection's entry, removed on drop.
+pub(super) struct Connection {
+    shared: Arc<Shared>,
+    number: u64,
+    usage: Arc<Usage>,
+}
+
+impl Connections {
+    pub(super) fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    /// Includes evicted connections that have not closed yet.
+    pub(super) fn count(&self) -> usize {
+        self.0.table.lock().open.len()
+    }
+
+    pub(super) fn add(&self) -> Connection {
+        let phase = watch::Sender::new((Phase::New, Instant::now()));
+        let usage = Arc::new(Usage { phase, evicted: CancellationToken::new() });
+        let mut table = self.0.table.lock();
+        let number = table.next_number;
+        table.next_number += 1;
+        table.open.insert(number, Arc::clone(&usage));
+        Connection { shared: Arc::clone(&self.0), number, usage }
+    }
+
+    /// Tells the connection that has been idle the longest to close, or else the one with the
+    /// newest request, which spares long-running ones. Returns whether there was one.
+    pub(super) fn evict_one(&self) -> bool {
+        let table = self.0.table.lock();
+        let now = Instant::now();
+        let candidates = table.open.values().filter(|usage| !usage.evicted.is_cancelled());
+        let ranked = candidates.filter_map(|usage| {
+            let (phase, since) = *usage.phase.borrow();
+            let age = now.saturating_duration_since(since);
+            match phase {
+                Phase::New if age < FIRST_REQUEST_GRACE => None,
+                Phase::New | Phase::Idle => Some(((true, age), usage)),
+                Phase::Handling => Some(((false, Duration::MAX - age), usage)),
+            }
+        });
+        let chosen = ranked.max_by_key(|(rank, _)| *rank);
+        chosen.inspect(|(_, usage)| usage.evicted.cancel()).is_some()
+    }
+
+    /// May also return for a connection that closed earlier.
+    pub(super) async fn one_closed(&self) {
+        self.0.closed.notified().await;
+    }
+}
+
+impl Drop for Connections {
+    fn drop(&mut self) {
+        self.0.table.lock().open.values().for_each(|usage| usage.evicted.cancel());
+    }
+}
+
+impl Connection {
+    /// Marks the connection as busy until `handler` has produced its response.
+    pub(super) fn track<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
+        let usage = Arc::clone(&self.usage);
+        usage.phase.send_replace((Phase::Handling, Instant::now()));
+        async move {
+            let response = handler.await;
+            usage.phase.send_replace((Phase::Idle, Instant::now()));
+            response
+        }
+    }
+
+    pub(super) async fn evicted(&self) {
+        self.usage.evicted.cancelled().await;
+    }
+
+    /// Waits until an evicted connection has had enough time to close by itself.
+    pub(super) async fn grace_expired(&self) {
+        let mut phase = self.usage.phase.subscribe();
+        if phase.borrow().0 == Phase::New {
+            return;
+        }
+        let handled = async { drop(phase.wait_for(|(phase, _)| *phase == Phase::Idle).await) };
+        if timeout(REQUEST_GRACE, handled).await.is_ok() {
+            sleep(RESPONSE_GRACE).await;
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.shared.table.lock().open.remove(&self.number);
+        self.shared.closed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn evicts_idle_connections_first_and_spares_new_ones() {
+        let connections = Connections::new();
+        let long_request = connections.add();
+        let _long = long_request.track(pending::<()>());
+        advance(FIRST_REQUEST_GRACE).await;
+        let silent = connections.add();
+        let used = connections.add();
+        let short_request = connections.add();
+        advance(FIRST_REQUEST_GRACE).await;
+        used.track(ready(())).await;
+        let _short = short_request.track(pending::<()>());
+        let _new = connections.add();
+        for next in [&silent, &used, &short_request, &long_request] {
+            assert!(!next.usage.evicted.is_cancelled());
+            assert!(connections.evict_one());
+            assert!(next.usage.evicted.is_cancelled());
+        }
+        assert!(!connections.evict_one());
+        drop(silent);
+        assert_eq!(connections.count(), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_that_had_a_request_gets_time_to_close() {
+        let connections = Connections::new();
+        let connection = connections.add();
+        let grace = async || {
+            let start = Instant::now();
+            connection.grace_expired().await;
+            start.elapsed()
+        };
+        assert_eq!(grace().await, Duration::ZERO);
+        let request = connection.track(ready(()));
+        assert_eq!(grace().await, REQUEST_GRACE);
+        request.await;
+        assert_eq!(grace().await, RESPONSE_GRACE);
+    }
+}

@@ -1,0 +1,141 @@
+//! The file descriptors that accepted connections may use, shared by all listeners.
+//!
+//! The application derives the shares from the open file limit, and updates them as the store and
+//! the cluster grow. The admin port has a share of its own, so clients cannot lock operators out.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::sync::Mutex;
+
+/// How the descriptors are divided.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Shares {
+    /// Client connections are accepted while they use no more descriptors than this.
+    pub(crate) clients: u64,
+    /// Above this, the newest client connections are closed. At least `clients`.
+    pub(crate) clients_at_most: u64,
+    pub(crate) admin_connections: usize,
+}
+
+impl Default for Shares {
+    /// For listeners that a library user starts, which have only their `max_connections`.
+    fn default() -> Self {
+        Self { clients: u64::MAX, clients_at_most: u64::MAX, admin_connections: 1_024 }
+    }
+}
+
+/// Clones share the same budget.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DescriptorBudget(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    shares: Shares,
+    /// Includes the connections that were told to close and are still open.
+    used: u64,
+    next_number: u64,
+    /// The cost of each connection that was not told to close, oldest first.
+    revocable: BTreeMap<u64, (u64, CancellationToken)>,
+}
+
+/// The descriptors of one connection, returned on drop.
+#[derive(Debug)]
+pub(crate) struct DescriptorPermit {
+    budget: DescriptorBudget,
+    number: u64,
+    cost: u64,
+    revoked: CancellationToken,
+}
+
+impl DescriptorBudget {
+    /// Returns the number of client connections that were told to close.
+    pub(crate) fn set_shares(&self, shares: Shares) -> u64 {
+        let mut state = self.0.lock();
+        state.shares = shares;
+        if state.used <= shares.clients_at_most {
+            return 0;
+        }
+        let mut remaining: u64 = state.revocable.values().map(|(cost, _)| cost).sum();
+        let mut revoked = 0;
+        while remaining > shares.clients_at_most
+            && let Some((_, (cost, token))) = state.revocable.pop_last()
+        {
+            token.cancel();
+            remaining -= cost;
+            revoked += 1;
+        }
+        revoked
+    }
+
+    pub(crate) fn admin_connections(&self) -> usize {
+        self.0.lock().shares.admin_connections
+    }
+
+    /// Takes `cost` descriptors from the clients' share. `None` if it has fewer left.
+    pub(super) fn take(&self, cost: u64) -> Option<DescriptorPermit> {
+        let mut state = self.0.lock();
+        if state.used + cost > state.shares.clients {
+            return None;
+        }
+        let number = state.next_number;
+        let revoked = CancellationToken::new();
+        state.used += cost;
+        state.next_number += 1;
+        state.revocable.insert(number, (cost, revoked.clone()));
+        Some(DescriptorPermit { budget: self.clone(), number, cost, revoked })
+    }
+}
+
+impl DescriptorPermit {
+    /// Is cancelled when the connection must close, because the proxy needs its descriptors.
+    pub(super) fn revoked(&self) -> &CancellationToken {
+        &self.revoked
+    }
+}
+
+impl Drop for DescriptorPermit {
+    fn drop(&mut self) {
+        let mut state = self.budget.0.lock();
+        state.used -= self.cost;
+        state.revocable.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shares(clients: u64, clients_at_most: u64) -> Shares {
+        Shares { clients, clients_at_most, ..Shares::default() }
+    }
+
+    #[test]
+    fn connections_of_any_cost_share_one_budget() {
+        let budget = DescriptorBudget::default();
+        budget.set_shares(shares(4, 4));
+        let first = budget.take(2).unwrap();
+        let _second = budget.take(1).unwrap();
+        assert!(budget.take(2).is_none());
+        let _third = budget.take(1).unwrap();
+        assert!(budget.take(1).is_none());
+        drop(first);
+        assert!(budget.take(2).is_some());
+    }
+
+    #[test]
+    fn a_smaller_share_closes_the_newest_connections_once() {
+        let budget = DescriptorBudget::default();
+        let mut permits: Vec<_> = (0..4).map(|_| budget.take(2).unwrap()).collect();
+        assert_eq!(budget.set_shares(shares(2, 8)), 0);
+        assert_eq!(budget.set_shares(shares(2, 5)), 2);
+        assert_eq!(budget.set_shares(shares(5, 5)), 0);
+        let revoked: Vec<_> = permits.iter().map(|it| it.revoked().is_cancelled()).collect();
+        assert_eq!(revoked, [false, false, true, true]);
+        assert!(budget.take(1).is_none(), "closing connections still have their descriptors");
+        permits.truncate(2);
+        assert!(budget.take(1).is_some());
+    }
+}
