@@ -121,8 +121,9 @@ impl Acl {
     /// Reloads the files whenever they change, and never returns. While a file is invalid, its
     /// previous contents stay in effect.
     pub(crate) async fn watch_files(self) -> anyhow::Result<()> {
+        let mut poll = reload::PollTimer::default();
         loop {
-            reload::wait_for_next_poll().await;
+            poll.wait().await;
             let (rules, own) = (self.rules.clone(), self.account.clone());
             let reload_changed = move || {
                 rules.is_some_and(|rules| rules.reload_if_changed())

@@ -14,6 +14,7 @@ mod journal;
 mod ready_notification;
 mod services;
 mod shutdown;
+mod signals;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -22,7 +23,6 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -33,6 +33,7 @@ use self::descriptor_plan::MAX_CLIENTS;
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
+pub(crate) use self::signals::Signals;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
 use crate::config::{OnStoreFailure, Settings};
@@ -67,28 +68,29 @@ const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts to count the pending messages.
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. Also accepts a
-/// [`Config`](crate::config::Config).
+/// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. SIGHUP reloads its
+/// files. Also accepts a [`Config`](crate::config::Config).
 pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
+    run_until(Signals::listen()?, settings, clock).await
+}
+
+/// Like [`run`], for a caller that already handles the signals.
+pub(crate) async fn run_until(
+    mut signals: Signals,
+    settings: impl Into<Settings>,
+    clock: Arc<dyn Clock>,
+) -> anyhow::Result<()> {
     let mut app = App::start(settings, clock).await?;
-    let mut stop_signal = async move || {
-        tokio::select! {
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
-        }
-    };
     let outcome = tokio::select! {
         ready = app.ready() => match ready.and_then(|()| ready_notification::ready(&app)) {
             Ok(()) => tokio::select! {
-                signal = stop_signal() => Ok(signal),
+                signal = signals.stop_requested() => Ok(signal),
                 failure = app.failed() => Err(failure),
             },
             // Do not return early: clients that waited for recovery still need a response.
             Err(failure) => Err(failure),
         },
-        signal = stop_signal() => Ok(signal),
+        signal = signals.stop_requested() => Ok(signal),
     };
     ready_notification::stopping();
     match &outcome {

@@ -80,8 +80,9 @@ impl Tokens {
 
     /// Reloads the file when it changes. While it is invalid, the previous tokens stay in effect.
     pub(crate) async fn watch(&self) {
+        let mut poll = reload::PollTimer::default();
         loop {
-            reload::wait_for_next_poll().await;
+            poll.wait().await;
             let entries = Arc::clone(&self.entries);
             // Fails only while the runtime shuts down.
             drop(tokio::task::spawn_blocking(move || entries.reload_if_changed()).await);

@@ -34,10 +34,11 @@ pub fn main() -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     let result = match action {
-        Action::Serve(settings) => {
+        Action::Serve(settings) => run(async {
+            let signals = app::Signals::listen()?;
             log_effective_config(&settings);
-            run(app::run(*settings, Arc::new(SystemClock::new())))
-        }
+            app::run_until(signals, *settings, Arc::new(SystemClock::new())).await
+        }),
         Action::Inspect(dir) => inspect::inspect(&dir),
         Action::Verify(dir) => inspect::verify(&dir),
         Action::Admin(proxy, command) => run_to_code(admin::run(&proxy, &command)),

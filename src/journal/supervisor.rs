@@ -17,7 +17,7 @@ use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::store::Lsn;
-use crate::util::reload::wait_for_next_poll;
+use crate::util::reload::PollTimer;
 
 const TICK: Duration = Duration::from_millis(25);
 const METRICS_INTERVAL: Duration = Duration::from_millis(250);
@@ -135,6 +135,7 @@ async fn sample(journal: Arc<Journal>) {
 }
 
 async fn watch_files(journal: Arc<Journal>) {
+    let mut poll = PollTimer::default();
     loop {
         let journal = Arc::clone(&journal);
         let check = move || {
@@ -145,6 +146,6 @@ async fn watch_files(journal: Arc<Journal>) {
         };
         // Cancellation during runtime shutdown is harmless.
         drop(spawn_blocking(check).await);
-        wait_for_next_poll().await;
+        poll.wait().await;
     }
 }

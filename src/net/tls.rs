@@ -91,6 +91,7 @@ impl Tls {
     /// expiry warnings at startup, after a reload and once a day.
     pub(crate) async fn watch_files(self, metrics: Metrics) -> anyhow::Result<()> {
         let mut last_warned: Option<Instant> = None;
+        let mut poll = reload::PollTimer::default();
         loop {
             let (tls, is_warning_due) = (
                 self.clone(),
@@ -110,7 +111,7 @@ impl Tls {
             if spawn_blocking(check).await.unwrap_or_default() {
                 last_warned = Some(Instant::now());
             }
-            reload::wait_for_next_poll().await;
+            poll.wait().await;
         }
     }
 

@@ -6,10 +6,11 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Invalid;
@@ -41,9 +42,28 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
     }
 }
 
-/// Sleeps until the next check for changed files.
-pub(crate) async fn wait_for_next_poll() {
-    tokio::time::sleep(POLL_INTERVAL).await;
+/// Counts the requests to check the files at once. Like a signal, they concern the whole process.
+static POLL_REQUESTS: LazyLock<watch::Sender<u64>> = LazyLock::new(watch::Sender::default);
+
+/// Makes every [`PollTimer`] expire.
+pub(crate) fn request_poll() {
+    POLL_REQUESTS.send_modify(|count| *count += 1);
+}
+
+/// Paces the checks for changed files. It misses no request, even one from before its creation.
+#[derive(Default)]
+pub(crate) struct PollTimer {
+    requests_seen: u64,
+}
+
+impl PollTimer {
+    /// Waits until the next check is due or requested.
+    pub(crate) async fn wait(&mut self) {
+        let mut requests = POLL_REQUESTS.subscribe();
+        let requested = requests.wait_for(|count| *count > self.requests_seen);
+        drop(tokio::time::timeout(POLL_INTERVAL, requested).await);
+        self.requests_seen = *requests.borrow();
+    }
 }
 
 /// A value loaded from files and reloaded when they change.
@@ -59,8 +79,10 @@ pub(crate) struct Reloadable<T> {
 /// The state of the files at the last load.
 struct FileStates {
     files: Vec<Option<Fingerprint>>,
-    /// Loading them failed. The cause may be transient, so it is retried, but logged only once.
+    /// Loading them failed. The cause may be transient, so it is retried, but logged again only
+    /// after a request to reload.
     failed: bool,
+    poll_requests: u64,
 }
 
 #[derive(PartialEq, Eq)]
@@ -106,6 +128,7 @@ impl<T> Reloadable<T> {
         if !changed && !last_load.failed {
             return false;
         }
+        let is_requested = last_load.poll_requests != now.poll_requests;
         *last_load = now;
         match (self.loader)() {
             Ok(value) => {
@@ -114,7 +137,7 @@ impl<T> Reloadable<T> {
                 true
             }
             Err(why) => {
-                if changed {
+                if changed || is_requested {
                     tracing::error!(flag = self.flag, %why, "reload failed; keeping the previous configuration");
                 }
                 last_load.failed = true;
@@ -126,7 +149,9 @@ impl<T> Reloadable<T> {
 
 impl FileStates {
     fn of(paths: &[PathBuf]) -> Self {
-        Self { files: paths.iter().map(|path| Fingerprint::of(path)).collect(), failed: false }
+        let poll_requests = *POLL_REQUESTS.borrow();
+        let files = paths.iter().map(|path| Fingerprint::of(path)).collect();
+        Self { files, failed: false, poll_requests }
     }
 }
 

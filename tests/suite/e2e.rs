@@ -34,6 +34,7 @@ mod relayed;
 mod renamed_brokers;
 mod retried_sends;
 mod rollout;
+mod sighup;
 mod time;
 pub(crate) mod timer_api;
 mod tls;

@@ -30,7 +30,7 @@ const MAX_DELAY_RANGE: (&str, &str) = ("1s", "3660d");
 ///
 /// When it accepts delayed messages, the proxy prints `ready namesrv=IP:PORT admin=IP:PORT` as the
 /// first line on stdout. Logs go to stderr; RUST_LOG sets the level (default: info). SIGTERM or
-/// SIGINT starts a graceful shutdown.
+/// SIGINT starts a graceful shutdown. SIGHUP reloads certificates, tokens, ACL files and secrets.
 ///
 /// Every flag has an environment variable; the flag takes precedence. Durations use the units ms,
 /// s, m, h and d, as in 1h30m. Sizes use B, KiB, MiB, GiB, TiB, KB, MB, GB and TB.
