@@ -13,6 +13,7 @@ mod disk_monitor;
 mod journal;
 mod ready_notification;
 mod services;
+mod sessions;
 mod shutdown;
 mod signals;
 
@@ -49,13 +50,13 @@ use crate::namesrv::routes::{LastRoutes, RouteSettings};
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::remoting::frame;
 use crate::session;
-use crate::session::local_requests::{self, LocalRequests};
+use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
+use crate::transfer::Evacuator;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::order::{self, OrderSettings, OrderTopics};
 use crate::upstream::pool::{Pool, PoolSettings};
 use crate::util::budget::Budget;
 
@@ -120,6 +121,7 @@ pub struct App {
     lame_duck: Duration,
     grace: Duration,
     sessions: Arc<session::SessionShared>,
+    requests: Arc<LocalRequests>,
     /// Tasks that must finish before the store is closed: the name server facade and dispatch.
     drain_tasks: JoinSet<anyhow::Result<()>>,
     /// Background tasks, aborted at the end of the shutdown.
@@ -180,13 +182,12 @@ impl App {
             SharedServices::open(&settings, &store, attempts, &credentials, &clock, &metrics)?;
         let options = credentials.broker_options();
         let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
-        let dir = &config.data_dir;
         let brokers = BrokerRegistry::new(
             nameservers.clone(),
             cluster.clone(),
             broker_pool.clone(),
             disk,
-            dir,
+            &config.data_dir,
         )?;
         let mut context = AppContext {
             clock,
@@ -206,10 +207,7 @@ impl App {
         };
         context.start_journal(journal, &mut tasks)?;
         let config = &context.settings.config;
-        let settings = OrderSettings::in_dir(&config.data_dir);
-        let (ordered, order_refresh) =
-            order::try_watch(disk.clone(), context.nameservers.clone(), settings)?;
-        let sessions = context.build_sessions(&store, ordered);
+        let (sessions, requests) = context.build_sessions(&store, &mut tasks)?;
         let mut app = Self {
             namesrv: listen,
             admin: admin.local_addr()?,
@@ -225,16 +223,29 @@ impl App {
             lame_duck: config.lame_duck,
             grace: config.grace,
             sessions,
+            requests,
             drain_tasks: JoinSet::new(),
             tasks,
         };
-        app.tasks.spawn(DescriptorMonitor::start(&context, Arc::clone(&app.sessions)).await.run());
-        let gate = app.spawn_admin(admin, &context, evacuator)?;
-        app.spawn_reloaders(&context);
-        app.tasks.spawn(order_refresh.map(Ok));
-        app.spawn_network(namesrv, due, gate, &context).await?;
-        app.readiness.set(Latch::Ports);
+        app.serve((namesrv, admin), due, evacuator, &context).await?;
         Ok(app)
+    }
+
+    async fn serve(
+        &mut self,
+        (namesrv, admin): (TcpListener, TcpListener),
+        due: mpsc::UnboundedReceiver<Notice>,
+        evacuator: Evacuator,
+        context: &AppContext,
+    ) -> anyhow::Result<()> {
+        let descriptors = DescriptorMonitor::start(context, Arc::clone(&self.sessions)).await;
+        self.tasks.spawn(descriptors.run());
+        self.tasks.spawn(Arc::clone(&self.requests).save_commits());
+        let gate = self.spawn_admin(admin, context, evacuator)?;
+        self.spawn_reloaders(context);
+        self.spawn_network(namesrv, due, gate, context).await?;
+        self.readiness.set(Latch::Ports);
+        Ok(())
     }
 
     /// Waits until the store has recovered and can accept delayed messages.
@@ -426,44 +437,6 @@ impl App {
             drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
             dispatcher.run().await.context("dispatch failed")
         });
-    }
-}
-
-impl AppContext {
-    fn build_sessions(
-        &self,
-        store: &Store,
-        ordered: watch::Receiver<Arc<OrderTopics>>,
-    ) -> Arc<session::SessionShared> {
-        let parts = session::SessionParts {
-            clock: Arc::clone(&self.clock),
-            policy: self.settings.config.policy.clone(),
-            ordered,
-            bound: self.cluster.bound(),
-            holder: Arc::new(store.clone()),
-            budget: self.budget.clone(),
-            metrics: self.metrics.clone(),
-            stopping: self.stopping.clone(),
-            // The descriptor budget sets the limit, which depends on the number of brokers.
-            max_connections: usize::MAX,
-        };
-        let requests = LocalRequests::new(local_requests::LocalRequestParts {
-            store: store.clone(),
-            clock: Arc::clone(&self.clock),
-            policy: parts.policy.clone(),
-            order_topics: parts.ordered.clone(),
-            bound: parts.bound.clone(),
-            cluster: self.cluster.clone(),
-            pool: self.broker_pool.clone(),
-            journal: self.journal.clone(),
-            budget: self.budget.clone(),
-            metrics: self.metrics.clone(),
-            stopping: self.stopping.clone(),
-            timers: Arc::clone(&self.services.timers),
-            peers: Arc::clone(&self.services.peers),
-            broker_names: self.services.overrides.clone(),
-        });
-        session::SessionShared::with_extras(parts, self.session_extras(requests))
     }
 }
 

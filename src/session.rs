@@ -41,6 +41,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::compat::{Door, Parts, Shared};
 use crate::acl::Acl;
+use crate::admission::Admission;
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
@@ -145,7 +146,7 @@ pub struct SessionShared {
 #[derive(Default)]
 pub(crate) struct SessionExtras {
     pub(crate) brokers: Option<Arc<BrokerRegistry>>,
-    pub(crate) requests: Option<LocalRequests>,
+    pub(crate) requests: Option<Arc<LocalRequests>>,
     pub(crate) tls: Tls,
     pub(crate) acl: Acl,
     pub(crate) adoption: Adoption,
@@ -199,7 +200,7 @@ impl SessionShared {
         );
         Arc::new(Self {
             brokers,
-            requests: requests.map(Arc::new),
+            requests,
             clock: parts.clock,
             policy: parts.policy,
             order_topics: parts.ordered,
@@ -226,6 +227,18 @@ impl SessionShared {
     /// The names of the brokers that refuse connections, so that producers cannot send to them.
     pub(crate) fn closed_brokers(&self) -> watch::Receiver<BTreeSet<String>> {
         self.closed_brokers.subscribe()
+    }
+
+    /// The admission pipeline for the requests of `client` to `broker`.
+    pub(crate) fn admission(&self, broker: BrokerId, client: String) -> Admission {
+        Admission {
+            acl: self.acl.clone(),
+            adoption: Arc::clone(&self.adoption),
+            uses_broker_levels: self.uses_broker_levels,
+            state: self.brokers.as_ref().map(|brokers| brokers.get(&broker)),
+            broker,
+            client,
+        }
     }
 
     /// The number of broker ports that are served, including VIP ports.

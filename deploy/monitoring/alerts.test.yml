@@ -115,8 +115,8 @@ tests:
             exp_annotations:
               summary: "a: transaction commits have not completed (3)"
               description: >-
-                Fix the cause given in the log; the commits are retried automatically. Avoid a
-                restart, which discards the retries. See docs/guide/troubleshooting.md.
+                Fix the cause given in the log; the commits are retried automatically, also after
+                a restart on the same data directory. See docs/guide/troubleshooting.md.
       - alertname: TimerProxyKeyIndexFailed
         eval_time: 6m
         exp_alerts:

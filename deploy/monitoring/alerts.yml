@@ -74,8 +74,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: transaction commits have not completed ({{ $value }})"
           description: >-
-            Fix the cause given in the log; the commits are retried automatically. Avoid a
-            restart, which discards the retries. See docs/guide/troubleshooting.md.
+            Fix the cause given in the log; the commits are retried automatically, also after
+            a restart on the same data directory. See docs/guide/troubleshooting.md.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy_handoff_in_doubt > 0
         for: 1m

@@ -45,7 +45,7 @@ impl AppCredentials {
 }
 
 impl AppContext {
-    pub(super) fn session_extras(&self, requests: LocalRequests) -> session::SessionExtras {
+    pub(super) fn session_extras(&self, requests: Arc<LocalRequests>) -> session::SessionExtras {
         session::SessionExtras {
             brokers: Some(Arc::clone(&self.brokers)),
             requests: Some(requests),

@@ -36,6 +36,7 @@ impl App {
         }
         self.stop.enter(Stage::Cut);
         self.drain().await;
+        let open_commits = self.requests.suspend_commits().await;
         if let Some(attempts) = &self.final_steps.attempts {
             attempts.close().await;
         }
@@ -46,9 +47,8 @@ impl App {
         self.store.close().await;
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
-        if let Some(peers) =
-            self.final_steps.peers.filter(|_| is_intact && self.store.is_known_empty())
-        {
+        let is_empty = is_intact && self.store.is_known_empty() && open_commits == 0;
+        if let Some(peers) = self.final_steps.peers.filter(|_| is_empty) {
             peers.leave().await;
         }
     }

@@ -17,7 +17,6 @@ use super::context::RequestContext;
 use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
 use super::response_queue::ResponseQueue;
-use crate::admission::Admission;
 use crate::clock::EpochMs;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
@@ -81,14 +80,7 @@ impl Session {
         local: IpAddr,
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
-        let admission = Arc::new(Admission {
-            acl: shared.acl.clone(),
-            adoption: Arc::clone(&shared.adoption),
-            uses_broker_levels: shared.uses_broker_levels,
-            broker: port.broker.clone(),
-            state: shared.brokers.as_ref().map(|brokers| brokers.get(&port.broker)),
-            client: client.clone(),
-        });
+        let admission = Arc::new(shared.admission(port.broker.clone(), client.clone()));
         let context = Arc::new(RequestContext {
             shared: Arc::clone(&shared),
             port: Arc::clone(&port),

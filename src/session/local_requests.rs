@@ -16,6 +16,7 @@ pub(crate) mod recall;
 pub(crate) mod relayed_half_cache;
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,10 +131,10 @@ pub(crate) struct RequestOrigin {
 // === impl LocalRequests ===
 
 impl LocalRequests {
-    pub(crate) fn new(parts: LocalRequestParts) -> Self {
+    pub(crate) fn new(parts: LocalRequestParts, data_dir: &Path) -> Self {
         Self {
             relayed_halves: RelayedHalfCache::default(),
-            commits: Commits::new(&parts.metrics),
+            commits: Commits::new(parts.store.disk().clone(), data_dir, &parts.metrics),
             parts,
             lookup_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_LOOKUPS)),
             log: LogLimiter::default(),

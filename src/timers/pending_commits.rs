@@ -2,12 +2,12 @@
 //! cancel can overtake one; the cancel must then wait instead of reporting "not found".
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use lru::LruCache;
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::sync::{Mutex, MutexGuard};
 
@@ -19,10 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(crate) struct PendingCommits {
     state: Mutex<State>,
-    hasher: RandomState,
 }
 
-/// All keys are hashed.
+/// All keys are hashed. The hashes are saved with open commits, so the function must not change.
 struct State {
     /// The keys of recent half messages, by unique key.
     half_messages: LruCache<u64, Arc<[u64]>>,
@@ -45,10 +44,10 @@ impl PendingCommits {
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
     pub(crate) fn record_half_message(&self, unique_key: &[u8], keys: &[u8]) {
         let all_keys = keys.split(|byte| *byte == b' ').chain([unique_key]);
-        let keys: Arc<[_]> = all_keys.map(|it| self.hasher.hash_one(it)).collect();
+        let keys: Arc<[_]> = all_keys.map(xxh3_64).collect();
         let mut state = self.lock();
         state.key_count += keys.len();
-        let replaced = state.half_messages.put(self.hasher.hash_one(unique_key), keys);
+        let replaced = state.half_messages.put(xxh3_64(unique_key), keys);
         state.key_count -= replaced.map_or(0, |keys| keys.len());
         while let Some(oldest) = state.half_messages.peek_lru().map(|(_, keys)| keys.len())
             && state.key_count - oldest >= MAX_KEYS
@@ -59,9 +58,18 @@ impl PendingCommits {
     }
 
     pub(crate) fn begin(self: &Arc<Self>, unique_key: &[u8]) -> PendingCommit {
-        let hash = self.hasher.hash_one(unique_key);
+        let hash = xxh3_64(unique_key);
+        let keys = self.lock().half_messages.peek(&hash).cloned();
+        self.register(keys.unwrap_or_else(|| [hash].into()))
+    }
+
+    /// Like [`Self::begin`], with the [`PendingCommit::key_hashes`] of an earlier run.
+    pub(crate) fn resume(self: &Arc<Self>, key_hashes: &[u64]) -> PendingCommit {
+        self.register(key_hashes.into())
+    }
+
+    fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
         let mut state = self.lock();
-        let keys = state.half_messages.peek(&hash).cloned().unwrap_or_else(|| [hash].into());
         keys.iter().for_each(|key| *state.pending.entry(*key).or_default() += 1);
         PendingCommit(Arc::clone(self), keys)
     }
@@ -74,7 +82,7 @@ impl PendingCommits {
         let (deadline, mut open): (_, Vec<_>) =
             (Instant::now() + COMMIT_TIMEOUT, (0..keys.len()).collect());
         loop {
-            open.retain(|at| self.lock().pending.contains_key(&self.hasher.hash_one(keys[*at])));
+            open.retain(|at| self.lock().pending.contains_key(&xxh3_64(keys[*at])));
             if open.is_empty() || Instant::now() >= deadline {
                 return open;
             }
@@ -84,6 +92,13 @@ impl PendingCommits {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+}
+
+impl PendingCommit {
+    /// The hash of the unique key is the last.
+    pub(crate) fn key_hashes(&self) -> &[u64] {
+        &self.1
     }
 }
 

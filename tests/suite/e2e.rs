@@ -22,6 +22,7 @@ mod header_encodings;
 mod health_metrics;
 mod listeners;
 mod malformed_input;
+mod open_commits;
 mod ordered;
 mod other_broker_names;
 pub(crate) mod outage;

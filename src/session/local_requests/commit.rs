@@ -8,31 +8,39 @@
 //! ```
 //!
 //! A commit is never forwarded on a guess. If a step fails, the commit stays open and is retried
-//! here, because brokers stop checking back after about 15 minutes.
+//! here, also after a restart, because brokers stop checking back after about 15 minutes.
 
+mod commit_file;
 mod end_half;
 mod fetch_half;
 mod locks;
 mod pending_retries;
+mod retry;
+mod saved_commit;
 mod withdrawn;
 
 use std::borrow::Cow;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashSet;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
+use self::commit_file::CommitFile;
 use self::end_half::{forward, roll_back};
 use self::fetch_half::{broker_would_commit, fetch_half};
 use self::locks::TransactionLocks;
-use self::pending_retries::{OpenCommit, OpenCommits};
+use self::pending_retries::OpenCommits;
+use self::saved_commit::Progress;
 use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
+use crate::disk::Disk;
 use crate::intercept::delay::has_level;
 use crate::intercept::half_message::{
     CommittedMessage, committed_message, destination, has_delay_property,
@@ -46,11 +54,8 @@ use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::remoting::stored;
-use crate::shutdown::Stage;
 use crate::store::{Found, Held, HistoryQuery, Hold, LookupError, Lsn, Outcome};
 use crate::timers::PendingCommit;
-use crate::util::backoff::Backoff;
 
 /// Values of `commitOrRollback`.
 const COMMIT: u64 = 8;
@@ -58,15 +63,8 @@ const ROLLBACK: u64 = 12;
 /// How long an attempt waits for the store to recover and open its key index.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_IN_FLIGHT: usize = 20_000;
-/// A larger request is not kept for retries. Clients send about 300 bytes.
-const MAX_RETRIED_BYTES: usize = 4_096;
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
-/// The response timeout of a retry, which no client waits for.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long, a commit is held even if the journal cannot be written.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The default `fileReservedTime`, after which a broker has deleted the half message.
-const RETRY_PERIOD: Duration = Duration::from_secs(72 * 3_600);
 
 /// A broker's name and the `msgId` of a transaction.
 type TransactionKey = (String, Bytes);
@@ -75,16 +73,21 @@ type TransactionKey = (String, Bytes);
 pub(super) struct Commits {
     locks: TransactionLocks,
     open: Arc<OpenCommits>,
+    file: CommitFile,
+    retries: TaskTracker,
     /// Marks of records that were written but whose sync is not confirmed.
     unconfirmed: DashSet<String>,
     in_flight: Semaphore,
 }
 
 impl Commits {
-    pub(super) fn new(metrics: &Metrics) -> Self {
+    pub(super) fn new(disk: Disk, data_dir: &Path, metrics: &Metrics) -> Self {
+        let open = Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone()));
         Self {
             locks: TransactionLocks::default(),
-            open: Arc::new(OpenCommits::new(metrics.transactions_open_commits.clone())),
+            file: CommitFile::new(disk, data_dir, Arc::clone(&open)),
+            open,
+            retries: TaskTracker::new(),
             unconfirmed: DashSet::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         }
@@ -112,12 +115,41 @@ struct Commit {
     request: Command,
     admission: Arc<Admission>,
     key: TransactionKey,
+    /// Stays true if the proxy restarts in observe mode, so that the message is not early.
+    is_delayed: bool,
     /// The message is on disk; only the rollback remains.
     is_held: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
     /// When the first attempt failed.
     open_since: Option<Instant>,
+    /// An earlier run received it, and may have completed it just before a crash.
+    is_resumed: bool,
+}
+
+impl Commit {
+    fn new(request: Command, admission: Arc<Admission>, key: TransactionKey) -> Self {
+        Self {
+            request,
+            admission,
+            key,
+            is_delayed: false,
+            is_held: false,
+            unreplicated: None,
+            open_since: None,
+            is_resumed: false,
+        }
+    }
+
+    fn progress(&self) -> Progress {
+        if self.is_held && self.unreplicated.is_none() {
+            Progress::Held
+        } else if self.is_delayed {
+            Progress::Delayed
+        } else {
+            Progress::Received
+        }
+    }
 }
 
 /// Where a committed message is held.
@@ -144,6 +176,7 @@ impl LocalRequests {
 
     pub(crate) fn note_delayed_half(&self, send: &Command) {
         let Some(send) = Send::of(&send.header) else { return };
+        self.commits.open.expect_commits();
         let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
         self.parts
             .timers
@@ -162,20 +195,15 @@ impl LocalRequests {
         origin: &RequestOrigin,
         pending: PendingCommit,
     ) -> Command {
-        let Ok(_permit) = self.commits.in_flight.try_acquire() else {
-            return request.reply(SYSTEM_BUSY, Some("too many commits are in flight"));
-        };
         let admission = Arc::clone(&origin.admission);
         let key = key_of(request, &admission.broker.name);
-        let _lock = self.commits.locks.acquire(key.clone()).await;
-        let mut commit = Commit {
-            request: request.clone(),
-            admission,
-            key,
-            is_held: false,
-            unreplicated: None,
-            open_since: None,
+        let Ok(_permit) = self.commits.in_flight.try_acquire() else {
+            let cause = "too many commits are in flight";
+            self.log_abandoned(&key, cause);
+            return request.reply(SYSTEM_BUSY, Some(cause));
         };
+        let _lock = self.commits.locks.acquire(key.clone()).await;
+        let mut commit = Commit::new(request.clone(), admission, key);
         match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
@@ -186,7 +214,6 @@ impl LocalRequests {
             Err(CommitError::Retry(cause)) => {
                 self.log_incomplete(&commit, &cause);
                 let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
-                let pending = (!commit.is_held).then_some(pending);
                 self.retry_in_background(commit, pending);
                 request.reply(
                     code,
@@ -196,66 +223,15 @@ impl LocalRequests {
         }
     }
 
-    /// Spawns a retry task. If the request is too large, or too many commits are open, it is left
-    /// to the broker's check-back.
-    fn retry_in_background(self: &Arc<Self>, mut commit: Commit, pending: Option<PendingCommit>) {
-        // Copies, so that the frame's memory is released.
-        let (header, body) = (stored::encode(&commit.request.header), &commit.request.body);
-        if header.len() + body.len() <= MAX_RETRIED_BYTES
-            && let Ok(header) = stored::decode(&header)
-            && let Some(open) = self.commits.open.insert(&commit.key, &commit.request, pending)
-        {
-            commit.request = Command { header, body: body.to_vec().into(), ..commit.request };
-            let (requests, mut stopping) = (Arc::clone(self), self.parts.stopping.clone());
-            tokio::spawn(async move {
-                tokio::select! {
-                    () = requests.retry(commit, open) => {}
-                    () = stopping.reached(Stage::Draining) => {}
-                }
-            });
-        }
-    }
-
-    async fn retry(&self, mut commit: Commit, mut open: OpenCommit) {
-        let (mut backoff, started) = (RETRY_BACKOFF, Instant::now());
-        commit.open_since = Some(started);
-        let cause = loop {
-            sleep(backoff.next()).await;
-            self.follow_rename(&mut commit, &mut open);
-            let _lock = self.commits.locks.acquire(commit.key.clone()).await;
-            if open.is_resolved() {
-                return;
-            }
-            let result = match self.parts.cluster.master(&commit.key.0) {
-                Some(address) => self.attempt(&mut commit, &address, RETRY_TIMEOUT).await,
-                None => Err(CommitError::retry("the broker has no master")),
-            };
-            match result {
-                Ok(()) => return,
-                Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
-                    if commit.is_held {
-                        open.mark_held();
-                    }
-                    self.log_incomplete(&commit, &cause)
-                }
-                Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
-                    break cause;
-                }
-            }
-        };
-        if !commit.is_held {
-            let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
-            tracing::error!(broker, %msg_id, cause, "stopped retrying a commit; it now depends on the broker's check-back");
-        }
-    }
-
-    /// A broker that has returned under a new name still has the half message.
-    fn follow_rename(&self, commit: &mut Commit, open: &mut OpenCommit) {
-        if self.parts.cluster.master(&commit.key.0).is_none()
-            && let Some(current) = self.parts.broker_names.current_name(&commit.key.0)
-        {
-            commit.key.0 = current;
-            open.move_to(&commit.key);
+    fn log_abandoned(&self, (broker, msg_id): &TransactionKey, cause: &str) {
+        if let Some(unlogged) = self.log.may_log("abandoned", self.parts.clock.monotonic()) {
+            tracing::error!(
+                broker,
+                msg_id = %msg_id.escape_ascii(),
+                cause,
+                unlogged,
+                "cannot retry a commit; it now depends on the broker's check-back"
+            );
         }
     }
 
@@ -274,25 +250,30 @@ impl LocalRequests {
         address: &str,
         timeout: Duration,
     ) -> Result<(), CommitError> {
-        let Commit { request, admission, key, is_held, unreplicated, open_since } = commit;
         let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
+        let request = &commit.request;
+        let admission = &commit.admission;
+        let key = &commit.key;
         let grant = admission.read_grant(request);
         let half = fetch_half(&client, request, grant, timeout).await?;
         let is_delayed = broker_would_commit(&half, request)
-            && admission.scope(real_topic(&half)) == HoldScope::Held
+            && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
-        if is_delayed && !*is_held && ext_number(request, "commitOrRollback") == Some(COMMIT) {
+        commit.is_delayed = is_delayed;
+        if is_delayed && !commit.is_held && ext_number(request, "commitOrRollback") == Some(COMMIT)
+        {
+            self.commits.open.expect_commits();
             // A check-back under the new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
-            let holding = self.hold_once(&half, marks, request, admission, *open_since).await?;
-            *is_held = holding.is_some();
+            let holding = self.hold_once(&half, marks, commit).await?;
+            commit.is_held = holding.is_some();
             if let Some(Holding::Here(record)) = holding {
-                *unreplicated = record;
+                commit.unreplicated = record;
             }
         }
-        if *is_held {
-            self.await_journal(unreplicated).await?;
+        if commit.is_held {
+            self.await_journal(&mut commit.unreplicated).await?;
             roll_back(&client, request, grant, timeout).await?;
         } else {
             forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
@@ -335,10 +316,9 @@ impl LocalRequests {
         &self,
         half: &BrokerMessage,
         marks: TransactionMarks,
-        request: &Command,
-        admission: &Admission,
-        open_since: Option<Instant>,
+        commit: &Commit,
     ) -> Result<Option<Holding>, CommitError> {
+        let Commit { request, admission, open_since, .. } = commit;
         let admitted = match admission.admit(request, AdmissionAction::Commit).await {
             Err(rejection) if rejection.is_denial() => {
                 return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
@@ -366,7 +346,9 @@ impl LocalRequests {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
-        if is_check_back(request) && self.was_withdrawn(half, &marks).await? {
+        if (is_check_back(request) || commit.is_resumed)
+            && self.was_withdrawn(half, &admission.broker.name).await?
+        {
             return Ok(Some(Holding::Here(None)));
         }
         if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {

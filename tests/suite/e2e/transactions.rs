@@ -16,7 +16,7 @@ use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 pub(super) type HalfMessages = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
 pub(super) const COMMIT: &str = "8";
-const ROLLBACK: &str = "12";
+pub(super) const ROLLBACK: &str = "12";
 /// When every half message was born and stored.
 const BORN_MS: i64 = 1_700_000_000_000;
 const HOUR: i64 = 3_600_000;
@@ -26,7 +26,7 @@ fn log_offset(number: usize) -> u64 {
 }
 
 /// Encodes a half message in the broker's stored message format.
-fn encode_half(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
+pub(super) fn encode_half(number: usize, (properties, body): &(String, Vec<u8>)) -> Vec<u8> {
     let topic = b"RMQ_SYS_TRANS_HALF_TOPIC";
     let host = [&[127, 0, 0, 1][..], &10_911_u32.to_be_bytes()].concat();
     let int = |number: i32| number.to_be_bytes().to_vec();

@@ -3,10 +3,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use super::saved_commit::{Progress, SavedCommit};
 use super::{TransactionKey, is_check_back};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
@@ -14,16 +16,31 @@ use crate::sync::{Mutex, MutexGuard};
 use crate::timers::PendingCommit;
 
 const MAX_OPEN_COMMITS: usize = 100_000;
+/// Keeps the file below the size limit of state files.
+const MAX_SAVED_BYTES: usize = 128 << 20;
+/// The least that a commit counts against that limit, so that it also limits their number.
+const MIN_COST_BYTES: usize = MAX_SAVED_BYTES / MAX_OPEN_COMMITS;
 
 /// The half message's offset; `None` for a check-back response, which may mean any earlier offset.
 /// Each retry is identified by its own allocation.
 type RetryToken = Arc<Option<u64>>;
 
-/// Cancels of the message wait until it is held.
-type Retry = (RetryToken, Option<PendingCommit>);
+struct Retry {
+    token: RetryToken,
+    saved: Arc<SavedCommit>,
+    /// Cancels of the message wait until it is held.
+    pending: Option<PendingCommit>,
+}
+
+type Entries = HashMap<TransactionKey, Vec<Retry>>;
 
 pub(super) struct OpenCommits {
-    entries: Mutex<HashMap<TransactionKey, Vec<Retry>>>,
+    entries: Mutex<Entries>,
+    /// Changes with `entries`, under their lock.
+    version: AtomicU64,
+    changed: Notify,
+    is_expected: AtomicBool,
+    /// In bytes.
     capacity: Arc<Semaphore>,
     gauge: Gauge,
 }
@@ -33,6 +50,7 @@ pub(super) struct OpenCommit {
     registry: Arc<OpenCommits>,
     key: TransactionKey,
     entry: RetryToken,
+    is_suspended: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -40,7 +58,10 @@ impl OpenCommits {
     pub(super) fn new(gauge: Gauge) -> Self {
         Self {
             entries: Mutex::default(),
-            capacity: Arc::new(Semaphore::new(MAX_OPEN_COMMITS)),
+            version: AtomicU64::new(0),
+            changed: Notify::new(),
+            is_expected: AtomicBool::new(false),
+            capacity: Arc::new(Semaphore::new(MAX_SAVED_BYTES)),
             gauge,
         }
     }
@@ -50,20 +71,56 @@ impl OpenCommits {
         self: &Arc<Self>,
         key: &TransactionKey,
         request: &Command,
+        saved: SavedCommit,
         pending: Option<PendingCommit>,
     ) -> Option<OpenCommit> {
-        let _permit = Arc::clone(&self.capacity).try_acquire_owned().ok()?;
+        let cost = u32::try_from(saved.saved_len().max(MIN_COST_BYTES)).ok()?;
+        let _permit = Arc::clone(&self.capacity).try_acquire_many_owned(cost).ok()?;
         let entry = Arc::new(offset_of(request));
-        self.push(key, (Arc::clone(&entry), pending));
-        Some(OpenCommit { registry: Arc::clone(self), key: key.clone(), entry, _permit })
+        let retry = Retry { token: Arc::clone(&entry), saved: Arc::new(saved), pending };
+        self.push(&mut self.lock(), key, retry);
+        let registry = Arc::clone(self);
+        Some(OpenCommit { registry, key: key.clone(), entry, is_suspended: false, _permit })
     }
 
-    fn push(&self, key: &TransactionKey, retry: Retry) {
+    fn push(&self, all: &mut Entries, key: &TransactionKey, retry: Retry) {
         let first = || {
             self.gauge.inc();
             Vec::new()
         };
-        self.lock().entry(key.clone()).or_insert_with(first).push(retry);
+        all.entry(key.clone()).or_insert_with(first).push(retry);
+        self.record_change();
+    }
+
+    /// Reports that this proxy handles delayed transactions. The first call counts as a change.
+    pub(super) fn expect_commits(&self) {
+        if !self.is_expected.swap(true, Ordering::Relaxed) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Waits for a change since the last call. Only one task may wait.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Relaxed)
+    }
+
+    /// The version and its commits.
+    pub(super) fn snapshot(&self) -> (u64, Vec<Arc<SavedCommit>>) {
+        let all = self.lock();
+        (self.version(), all.values().flatten().map(|retry| Arc::clone(&retry.saved)).collect())
+    }
+
+    pub(super) fn keys(&self) -> Vec<TransactionKey> {
+        self.lock().keys().cloned().collect()
+    }
+
+    fn record_change(&self) {
+        self.version.fetch_add(1, Ordering::Relaxed);
+        self.changed.notify_one();
     }
 
     pub(super) fn contains(&self, key: &TransactionKey) -> bool {
@@ -73,40 +130,65 @@ impl OpenCommits {
     /// Stops the retries of the transaction that `request` has completed. A message object that is
     /// sent twice makes two transactions with one key and different offsets.
     pub(super) fn resolve(&self, key: &TransactionKey, request: &Command) {
-        self.retain(key, |entry| entry.zip(offset_of(request)).is_some_and(|(a, b)| a != b));
+        let is_other =
+            |entry: &RetryToken| entry.zip(offset_of(request)).is_some_and(|(a, b)| a != b);
+        self.retain(&mut self.lock(), key, is_other);
     }
 
     /// Returns the retries that it has removed.
-    fn retain(&self, key: &TransactionKey, keep: impl Fn(&RetryToken) -> bool) -> Vec<Retry> {
-        let mut all = self.lock();
+    fn retain(
+        &self,
+        all: &mut Entries,
+        key: &TransactionKey,
+        keep: impl Fn(&RetryToken) -> bool,
+    ) -> Vec<Retry> {
         let Some(entries) = all.get_mut(key) else { return Vec::new() };
-        let removed = entries.extract_if(.., |(entry, _)| !keep(entry)).collect();
+        let removed: Vec<_> = entries.extract_if(.., |retry| !keep(&retry.token)).collect();
         if entries.is_empty() {
             all.remove(key);
             self.gauge.dec();
         }
+        if !removed.is_empty() {
+            self.record_change();
+        }
         removed
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<TransactionKey, Vec<Retry>>> {
+    fn lock(&self) -> MutexGuard<'_, Entries> {
         self.entries.lock()
     }
 }
 
 impl OpenCommit {
-    /// Only the rollback at the broker remains.
-    pub(super) fn mark_held(&self) {
-        for (entry, pending) in self.registry.lock().get_mut(&self.key).into_iter().flatten() {
-            pending.take_if(|_| Arc::ptr_eq(entry, &self.entry));
+    /// With `is_held`, cancels no longer wait for this commit.
+    pub(super) fn record_progress(&self, progress: Progress, is_held: bool) {
+        let mut all = self.registry.lock();
+        let mut retries = all.get_mut(&self.key).into_iter().flatten();
+        let Some(retry) = retries.find(|it| Arc::ptr_eq(&it.token, &self.entry)) else { return };
+        retry.pending.take_if(|_| is_held);
+        if retry.saved.progress != progress {
+            Arc::make_mut(&mut retry.saved).progress = progress;
+            self.registry.record_change();
         }
+    }
+
+    /// Ends the retries of this run, but leaves the commit open for the next.
+    pub(super) fn suspend(mut self) {
+        self.is_suspended = true;
     }
 
     /// Registers the retry under its broker's new name, unless it is resolved.
     pub(super) fn move_to(&mut self, key: &TransactionKey) {
-        for retry in self.registry.retain(&self.key, |entry| !Arc::ptr_eq(entry, &self.entry)) {
-            self.registry.push(key, retry);
+        // One lock throughout, so that no snapshot misses the commit.
+        let mut all = self.registry.lock();
+        for retry in self.remove_from(&mut all) {
+            self.registry.push(&mut all, key, retry);
         }
         self.key = key.clone();
+    }
+
+    fn remove_from(&self, all: &mut Entries) -> Vec<Retry> {
+        self.registry.retain(all, &self.key, |entry| !Arc::ptr_eq(entry, &self.entry))
     }
 
     /// Whether another request has completed the transaction.
@@ -117,7 +199,9 @@ impl OpenCommit {
 
 impl Drop for OpenCommit {
     fn drop(&mut self) {
-        self.registry.retain(&self.key, |entry| !Arc::ptr_eq(entry, &self.entry));
+        if !self.is_suspended {
+            self.remove_from(&mut self.registry.lock());
+        }
     }
 }
 
@@ -137,7 +221,7 @@ mod tests {
         };
         let (all, key) = (Arc::new(OpenCommits::new(Gauge::default())), ("a".into(), "A1".into()));
         let open = [("1", "false"), ("2", "false"), ("3", "true")].map(|(offset, check_back)| {
-            all.insert(&key, &request(offset, check_back), None).unwrap()
+            all.insert(&key, &request(offset, check_back), SavedCommit::default(), None).unwrap()
         });
         all.resolve(&key, &request("1", "false"));
         assert_eq!(open.each_ref().map(OpenCommit::is_resolved), [true, false, true]);

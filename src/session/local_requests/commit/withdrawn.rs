@@ -1,5 +1,5 @@
-//! Decides whether a check-back is for a message that was held and then cancelled or transferred.
-//! Its record and its history may both be gone.
+//! Decides whether a check-back or a resumed commit is for a message that was held and then
+//! cancelled or transferred. Its record and its history may both be gone.
 
 use super::{CommitError, real_topic};
 use crate::intercept::transaction_marks::TransactionMarks;
@@ -14,9 +14,11 @@ impl LocalRequests {
     pub(super) async fn was_withdrawn(
         &self,
         half: &BrokerMessage,
-        marks: &TransactionMarks,
+        broker: &str,
     ) -> Result<bool, CommitError> {
         let store = &self.parts.store;
+        // A cancel record has only the mark that a check-back searches for.
+        let marks = TransactionMarks::of(half, broker, true);
         let found =
             store.has_withdrawn_transaction(real_topic(half), &marks.searched, half.born_ms);
         if let Some(is_withdrawn) = found.await.map_err(CommitError::retry)? {
