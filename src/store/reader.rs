@@ -32,6 +32,8 @@ use crate::sync::{Condvar, Mutex};
 const MAX_INLINE_READS: usize = 4;
 /// One thread can wait for the disk while the other serves cached reads.
 const READER_THREADS: usize = 2;
+/// The files that one reader thread has open at a time.
+const MAX_OPEN_FILES: usize = 8;
 /// Records at most this far apart are read with one system call.
 const MAX_GAP_BYTES: u64 = 4 << 10;
 /// Size limit of one read, unless a single record is larger.
@@ -175,23 +177,29 @@ impl RecordFiles {
                 outcome[i] = Some(read(dues[i]));
             }
         };
-        let mut cold = Vec::new();
-        for run in runs {
-            match self.open(run.file) {
-                Ok(open) => match open.read_cached(run.start, run.len).map(Ok) {
-                    Some(bytes) => {
-                        take(&run, &|due| self.decode_from_run(due, &run, &open, &bytes))
+        let by_file: Vec<_> = runs.chunk_by(|a, b| a.file == b.file).collect();
+        for group in by_file.chunks(MAX_OPEN_FILES) {
+            let files: Vec<_> = group.iter().map(|runs| self.open(runs[0].file)).collect();
+            let mut cold = Vec::new();
+            for (runs, file) in group.iter().zip(&files) {
+                for run in *runs {
+                    match file {
+                        Ok(open) => match open.read_cached(run.start, run.len).map(Ok) {
+                            Some(bytes) => {
+                                take(run, &|due| self.decode_from_run(due, run, open, &bytes))
+                            }
+                            None => cold.push((run, open)),
+                        },
+                        Err(err) if err.kind() == io::ErrorKind::NotFound => {}
+                        Err(err) => take(run, &|due| Err(self.io_error(due, err))),
                     }
-                    None => cold.push((run, open)),
-                },
-                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
-                Err(err) => take(&run, &|due| Err(self.io_error(due, &err))),
+                }
             }
-        }
-        // All of these have been prefetched, so the disk reads them in parallel.
-        for (run, open) in cold {
-            let bytes = open.read(run.start, run.len);
-            take(&run, &|due| self.decode_from_run(due, &run, &open, &bytes));
+            // All of these have been prefetched, so the disk reads them in parallel.
+            for (run, open) in cold {
+                let bytes = open.read(run.start, run.len);
+                take(run, &|due| self.decode_from_run(due, run, open, &bytes));
+            }
         }
         let read = dues.iter().zip(outcome);
         let read = read.map(|(due, read)| read.unwrap_or_else(|| Err(self.missing_error(*due))));
