@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::frame::Frame;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,6 +25,8 @@ use crate::support::tls::TestCa;
 use crate::support::{TEST_TIMEOUT, bytes, variable};
 
 const MAX_CLIENTS: u64 = 10_000;
+/// Clients that act at the same time. One by one, thousands would outlast the idle timeouts.
+const BATCH: usize = 100;
 const FORMULA: &str = "1,600 + clients x (1 + 2 x brokers) + 10 x brokers + segments";
 /// Far messages reach their slot file at a checkpoint, 15 s after the last.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,6 +66,18 @@ async fn responds(socket: &mut TcpStream, request: Command) -> Option<bool> {
 /// A route query for the name server port, and a plain send for the broker port.
 fn requests() -> [Command; 2] {
     [Command::request(105, &[("topic", "Orders")], bytes("")), send_v2("Orders", 0, "", "plain")]
+}
+
+/// Connects to both ports, and returns the connections that are served. `None` if a port hangs.
+async fn connect_client(ports: [SocketAddr; 2]) -> Option<Vec<TcpStream>> {
+    let mut sockets = Vec::new();
+    for (port, request) in ports.into_iter().zip(requests()) {
+        let Ok(mut socket) = TcpStream::connect(port).await else { continue };
+        if responds(&mut socket, request).await? {
+            sockets.push(socket);
+        }
+    }
+    Some(sockets)
 }
 
 /// A proxy with one broker, and its clients. The first is the producer of delayed messages.
@@ -128,15 +143,17 @@ impl Fixture {
     /// Tries to reach `total` clients, and keeps those that both ports serve. Gives up if a port
     /// neither serves nor rejects one.
     async fn connect(&mut self, total: u64) {
-        for number in self.clients()..total {
-            let mut sockets = Vec::new();
-            for (port, request) in self.ports.into_iter().zip(requests()) {
-                let Ok(mut socket) = TcpStream::connect(port).await else { continue };
-                let Some(is_served) = responds(&mut socket, request).await else { return };
-                sockets.extend(is_served.then_some(socket));
+        let promised = self.promised();
+        let mut tried = self.clients();
+        while tried < total {
+            // One at a time beyond the promise, so that none takes descriptors from an earlier one.
+            let count = promised.min(total).saturating_sub(tried).clamp(1, BATCH as u64);
+            for client in join_all((0..count).map(|_| connect_client(self.ports))).await {
+                let Some(sockets) = client else { return };
+                self.others.extend(<[_; 2]>::try_from(sockets));
             }
-            self.others.extend(<[_; 2]>::try_from(sockets));
-            if number % 200 == 0 {
+            tried += count;
+            if count > 1 {
                 self.send_delayed().await;
             }
         }
@@ -162,13 +179,13 @@ impl Fixture {
     async fn use_every_connection(&mut self) {
         let [query, _] = requests();
         self.producer_namesrv.call(query, 1).await;
-        for index in 0..self.others.len() {
-            for (socket, request) in self.others[index].iter_mut().zip(requests()) {
-                assert_eq!(responds(socket, request).await, Some(true), "client {index}");
-            }
-            if index % 200 == 0 {
-                self.send_delayed().await;
-            }
+        for start in (0..self.others.len()).step_by(BATCH) {
+            let batch = self.others[start..].iter_mut().take(BATCH);
+            let sockets = batch.flat_map(|sockets| sockets.iter_mut().zip(requests()));
+            let results =
+                join_all(sockets.map(|(socket, request)| responds(socket, request))).await;
+            assert!(results.iter().all(|it| *it == Some(true)), "from client {start}: {results:?}");
+            self.send_delayed().await;
         }
     }
 
@@ -250,13 +267,16 @@ async fn an_admin_port_with_tls_shares_a_small_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_growing_timerlog_takes_descriptors_from_the_newest_clients() {
     let small_segments = |settings: &mut Settings, _: &Path| {
-        let format = r#"{"format":4,"store":"000000000000002a","segment_bytes":262144}"#;
+        let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":262144}"#;
         std::fs::create_dir(&settings.data_dir).unwrap();
         std::fs::write(settings.data_dir.join("FORMAT"), format).unwrap();
     };
     let mut fixture = Fixture::start(768, small_segments).await;
     let promised = fixture.promised();
-    fixture.connect(promised).await;
+    // One by one, so that the proxy accepts them in this order.
+    for total in 2..=promised {
+        fixture.connect(total).await;
+    }
     assert_eq!(fixture.clients(), promised);
     for _ in 0..100 {
         fixture.hold("TIMER_DELAY_SEC\u{1}240", "x".repeat(200_000)).await;

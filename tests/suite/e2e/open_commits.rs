@@ -75,7 +75,7 @@ async fn a_commit_on_a_full_disk_survives_a_crash() {
     let data = settings.data_dir.clone();
     std::fs::create_dir(&data).unwrap();
     let _tmpfs = Tmpfs::mount(&data, 64);
-    let format = r#"{"format":4,"store":"000000000000002a","segment_bytes":1048576}"#;
+    let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":1048576}"#;
     std::fs::write(data.join("FORMAT"), format).unwrap();
     let mut proxy = ProxyProcess::start(settings);
     let mut client = connect(&proxy).await;
