@@ -28,6 +28,7 @@ mod hold_outcome;
 mod journaled;
 mod level;
 mod log;
+mod lost_completions;
 mod marks;
 mod message;
 mod message_key;
@@ -47,6 +48,7 @@ mod thread;
 mod topic_counts;
 mod transfer;
 mod withdrawn;
+mod witness;
 mod writer;
 
 pub(crate) use self::cancel_record::{CancelCause, CancelRecord};
@@ -72,7 +74,7 @@ pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;
 pub use self::query::Found;
 pub(crate) use self::query::history::{
-    Completed, HistoryDetails, HistoryFilter, HistoryQuery, HistoryRecord,
+    Completed, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery, HistoryRecord,
 };
 pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;

@@ -140,6 +140,14 @@ impl TimerService {
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 
+    /// Fails if a damaged history file may have had a match, so that finding none proves nothing.
+    async fn check_history_intact(&self, query: HistoryQuery) -> Result<(), LookupError> {
+        match self.store.search_history(query, usize::MAX).await?.gap {
+            Some(gap) => Err(LookupError::Io(gap.to_string())),
+            None => Ok(()),
+        }
+    }
+
     async fn wait_for_commit(&self, key: &[u8]) -> Result<(), TimerError> {
         self.commits.wait(&[key]).await.is_empty().then_some(()).ok_or(TimerError::CommitPending)
     }

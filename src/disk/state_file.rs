@@ -8,7 +8,6 @@ pub(crate) mod encoding;
 pub(crate) mod survey;
 
 use std::fmt;
-use std::fs::File;
 use std::io::{self, Read};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::encoding::Decoded;
-use super::{Disk, dir_of};
+use super::{Disk, access, dir_of};
 use crate::sync::Mutex;
 
 /// The largest file is the route cache: 16 MiB, in the worst case with every byte escaped.
@@ -61,8 +60,8 @@ impl From<LoadError> for io::Error {
     }
 }
 
-/// A state file with a value of type `T`, which must serialize as an object. Clones share the lock
-/// that orders saves.
+/// A state file with a value of type `T`, which must serialize as an object without the fields
+/// `format`, `crc32` and `generation`. Clones share the lock that orders saves.
 pub(crate) struct StateFile<T> {
     file: Arc<UntypedFile>,
     value: PhantomData<fn(T) -> T>,
@@ -242,7 +241,7 @@ fn version_path(path: &Path) -> PathBuf {
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, LoadError> {
     let mut text = Vec::new();
-    match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text)) {
+    match access::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut text)) {
         Ok(_) => Ok(Some(text)),
         Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(cause) => Err(LoadError::Unreadable { path: path.to_owned(), cause }),

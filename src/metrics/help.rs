@@ -185,7 +185,7 @@ pub(super) const STORE_FREE_BYTES: MetricInfo = (
 pub(super) const STORE_HISTORY_BYTES: MetricInfo = (
     "store_history_bytes",
     "Size in bytes of the history of completed messages (`--history`), at most 12 GiB. Updated \
-     when a new history file is started",
+     when a history file is closed",
 );
 
 pub(super) const DISPATCH_DELIVERED: MetricInfo =

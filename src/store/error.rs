@@ -32,7 +32,10 @@ pub enum OpenError {
         known: u64,
     },
     /// The FORMAT file is invalid, or is missing from a directory that has a timerlog.
-    #[error("invalid FORMAT file {}: {why}", .path.display())]
+    #[error(
+        "invalid FORMAT file {}: {why}; restore it from any copy of this directory",
+        .path.display()
+    )]
     Format {
         /// The FORMAT file.
         path: PathBuf,

@@ -182,7 +182,7 @@ impl Far {
         // A checkpoint of an earlier release does not say when it has stopped.
         let recorded_from = &mut checkpoint.cancels.recorded_from;
         *recorded_from = recovered.position.min(*recorded_from);
-        let LogTail { mut cancels, near_until_ms } = tail;
+        let LogTail { mut cancels, near_until_ms, .. } = tail;
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
         let mut catalog = Catalog::open(ctx.dir.clone(), ctx.format, ctx.disk.clone(), checkpoint)?;

@@ -18,7 +18,9 @@ use super::log::record;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
-use super::query::history::{Ending, History, HistoryQuery, HistoryRecord, Identity};
+use super::query::history::{
+    Ending, History, HistoryMatches, HistoryQuery, HistoryRecord, Identity,
+};
 use super::query::key_index::NotReady;
 use super::query::scan::{Filter, MessagePage, Scan};
 use super::query::{Finder, Found, LookupError, OnCorrupt};
@@ -373,6 +375,19 @@ impl Store {
         query: HistoryQuery,
         limit: usize,
     ) -> Result<Vec<HistoryRecord>, LookupError> {
+        let found = self.search_history(query, limit).await?;
+        match found.gap.filter(|gap| gap.read_error.is_some()) {
+            Some(gap) => Err(LookupError::Io(gap.to_string())),
+            None => Ok(found.records),
+        }
+    }
+
+    /// Like [`Store::query_history`], for a caller that draws a conclusion from finding nothing.
+    pub(crate) async fn search_history(
+        &self,
+        query: HistoryQuery,
+        limit: usize,
+    ) -> Result<HistoryMatches, LookupError> {
         self.shared.finder.query_history(&self.shared.history, query, limit).await
     }
 

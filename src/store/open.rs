@@ -22,13 +22,14 @@ use super::log::lock_and_format::{self, DirLock, Format};
 use super::log::segment_allocator::SegmentAllocator;
 use super::log::segments::Segments;
 use super::log::timerlog::Timerlog;
-use super::message::Lsn;
+use super::lost_completions;
+use super::message::{Due, Lsn};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::near::relocated::Relocations;
 use super::options::{NEAR_BYTES, Options};
 use super::query::Finder;
-use super::query::history::{History, HistoryWriter};
+use super::query::history::{self, History, HistoryWriter};
 use super::query::key_index::{self, KeyIndex, KeyIndexer};
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
@@ -37,6 +38,7 @@ use super::reader::{Reader, RecordFiles};
 use super::recovery::{RecoveredStore, Recoverer, Recovery};
 use super::replication::Replicator;
 use super::thread::spawn;
+use super::witness::{OUTDATED_FAR, Witness};
 use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
@@ -67,6 +69,7 @@ struct Engine {
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
     recovered_end: Arc<SetOnce<Lsn>>,
+    witness: Option<Arc<Witness>>,
     /// Held until the last write is done.
     _lock: DirLock,
 }
@@ -79,17 +82,18 @@ impl Store {
         clock: Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> Result<Opening, OpenError> {
-        open(options, clock, metrics, None)
+        open(options, clock, metrics, None, false)
     }
 
-    /// Like [`Store::open`], and reports all changes to `replicator`.
+    /// Like [`Store::open`], and reports all changes to `replicator`. It also keeps the files that
+    /// reveal an older copy of the timerlog or of `far/`.
     pub(crate) fn open_with(
         options: Options,
         clock: Arc<dyn Clock>,
         metrics: &Metrics,
         replicator: Option<Arc<dyn Replicator>>,
     ) -> Result<Opening, OpenError> {
-        open(options, clock, metrics, replicator)
+        open(options, clock, metrics, replicator, true)
     }
 }
 
@@ -107,6 +111,7 @@ fn open(
     clock: Arc<dyn Clock>,
     metrics: &Metrics,
     replicator: Option<Arc<dyn Replicator>>,
+    has_witness: bool,
 ) -> Result<Opening, OpenError> {
     let (dir, disk) = (options.dir.clone(), Disk::new(Arc::clone(&options.fault)));
     let (lock, format) = lock_and_prepare(&options, &disk)?;
@@ -114,7 +119,13 @@ fn open(
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
     let cannot_start =
         |source| OpenError::Io { what: "cannot start threads for", path: dir, source };
-    let history = Arc::new(History::new(&options.dir, format.store_id, Arc::clone(&clock)));
+    let history = Arc::new(History::new(
+        &options.dir,
+        format.store_id,
+        Arc::clone(&clock),
+        options.history,
+        metrics.store_damaged.clone(),
+    ));
     let start = || {
         let queue = CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts));
         let (due, due_rx) = unbounded_channel();
@@ -149,6 +160,7 @@ fn open(
             recovered_end: Arc::default(),
         };
         let engine = Engine {
+            witness: has_witness.then(|| Arc::new(Witness::new(&options.dir, format, &disk))),
             far,
             options,
             format,
@@ -195,9 +207,9 @@ impl Engine {
         // Started first, so that holds also time out during recovery.
         let watchdog = spawn("store-watch", move || queue.run_watchdog());
         let watchdog = watchdog.map_err(OpenError::io("cannot start threads for", path));
-        let outcome = watchdog.and_then(|_| self.recover()).and_then(|initial| {
+        let outcome = watchdog.and_then(|_| self.recover()).and_then(|(initial, withdrawn)| {
             let mut report = initial.report.clone();
-            let start = self.start(initial);
+            let start = self.start(initial, withdrawn);
             let start = start.map_err(OpenError::io("cannot start threads for", path))?;
             report.pending = self.counts.pending() + self.counts.far();
             Ok((start.0, start.1, report))
@@ -215,6 +227,7 @@ impl Engine {
                 self.history.stop();
                 // A panic in any of them would have aborted the process.
                 threads.into_iter().for_each(|thread| drop(thread.join()));
+                self.record_shutdown();
             }
             Err(err) => {
                 let queue = Arc::clone(&self.queue);
@@ -227,7 +240,18 @@ impl Engine {
         }
     }
 
-    fn recover(&self) -> Result<RecoveredStore, OpenError> {
+    fn record_shutdown(&self) {
+        if let Some(witness) = self.witness.as_ref().filter(|_| self.queue.poisoned().is_none()) {
+            let log = self.segments.snapshot();
+            witness.record_shutdown(self.format.lsn(log.seq, log.end), &self.far.cancels.all());
+        }
+    }
+
+    /// Also returns the messages whose completions were lost.
+    fn recover(&self) -> Result<(RecoveredStore, Vec<Due>), OpenError> {
+        let testimony = self.witness.as_ref().map(|witness| witness.load()).transpose();
+        let testimony = testimony.map_err(OpenError::io("cannot read", &self.options.dir))?;
+        let testimony = testimony.unwrap_or_default();
         let far_dir = far::dir_of(&self.options.dir);
         let recoverer = Recoverer {
             log_dir: &lock_and_format::dir_of(&self.options.dir),
@@ -237,25 +261,37 @@ impl Engine {
             clock: &*self.clock,
             lanes: &self.lanes,
             was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
+            shutdown_end: testimony.log_end,
         };
-        let initial = recoverer.recover()?;
+        let mut initial = recoverer.recover()?;
         let far = &initial.far;
         let uncovered =
             far::find_uncovered_file(&far_dir, &far.checkpoint, &self.format, far.oldest)
                 .map_err(OpenError::io("cannot read", &far_dir))?;
-        match uncovered {
-            Some(file) => Err(OpenError::OldCheckpoint(file)),
-            None => Ok(initial),
+        if let Some(file) = uncovered {
+            return Err(OpenError::OldCheckpoint(file));
         }
+        if testimony.is_outdated(&far.checkpoint, far.oldest, &self.format) {
+            return Err(OpenError::io("cannot use", &far_dir)(std::io::Error::other(OUTDATED_FAR)));
+        }
+        if initial.report.damaged == 0 {
+            return Ok((initial, Vec::new()));
+        }
+        let is_checkpointed = far.checkpoint.position >= testimony.log_end;
+        let cancels = if is_checkpointed { &[][..] } else { &testimony.cancels };
+        let withdrawn = lost_completions::withdraw(&mut initial, cancels, &far_dir, &self.format);
+        Ok((initial, withdrawn.map_err(OpenError::io("cannot read", &far_dir))?))
     }
 
     /// Starts the other threads and inserts the recovered messages into the wheel.
     fn start(
         &self,
         initial: RecoveredStore,
+        withdrawn: Vec<Due>,
     ) -> std::io::Result<(Writer, Vec<thread::JoinHandle<()>>)> {
         initial.segments.move_into(&self.segments);
         self.counts.add_recovered(initial.dues.len() as u64 + initial.far.uncopied.len() as u64);
+        self.complete_again(withdrawn);
         self.metrics.store_damaged.inc_by(initial.report.damaged);
         warn_if_long_overdue(&initial, self.clock.wall_ms());
         let allocator = SegmentAllocator::start(
@@ -315,8 +351,24 @@ impl Engine {
         Ok((writer, threads))
     }
 
+    /// Accounts for the messages as if the wheel had released them, and queues their completions.
+    fn complete_again(&self, dues: Vec<Due>) {
+        self.counts.add_recovered(dues.len() as u64);
+        self.counts.add_overdue(dues.len() as u64);
+        for due in dues {
+            self.queue.complete(due);
+        }
+    }
+
     fn far_context(&self, boundaries: Boundaries) -> far::FarContext {
         let keys = Arc::clone(&self.keys);
+        let witness = self.witness.clone();
+        let on_checkpoint = move |checkpoint: &far::Checkpoint| {
+            keys.publish(checkpoint);
+            if let Some(witness) = &witness {
+                witness.record_checkpoint(checkpoint);
+            }
+        };
         far::FarContext {
             dir: far::dir_of(&self.options.dir),
             log_dir: lock_and_format::dir_of(&self.options.dir),
@@ -332,7 +384,7 @@ impl Engine {
             counts: Arc::clone(&self.counts),
             segments: Arc::clone(&self.segments),
             relocations: Arc::clone(&self.relocations),
-            on_checkpoint: Box::new(move |checkpoint| keys.publish(checkpoint)),
+            on_checkpoint: Box::new(on_checkpoint),
             boundaries,
         }
     }
@@ -352,11 +404,11 @@ impl Engine {
         let writer = HistoryWriter {
             history: Arc::clone(&self.history),
             disk: self.disk.clone(),
-            retention: self.options.history,
+            max_bytes: history::MAX_TOTAL_BYTES,
             min_free: self.options.min_free,
             gauge: self.metrics.store_history_bytes.clone(),
         };
-        let enabled = !writer.retention.is_zero();
+        let enabled = !self.options.history.is_zero();
         if enabled {
             self.history.start();
         }
@@ -368,6 +420,7 @@ impl Engine {
             far_dir: far::dir_of(&self.options.dir),
             format: self.format,
             segments: Arc::clone(&self.segments),
+            history: Arc::clone(&self.history),
             clock: Arc::clone(&self.clock),
             metrics: self.metrics.clone(),
             rate: self.options.scrub_rate,

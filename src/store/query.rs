@@ -25,7 +25,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 
 use self::batcher::Batcher;
-use self::history::{History, HistoryQuery, HistoryRecord};
+use self::history::{History, HistoryMatches, HistoryQuery};
 use self::key_index::{KeyIndex, NotReady};
 use self::key_progress::ProgressCache;
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
@@ -256,20 +256,20 @@ impl Finder {
         Ok(found)
     }
 
-    /// See [`super::Store::query_history`].
+    /// See [`super::Store::search_history`].
     pub(super) async fn query_history(
         &self,
         history: &Arc<History>,
         query: HistoryQuery,
         limit: usize,
-    ) -> Result<Vec<HistoryRecord>, LookupError> {
+    ) -> Result<HistoryMatches, LookupError> {
         // Most queries match nothing, and need not wait for those that read files.
         if let Some(hashes) = query.few_hashes() {
             let history = Arc::clone(history);
             let check =
                 move |_: &Self| history.may_contain(&hashes).map_err(|err| lookup_io_error(&err));
             if !self.run_batched(check).await? {
-                return Ok(Vec::new());
+                return Ok(HistoryMatches::default());
             }
         }
         let history = Arc::clone(history);

@@ -63,6 +63,8 @@ pub(super) struct Recoverer<'a> {
     pub(super) lanes: &'a LaneIds,
     /// Whether an earlier startup completed in this directory.
     pub(super) was_used: bool,
+    /// Where the log ended at the last graceful shutdown.
+    pub(super) shutdown_end: Lsn,
 }
 
 /// The state accumulated from the segments read so far.
@@ -91,8 +93,9 @@ impl Recoverer<'_> {
         if let Some(last) = segment::missing_before(used, open.0.seq, &self.format) {
             self.report_missing(&log_path(self.log_dir, last), &mut progress);
         }
-        if self.format.lsn(open.0.seq, open.1.end) < progress.far.checkpoint.position {
-            open = self.skip_past_checkpoint(&open.0, &mut seqs, &mut progress)?;
+        let known_end = progress.far.checkpoint.position.max(self.shutdown_end);
+        if self.format.lsn(open.0.seq, open.1.end) < known_end {
+            open = self.skip_past(known_end, &open.0, &mut seqs, &mut progress)?;
         }
         let (open, contents) = open;
         open.rescheduled.store(contents.rescheduled, Ordering::Release);
@@ -218,11 +221,12 @@ impl Recoverer<'_> {
         Ok((Arc::new(segment), SegmentContents::empty()))
     }
 
-    /// Starts a new segment past the checkpoint when the log ends before it, because files are
+    /// Starts a new segment past `known_end` when the log ends before it, because files are
     /// missing or come from an older backup. LSNs must never be reused: new messages would be
     /// mistaken for those in slot files.
-    fn skip_past_checkpoint(
+    fn skip_past(
         &self,
+        known_end: Lsn,
         last: &Segment,
         seqs: &mut Vec<SegmentSeq>,
         progress: &mut RecoveryProgress,
@@ -230,11 +234,11 @@ impl Recoverer<'_> {
         progress.report.damaged += 1;
         tracing::error!(
             file = %last.path.display(),
-            "the timerlog ends before the checkpoint; messages accepted in the gap are lost. A \
-             backup of the whole directory may still contain them"
+            "the timerlog ends before the checkpoint or the last shutdown; messages accepted in \
+             the gap are lost. A backup of the whole directory may still contain them"
         );
         seqs.push(last.seq);
-        let next = self.format.locate(progress.far.checkpoint.position).0.next();
+        let next = self.format.locate(known_end).0.next();
         let path = log_path(self.log_dir, next);
         let now_ms = self.clock.wall_ms();
         let segment = Segment::create(self.log_dir, next, &self.format, now_ms, self.disk)

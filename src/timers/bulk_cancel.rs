@@ -91,6 +91,7 @@ impl TimerService {
                 results.messages.extend((!is_by_id).then(|| undecided.clone()));
             }
         }
+        Box::pin(self.mark_unproven(&names, &mut results)).await;
         for at in committing {
             let undecided = MessageResult {
                 outcome: Outcome::Undecided,
@@ -103,6 +104,29 @@ impl TimerService {
             results = positions.iter().map(|at| results[*at].clone()).collect();
         }
         Ok(BulkResults(results))
+    }
+
+    /// A name without a match is undecided if a damaged history file may have had one.
+    async fn mark_unproven(&self, names: &Names<'_>, results: &mut [NameResult]) {
+        let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
+        let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
+        if unmatched.is_empty() {
+            return;
+        }
+        let ids = || unmatched.iter().filter_map(|at| names.ids[*at]);
+        let keys =
+            unmatched.iter().flat_map(|at| HistoryQuery::hashes_of(names.topic, names.keys[*at]));
+        let query = HistoryQuery::new(ids(), keys.chain(ids().map(|id| id.0)));
+        let Err(cause) = self.check_history_intact(query).await else { return };
+        let undecided = MessageResult {
+            outcome: Outcome::Undecided,
+            why: Some(cause.to_string()),
+            accepted_ms: Some(0),
+            ..MessageResult::default()
+        };
+        for at in unmatched {
+            results[at].results.messages.push(undecided.clone());
+        }
     }
 
     async fn match_all(&self, names: &Names<'_>) -> Result<Matches, LookupError> {

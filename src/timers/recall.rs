@@ -138,6 +138,9 @@ impl TimerService {
     ) -> Result<Vec<HistoryRecord>, LookupError> {
         let with_key = || HistoryQuery::default().or_key(None, recall.key.as_bytes());
         let newest = self.store.query_history(with_key(), MAX_MESSAGES + 1).await?;
+        if newest.is_empty() && timers.is_empty() {
+            Box::pin(self.check_history_intact(with_key())).await?;
+        }
         if newest.len() <= MAX_MESSAGES {
             return Ok(newest);
         }

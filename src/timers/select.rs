@@ -71,7 +71,7 @@ impl TimerService {
         let mut timers = Timer::join(records, history);
         self.inspect(&mut timers).await;
         if timers.is_empty() {
-            Err(TimerError::NotFound)
+            Err(self.not_found(selector).await)
         } else {
             Ok((selector.matched_by(&timers), timers))
         }
@@ -153,7 +153,13 @@ impl TimerService {
                 return Err(TimerError::KeyWithoutTopic(name.clone()));
             }
         }
-        Err(TimerError::NotFound)
+        Err(self.not_found(selector).await)
+    }
+
+    /// The error for a selector that has matched nothing.
+    async fn not_found(&self, selector: &Selector) -> TimerError {
+        let intact = Box::pin(self.check_history_intact(selector.history_query(&[]))).await;
+        intact.map_or_else(TimerError::Lookup, |()| TimerError::NotFound)
     }
 
     async fn select_for_change(
@@ -256,20 +262,23 @@ impl TimerService {
         selector: &Selector,
         records: &[Found],
     ) -> Result<Vec<HistoryRecord>, LookupError> {
-        let (wanted, (topic, key)) =
-            (HistoryQuery::ids(records.iter().map(|it| it.held.id)), selector.topic_and_key());
-        let wanted = match selector {
-            Selector::Name { id: Some(id), .. } => wanted.or_key(topic, key).or_id(*id),
-            // The history has no tags.
-            Selector::Key { tag: Some(_), .. } => wanted,
-            Selector::Key { topic: None, .. } => wanted.or_key(None, key).or_key_in_any_topic(key),
-            _ => wanted.or_key(topic, key),
-        };
-        self.store.query_history(wanted, MAX_MESSAGES + 1).await
+        self.store.query_history(selector.history_query(records), MAX_MESSAGES + 1).await
     }
 }
 
 impl Selector {
+    fn history_query(&self, records: &[Found]) -> HistoryQuery {
+        let wanted = HistoryQuery::ids(records.iter().map(|it| it.held.id));
+        let (topic, key) = self.topic_and_key();
+        match self {
+            Self::Name { id: Some(id), .. } => wanted.or_key(topic, key).or_id(*id),
+            // The history has no tags.
+            Self::Key { tag: Some(_), .. } => wanted,
+            Self::Key { topic: None, .. } => wanted.or_key(None, key).or_key_in_any_topic(key),
+            _ => wanted.or_key(topic, key),
+        }
+    }
+
     fn query(&self) -> KeyQuery {
         let (topic, key) = self.topic_and_key();
         match self {

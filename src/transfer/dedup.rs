@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryQuery, LookupError, Origin};
+use crate::store::{HistoryGap, HistoryQuery, LookupError, Origin};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
@@ -13,6 +13,14 @@ pub(super) struct DuplicateMatch {
     pub(super) is_latest: bool,
 }
 
+/// What this proxy has for one line.
+#[derive(Clone, Default)]
+pub(super) struct Duplicates {
+    pub(super) matches: Vec<DuplicateMatch>,
+    /// A damaged history file that may have had the message.
+    pub(super) gap: Option<HistoryGap>,
+}
+
 /// An origin, and the lines that have it: their position, and whether it is their last one.
 type OriginLines<'a> = (&'a Origin, Vec<(usize, bool)>);
 
@@ -20,7 +28,7 @@ type OriginLines<'a> = (&'a Origin, Vec<(usize, bool)>);
 pub(super) async fn find(
     timers: &TimerService,
     lines: &[(&[u8], &[Origin])],
-) -> Result<Vec<Vec<DuplicateMatch>>, LookupError> {
+) -> Result<Vec<Duplicates>, LookupError> {
     let mut by_topic = BTreeMap::<_, HashMap<_, OriginLines<'_>>>::new();
     for (position, (topic, origins)) in lines.iter().enumerate() {
         for origin in *origins {
@@ -32,7 +40,7 @@ pub(super) async fn find(
             wanted.1.push((position, Some(origin) == origins.last()));
         }
     }
-    let mut matches = vec![Vec::new(); lines.len()];
+    let mut matches = vec![Duplicates::default(); lines.len()];
     for (topic, wanted) in by_topic {
         find_in_topic(timers, topic, &wanted.into_values().collect::<Vec<_>>(), &mut matches)
             .await?;
@@ -44,7 +52,7 @@ async fn find_in_topic(
     service: &TimerService,
     topic: &[u8],
     wanted: &[OriginLines<'_>],
-    matches: &mut [Vec<DuplicateMatch>],
+    matches: &mut [Duplicates],
 ) -> Result<(), LookupError> {
     let (marks, ids): (Vec<_>, Vec<_>) =
         wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
@@ -61,7 +69,17 @@ async fn find_in_topic(
     let original_ids = wanted.iter().map(|(it, _)| it.id.0);
     let ended =
         HistoryQuery::new(ids.into_iter().flatten(), by_hash.keys().copied().chain(original_ids));
-    let mut timers = Timer::join(records, service.store.query_history(ended, usize::MAX).await?);
+    let history = service.store.search_history(ended, usize::MAX).await?;
+    if let Some(gap) = history.gap {
+        if gap.read_error.is_some() {
+            return Err(LookupError::Io(gap.to_string()));
+        }
+        let affected = wanted.iter().filter(|(origin, _)| origin.accepted_ms <= gap.until_ms);
+        for (line, _) in affected.flat_map(|(_, lines)| lines) {
+            matches[*line].gap = Some(gap.clone());
+        }
+    }
+    let mut timers = Timer::join(records, history.records);
     service.inspect(&mut timers).await;
 
     for (position, timer) in timers.iter().enumerate() {
@@ -81,7 +99,7 @@ async fn find_in_topic(
             }
         };
         for &(line, is_latest) in origins.into_iter().flat_map(|(_, lines)| lines) {
-            matches[line].push(DuplicateMatch { timer: timer.clone(), is_latest });
+            matches[line].matches.push(DuplicateMatch { timer: timer.clone(), is_latest });
         }
     }
     Ok(())

@@ -258,8 +258,9 @@ impl Importer {
             .zip(&origins)
             .map(|([_, topic, _], it)| (topic.as_bytes(), it.as_slice()))
             .collect();
-        for ([id, ..], matches) in unsettled.iter().zip(dedup::find(&self.timers, &lines).await?) {
-            if let Some(written) = matches.iter().find(|it| it.timer.local_id.0 >= receipt.position)
+        for ([id, ..], found) in unsettled.iter().zip(dedup::find(&self.timers, &lines).await?) {
+            if let Some(written) =
+                found.matches.iter().find(|it| it.timer.local_id.0 >= receipt.position)
             {
                 receipt
                     .outcomes

@@ -1,12 +1,12 @@
 //! Decides whether an imported message is held, from what this proxy knows about it.
 
 use super::cancelled::{self, CancelEvidence};
-use super::dedup::{self, DuplicateMatch};
+use super::dedup::{self, DuplicateMatch, Duplicates};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
 use crate::api::transfer::ImportOutcome;
 use crate::remoting::message_id;
-use crate::store::LookupError;
+use crate::store::{HistoryGap, LookupError};
 use crate::timers::{TimerService, TimerState};
 
 /// What this proxy knows about one message.
@@ -26,6 +26,7 @@ enum Rank {
     Transferred,
     Ended,
     MaybeCancelled,
+    MaybeDelivered,
 }
 
 pub(super) async fn find(
@@ -37,21 +38,22 @@ pub(super) async fn find(
     let matches = dedup::find(timers, &wanted).await?;
     // In this order, because a cancel record is written before its message disappears.
     let evidence = cancelled::find(&timers.store, messages).await?;
-    let known = |((message, matches), evidence): ((_, Vec<_>), _)| Known {
-        outcome: known_outcome(message, &matches, evidence, source),
-        matches,
+    let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
+        outcome: known_outcome(message, &found, evidence, source),
+        matches: found.matches,
     };
     Ok(messages.iter().zip(matches).zip(evidence).map(known).collect())
 }
 
 fn known_outcome(
     message: &MessageIdentity,
-    matches: &[DuplicateMatch],
+    found: &Duplicates,
     evidence: CancelEvidence,
     source: ImportSource,
 ) -> Option<ImportOutcome> {
-    let of_matches = matches.iter().filter_map(|it| of_match(it, source));
-    let ranked = of_matches.chain(of_evidence(evidence, source));
+    let of_matches = found.matches.iter().filter_map(|it| of_match(it, source));
+    let ranked =
+        of_matches.chain(of_evidence(evidence, source)).chain(of_gap(found.gap.as_ref(), source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
     if rank == Rank::Completed && message.is_restored {
         // "Known" would drop a message that an operator has brought back.
@@ -99,6 +101,14 @@ fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, 
         }
         CancelEvidence::Missing | CancelEvidence::NotCancelled => None,
     }
+}
+
+fn of_gap(gap: Option<&HistoryGap>, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+    // The source of a handoff knows that the message is pending.
+    let gap = gap.filter(|_| source == (ImportSource::File { again: false }))?;
+    let cause =
+        format!("it may have been delivered: {gap}. To hold it anyway, repeat with --again");
+    Some((Rank::MaybeDelivered, ImportOutcome::Refused(cause)))
 }
 
 fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> {

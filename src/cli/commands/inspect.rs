@@ -64,8 +64,8 @@ fn verdict(report: &InspectReport) -> ExitCode {
             let advice = match report.refused {
                 true => "The proxy will not start until the problems above are fixed",
                 false => {
-                    "The proxy can still start: it skips them and delivers the intact messages, \
-                     except those that are set aside"
+                    "The proxy can still start. Messages in corrupt records are lost, and those of a \
+                     slot file whose completions cannot be rebuilt are set aside"
                 }
             };
             note!("error: corrupt regions: {count}. {advice}");

@@ -340,9 +340,7 @@ impl LocalRequests {
                 return Ok(Some(Holding::InJournal));
             }
         }
-        if let Some(holding) =
-            self.find_held(real_topic(half), &marks).await.map_err(CommitError::retry)?
-        {
+        if let Some(holding) = self.find_held(half, &marks).await.map_err(CommitError::retry)? {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
@@ -379,9 +377,10 @@ impl LocalRequests {
 
     async fn find_held(
         &self,
-        topic: &[u8],
+        half: &BrokerMessage,
         marks: &TransactionMarks,
     ) -> Result<Option<Holding>, LookupError> {
+        let topic = real_topic(half);
         let store = &self.parts.store;
         let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
         store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
@@ -393,7 +392,7 @@ impl LocalRequests {
         }
         let filter =
             names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
-        Ok(store.query_history(filter, 1).await?.pop().map(|_| Holding::Here(None)))
+        Ok(self.has_completed(half, filter).await?.then_some(Holding::Here(None)))
     }
 
     async fn hold(

@@ -4,23 +4,26 @@
 //! Files are read in blocks, not memory-mapped: with a mapping, a bad sector would raise SIGBUS
 //! instead of an error with an offset.
 
-use std::collections::{BTreeMap, HashSet};
+mod other_files;
+mod report;
+
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::clock::EpochMs;
+pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
-use crate::store::level::Level;
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::lock_and_format::{self, Format};
 use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
-use crate::store::message::{LaneKey, Lsn, Pending};
+use crate::store::message::{Lsn, Pending};
+use crate::store::witness::{OUTDATED_FAR, Testimony};
 
 /// Size of each read. A read error skips the whole block.
 const READ_BLOCK_BYTES: usize = 64 << 10;
@@ -32,70 +35,6 @@ pub enum Depth {
     Index,
     /// Read every record and verify its checksum.
     Records,
-}
-
-/// The contents and problems of a data directory.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct InspectReport {
-    /// Timerlog segments, oldest first, excluding unused preallocated ones.
-    pub segments: Vec<SegmentReport>,
-    /// Slot files, ordered by the start of their time range.
-    pub slots: Vec<SlotReport>,
-    /// Pending messages by lane.
-    pub pending: BTreeMap<LaneKey, Pending>,
-    /// Pending messages by their current level.
-    pub levels: BTreeMap<Level, Pending>,
-    /// Corrupt or missing data.
-    pub damaged: Vec<Damaged>,
-    /// Harmless anomalies, such as a torn write at the end of the log or a missing index.
-    pub notes: Vec<Damaged>,
-    /// Whether the proxy would fail to start with this directory.
-    pub refused: bool,
-}
-
-/// Summary of one timerlog segment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SegmentReport {
-    /// Path of the segment.
-    pub file: PathBuf,
-    /// Total size of its records.
-    pub bytes: u64,
-    /// Number of messages written to this segment.
-    pub held: u64,
-    /// Number of those messages that are still pending.
-    pub pending: u64,
-    /// Number of completions recorded here, for messages in this or older segments.
-    pub ended: u64,
-}
-
-/// Summary of one slot file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlotReport {
-    /// Path of the slot file.
-    pub file: PathBuf,
-    /// Its level, which determines the length of its time range.
-    pub level: Level,
-    /// Start of its range of due times.
-    pub start_ms: EpochMs,
-    /// Valid length of the file, according to the checkpoint.
-    pub bytes: u64,
-    /// Number of messages in the valid part.
-    pub held: u64,
-    /// Number of those messages that are still pending.
-    pub pending: u64,
-}
-
-/// A problem found in a byte range of a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damaged {
-    /// Path of the file.
-    pub file: PathBuf,
-    /// Start of the range.
-    pub offset: u64,
-    /// Length of the range, or 0 if the problem concerns the whole file.
-    pub bytes: u64,
-    /// Description of the problem.
-    pub why: String,
 }
 
 /// Inspects `dir`. Before each file, calls `progress` with the finished and total file counts.
@@ -134,9 +73,14 @@ pub fn survey(
         inspector.inspect_segment(*seq);
     }
     inspector.report_gaps(&seqs)?;
-    inspector.check_consistency(&seqs)?;
+    let testimony = other_files::inspect_state_files(dir, format, &mut inspector.report);
+    inspector.check_consistency(&seqs, &testimony.map_err(OpenError::io("cannot list", dir))?)?;
     inspector.report.segments.reverse();
     inspector.inspect_slots(&mut |done| progress(seqs.len() + done, files))?;
+    if depth == Depth::Records {
+        other_files::inspect_history(dir, format, &mut inspector.report)
+            .map_err(OpenError::io("cannot list the history in", dir))?;
+    }
     Ok(inspector.report)
 }
 
@@ -328,12 +272,23 @@ impl Inspector {
     }
 
     /// Detects a timerlog, checkpoints and slot files that come from different points in time.
-    fn check_consistency(&mut self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
+    fn check_consistency(
+        &mut self,
+        seqs: &[SegmentSeq],
+        testimony: &Testimony,
+    ) -> Result<(), OpenError> {
         if self.end < self.checkpoint.position {
             let why = "the timerlog ends before the checkpoint; messages in the gap are lost";
             self.report_corrupt(self.log_dir.clone(), 0, 0, why);
+        } else if self.end < testimony.log_end {
+            let why = "the timerlog is shorter than at the last shutdown; later messages are lost";
+            self.report_corrupt(self.log_dir.clone(), 0, 0, why);
         }
         let oldest = seqs.first().map_or(Lsn(0), |first| self.format.lsn(*first, 0));
+        if testimony.is_outdated(&self.checkpoint, oldest, &self.format) {
+            self.report_corrupt(self.far_dir.clone(), 0, 0, OUTDATED_FAR);
+            self.report.refused = true;
+        }
         let uncovered =
             far::find_uncovered_file(&self.far_dir, &self.checkpoint, &self.format, oldest);
         match uncovered {
@@ -436,13 +391,6 @@ impl Inspector {
             self.report.refused = true;
         }
         Ok(())
-    }
-}
-
-impl InspectReport {
-    fn add(&mut self, lane: &LaneKey, level: Level, one: Pending) {
-        self.levels.entry(level).and_modify(|all| *all = all.and(one)).or_insert(one);
-        one.add_to(&mut self.pending, lane);
     }
 }
 

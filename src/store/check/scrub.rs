@@ -23,6 +23,7 @@ use crate::store::log::scan::scan;
 use crate::store::log::segment::{HEADER_LEN, Segment};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::segments::Segments;
+use crate::store::query::history::History;
 use crate::sync::{Condvar, Mutex};
 
 /// Size of each read, unless a record is larger.
@@ -62,6 +63,7 @@ pub(crate) struct Scrubber {
     pub(crate) far_dir: PathBuf,
     pub(crate) format: Format,
     pub(crate) segments: Arc<Segments>,
+    pub(crate) history: Arc<History>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     /// Read rate limit in bytes per second.
@@ -117,6 +119,10 @@ impl Scrubber {
                 offset = end;
             }
             self.report(&file.path, found);
+        }
+        for (number, bytes) in self.history.file_sizes() {
+            self.history.scrub(number);
+            self.throttle(bytes)?;
         }
         let now_s = self.clock.wall_ms() / 1_000;
         self.metrics.store_scrubbed_at.set(now_s);

@@ -82,7 +82,7 @@ impl FileState {
         self.last_lsn = self.last_lsn.max(lsn);
     }
 
-    pub(super) fn may_contain(&self, (due_ms, lsn): Place) -> bool {
+    pub(in super::super) fn may_contain(&self, (due_ms, lsn): Place) -> bool {
         (self.slot.start_ms..self.slot.end_ms()).contains(&due_ms)
             && (self.first_lsn..=self.last_lsn).contains(&lsn)
     }
@@ -156,10 +156,14 @@ impl Checkpoint {
         on_corruption: &mut dyn FnMut(&Path, &str),
     ) -> io::Result<Option<Self>> {
         let mut newest: Option<Self> = None;
+        let mut missing = None;
         for path in Self::paths(far_dir) {
             let bytes = match std::fs::read(&path) {
                 Ok(bytes) => bytes,
-                Err(err) if err.kind() == io::ErrorKind::NotFound => continue,
+                Err(err) if err.kind() == io::ErrorKind::NotFound => {
+                    missing = Some(path);
+                    continue;
+                }
                 Err(err) => return Err(err),
             };
             match Self::decode(&bytes, format) {
@@ -169,6 +173,10 @@ impl Checkpoint {
                 }
                 None => on_corruption(&path, "checkpoint is corrupt or belongs to another store"),
             }
+        }
+        if let Some(path) = missing.filter(|_| newest.as_ref().is_some_and(|it| it.generation > 1))
+        {
+            on_corruption(&path, "checkpoint is missing; the proxy uses the other one");
         }
         Ok(newest)
     }

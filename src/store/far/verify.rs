@@ -83,7 +83,8 @@ impl SlotVerifier<'_> {
         report: &mut dyn FnMut(&Path, &'static str),
     ) {
         for state in &checkpoint.set_aside {
-            let why = "its completions are unknown, so its messages are set aside";
+            let why = "its completions are unknown, so none of its messages is delivered; `status` \
+                       names the remedies";
             report(&slot_path(self.dir, state.number), why);
         }
         for file in &checkpoint.cancels.files {

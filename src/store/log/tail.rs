@@ -1,5 +1,6 @@
 //! Reads what recovery needs from the records after the checkpoint, and no segment index has.
 
+use std::collections::HashMap;
 use std::io;
 
 use super::lock_and_format::Format;
@@ -18,11 +19,35 @@ pub(crate) struct LogTail {
     pub(crate) cancels: Vec<(Lsn, CancelRecord)>,
     /// Every near message was due before this time.
     pub(crate) near_until_ms: Option<EpochMs>,
+    /// The position of the RESCHEDULE record, by the near message that it replaces. That message's
+    /// own record has the due time for the cancel record.
+    replaced_near: HashMap<Lsn, Lsn>,
 }
 
 impl LogTail {
-    /// Adds a segment's records from `position` on. Corrupt ones are skipped.
+    /// Adds a segment's records from `position` on. Corrupt ones are skipped. Call it from the
+    /// newest segment to the oldest.
     pub(crate) fn add(
+        &mut self,
+        segment: &Segment,
+        contents: &SegmentContents,
+        position: Lsn,
+        format: &Format,
+    ) -> io::Result<()> {
+        self.add_records(segment, contents, position, format)?;
+        if self.replaced_near.is_empty() {
+            return Ok(());
+        }
+        for hold in &contents.holds {
+            let lsn = format.lsn(segment.seq, u64::from(hold.offset));
+            if let Some(position) = self.replaced_near.remove(&lsn) {
+                self.cancels.push((position, CancelRecord::replaced((hold.due_ms, lsn))));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_records(
         &mut self,
         segment: &Segment,
         contents: &SegmentContents,
@@ -60,10 +85,11 @@ impl LogTail {
             let cancels = record.cancels().unwrap_or_default();
             self.cancels.extend(cancels.into_iter().map(|cancel| (record.lsn, cancel)));
         }
-        if let Ok(Some(replaced)) = record.replaced()
-            && replaced.key.0 > EpochMs::MIN
-        {
-            self.cancels.push((record.lsn, CancelRecord::replaced(replaced.key)));
+        if let Ok(Some(replaced)) = record.replaced() {
+            match replaced.key {
+                (EpochMs::MIN, lsn) => self.replaced_near.extend([(lsn, record.lsn)]),
+                place => self.cancels.push((record.lsn, CancelRecord::replaced(place))),
+            }
         }
         if record.is_message() && record.level() == Ok(Level::Near) {
             let until_ms = record.due_ms().map(|due_ms| due_ms.saturating_add(1));

@@ -3,49 +3,49 @@
 //!
 //! ```text
 //! history/{number}.hist, numbered in ascending order; times are epoch ms
-//!  0 "RMQTHIST" │ 8 u32 version 2 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 start time
-//! 32 blocks: u32 data bytes │ u32 data CRC-32 │ i64 base time (not in v1) │ data, see `record`
+//!  0 "RMQTHIST" │ 8 u32 version 3 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 start time
+//! 32 blocks: u32 data bytes │ u32 CRC-32 of the rest │ i64 base time │ data, see `record`
 //! history/{number}.names: Bloom filter of the ids and keys in a sealed file, see `bloom`
 //! ```
 //!
-//! Writes are asynchronous and never synced: a crash may lose the last second, a power failure the
-//! last 30 seconds. History files are the first to be removed when disk space is low.
+//! In version 2 the checksum covers only the data. Version 1 also has no base time.
+//!
+//! Writes are asynchronous, and synced only when a file is sealed: a crash may lose the last second,
+//! a power failure the last 30 seconds. The files are the first to go when disk space is low.
 
 mod bloom;
 mod file_filters;
+mod file_reader;
+mod files;
 mod record;
 mod writer;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
 
-use self::file_filters::FileFilters;
+use self::file_filters::{FileFilters, history_path, list_files};
+use self::files::HistoryFiles;
+pub(crate) use self::files::{HistoryGap, verify};
+use self::record::HistoryBlock;
 pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
-use self::record::{HistoryBlock, RecordPredicate, read_v1};
-pub(crate) use self::writer::HistoryWriter;
-use self::writer::path_of;
+pub(crate) use self::writer::{HistoryWriter, MAX_TOTAL_BYTES};
 use crate::clock::{Clock, EpochMs};
+use crate::disk::failure::is_temporary;
 use crate::store::completion::Completion;
-use crate::store::encoding::{FileKind, i64_at, u32_at, u64_at};
+use crate::store::encoding::u64_at;
 use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 use crate::store::message_key::MessageKey;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
-const KIND: FileKind = FileKind { magic: b"RMQTHIST", version: 2, header_len: HEADER_LEN };
-/// The previous format, which is still readable.
-const KIND_V1: FileKind = FileKind { version: 1, ..KIND };
-const HEADER_LEN: usize = 32;
-const BLOCK_HEADER_LEN: usize = 16;
 /// A block of this size is written immediately.
 const BLOCK_BYTES: usize = 256 << 10;
 /// A query with at most this many hashes is first checked against the filters alone.
@@ -54,6 +54,8 @@ const FEW_HASHES: usize = 16;
 const MAX_BUFFERED_BYTES: usize = 8 << 20;
 /// How long a batch waits for more records.
 const LINGER: Duration = Duration::from_secs(1);
+/// How often an idle writer looks for expired files, unless the retention is shorter.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Stands for any topic in key hashes. No real topic is empty.
 const ANY_TOPIC: &[u8] = b"";
@@ -228,6 +230,8 @@ impl HistoryQuery {
 struct MatchCollector<'a> {
     query: &'a HistoryQuery,
     limit: usize,
+    /// Earlier records have expired, even if their file still exists.
+    oldest_ms: EpochMs,
     /// Ordered by completion time.
     records: BTreeMap<(EpochMs, TimerId), HistoryRecord>,
 }
@@ -237,7 +241,11 @@ impl MatchCollector<'_> {
         let HistoryQuery { filter, due_ms, .. } = self.query;
         let times = due_ms.as_ref().zip(record.details.as_ref());
         let has_due_time = times.is_none_or(|(range, details)| range.contains(&details.due_ms));
-        if has_due_time && filter.as_ref().is_none_or(|filter| filter.matches(&record)) {
+        let is_retained = record.ending.at_ms >= self.oldest_ms;
+        if is_retained
+            && has_due_time
+            && filter.as_ref().is_none_or(|filter| filter.matches(&record))
+        {
             self.records.insert((record.ending.at_ms, record.ending.id), record);
             if self.records.len() > self.limit {
                 self.records.pop_first();
@@ -250,10 +258,19 @@ impl MatchCollector<'_> {
     }
 }
 
+/// The result of a query.
+#[derive(Debug, Default)]
+pub(crate) struct HistoryMatches {
+    /// Newest first.
+    pub(crate) records: Vec<HistoryRecord>,
+    /// If set, further records may have matched. A read error takes precedence over damage.
+    pub(crate) gap: Option<HistoryGap>,
+}
+
 /// The shared handle that records completions and serves history queries.
 pub(crate) struct History {
-    dir: PathBuf,
-    store_id: u64,
+    files: HistoryFiles,
+    retention: Duration,
     clock: Arc<dyn Clock>,
     buffer: Mutex<WriteBuffer>,
     wakeup: Condvar,
@@ -285,12 +302,18 @@ struct HistoryBatch {
 
 impl History {
     /// Creates a history that discards records until [`History::start`] is called.
-    pub(crate) fn new(data_dir: &Path, store_id: u64, clock: Arc<dyn Clock>) -> Self {
-        let dir = data_dir.join("history");
+    pub(crate) fn new(
+        data_dir: &Path,
+        store_id: u64,
+        clock: Arc<dyn Clock>,
+        retention: Duration,
+        damage_count: Counter,
+    ) -> Self {
+        let files = HistoryFiles::new(data_dir, store_id, damage_count);
         Self {
-            filters: FileFilters::new(dir.clone(), store_id),
-            dir,
-            store_id,
+            filters: FileFilters::new(files.dir.clone(), store_id),
+            files,
+            retention,
             clock,
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
@@ -329,6 +352,11 @@ impl History {
         self.clock.wall_ms()
     }
 
+    /// The completion time of the oldest record that has not expired.
+    fn oldest_ms(&self) -> EpochMs {
+        self.now_ms().saturating_sub(self.retention.as_millis().try_into().unwrap_or(i64::MAX))
+    }
+
     fn add(&self, ending: Completed, details: &HistoryDetails, keys: &[u64]) {
         let mut buffer = self.lock();
         let before = buffer.batch.block.len();
@@ -359,16 +387,17 @@ impl History {
         self.written.wait_while_for(&mut buffer, is_unwritten, LINGER);
     }
 
-    /// Waits until a batch is large or old enough to write. Returns `None` after shutdown.
+    /// Waits until a batch is large or old enough to write. Returns an empty one while idle, and
+    /// `None` after shutdown.
     fn next_batch(&self) -> Option<Arc<HistoryBatch>> {
         let mut buffer = self.lock();
         buffer.in_flight = Arc::default();
         self.written.notify_all();
-        while buffer.batch.block.is_empty() {
-            if !buffer.running {
-                return None;
-            }
-            self.wakeup.wait(&mut buffer);
+        let is_idle = |buffer: &mut WriteBuffer| buffer.running && buffer.batch.block.is_empty();
+        let interval = self.retention.clamp(LINGER, EXPIRY_INTERVAL);
+        self.wakeup.wait_while_for(&mut buffer, is_idle, interval);
+        if buffer.batch.block.is_empty() {
+            return buffer.running.then(Arc::default);
         }
         let should_linger = |buffer: &mut WriteBuffer| {
             buffer.running && !buffer.batch.is_awaited && buffer.batch.block.len() < BLOCK_BYTES
@@ -391,11 +420,7 @@ impl History {
     }
 
     /// Returns up to `limit` matching records, newest first. Blocks on disk reads.
-    pub(crate) fn find(
-        &self,
-        query: &HistoryQuery,
-        limit: usize,
-    ) -> io::Result<Vec<HistoryRecord>> {
+    pub(crate) fn find(&self, query: &HistoryQuery, limit: usize) -> io::Result<HistoryMatches> {
         let has = |id, keys: &[u8]| query.matches(id, keys);
         // Search memory first: a batch is only dropped from memory once it is in a file.
         let buffer = self.lock();
@@ -404,78 +429,51 @@ impl History {
             (batch.base_ms, block.unwrap_or_default())
         });
         drop(buffer);
-        let mut found = MatchCollector { query, limit, records: BTreeMap::new() };
+        let oldest_ms = self.oldest_ms();
+        let mut found = MatchCollector { query, limit, oldest_ms, records: BTreeMap::new() };
         for (base_ms, block) in in_memory {
             record::read(&block, base_ms, &has, &mut |record| found.add(record));
         }
         let hashes = query.hashes();
+        let mut gaps = Vec::new();
         for &number in self.filters.numbers()?.iter().rev() {
             if found.records.len() >= limit {
                 break;
             }
-            if query.filter.is_some() || self.filters.may_contain(number, &hashes) {
-                self.read(&path_of(&self.dir, number), &has, &mut |record| found.add(record))?;
+            if query.filter.is_none() && !self.filters.may_contain(number, &hashes) {
+                continue;
             }
+            let (until_ms, read_error) =
+                match self.files.read(number, &has, &mut |it| found.add(it)) {
+                    Ok(scan) if scan.damage.is_empty() => continue,
+                    Ok(scan) => (scan.seal.map_or(EpochMs::MAX, |seal| seal.until_ms), None),
+                    Err(err) if is_temporary(&err) => return Err(err),
+                    Err(err) => (EpochMs::MAX, Some(err.to_string())),
+                };
+            let file = history_path(&self.files.dir, number);
+            gaps.extend((until_ms >= oldest_ms).then_some(HistoryGap {
+                file,
+                until_ms,
+                read_error,
+            }));
         }
-        Ok(found.into_newest_first())
+        let gap = gaps.into_iter().max_by_key(|gap| (gap.read_error.is_some(), gap.until_ms));
+        Ok(HistoryMatches { records: found.into_newest_first(), gap })
     }
 
-    /// Calls `visit` with the matching records of a file, up to the first corrupt block.
-    fn read(
-        &self,
-        path: &Path,
-        is_wanted: RecordPredicate<'_>,
-        visit: &mut dyn FnMut(HistoryRecord),
-    ) -> io::Result<()> {
-        let mut file = match File::open(path) {
-            // Retention has just removed the file.
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => BufReader::with_capacity(BLOCK_BYTES, file?),
-        };
-        let mut header = [0; HEADER_LEN];
-        if !read_unless_ended(&mut file, &mut header)? {
-            return Ok(());
+    /// The size of each file, by the number that [`History::scrub`] takes.
+    pub(crate) fn file_sizes(&self) -> BTreeMap<u64, u64> {
+        list_files(&self.files.dir).unwrap_or_default()
+    }
+
+    /// Reads a file and its filter, and reports any damage.
+    pub(crate) fn scrub(&self, number: u64) {
+        let read = self.files.read(number, &|_, _| false, &mut |_| {});
+        if let Err(err) = read.and_then(|_| self.files.check_filter(number)) {
+            tracing::warn!(number, %err, "scrub cannot read a history file");
         }
-        let is_v1 = KIND_V1.has_header(&header, self.store_id);
-        if !is_v1 && !KIND.has_header(&header, self.store_id) {
-            return Ok(());
-        }
-        let mut start = [0; BLOCK_HEADER_LEN];
-        let start = if is_v1 { &mut start[..8] } else { &mut start[..] };
-        let mut block = Vec::new();
-        while read_unless_ended(&mut file, start)? {
-            let len = u32_at(start, 0).unwrap_or_default() as usize;
-            block.resize(len.min(2 * MAX_BUFFERED_BYTES), 0);
-            let is_whole = read_unless_ended(&mut file, &mut block)?;
-            if !is_whole || u32_at(start, 4) != Some(crc32fast::hash(&block)) {
-                break;
-            }
-            match i64_at(start, 8) {
-                Some(base_ms) => record::read(&block, base_ms, is_wanted, visit),
-                None => read_v1(&block, is_wanted, visit),
-            };
-        }
-        Ok(())
     }
 }
 
-/// Fills `buffer`, or returns `false` if the file ends first, as it may after a crash.
-fn read_unless_ended(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
-    match file.read_exact(buffer) {
-        Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-        read => read.map(|()| true),
-    }
-}
-
-/// Runs `read` and collects the Bloom filter hashes of all records that it scans.
-fn collect_hashes<T>(read: impl FnOnce(RecordPredicate<'_>) -> T) -> (T, Vec<u64>) {
-    let hashes = RefCell::new(Vec::new());
-    let collect = |id, keys: &[u8]| {
-        hashes
-            .borrow_mut()
-            .extend(record::decode_hashes(keys).into_iter().chain([bloom::hash_id(id)]));
-        false
-    };
-    let result = read(&collect);
-    (result, hashes.into_inner())
-}
+#[cfg(test)]
+mod tests;

@@ -257,7 +257,7 @@ fn a_slot_without_completions_or_cancel_records_is_set_aside_until_restored_or_r
         }
         for _ in 0..2 {
             let fixture = store.start();
-            assert_eq!((fixture.store.pending(), fixture.metrics.store_damaged.get()), (1, 1));
+            assert_eq!((fixture.store.pending(), fixture.metrics.store_damaged.get()), (1, 2));
             let listed = block_on(fixture.store.list(&Filter::default(), None, 9)).unwrap();
             assert_eq!(listed.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
             assert_eq!(fixture.store.check_none_set_aside(&(NOW + DAY..i64::MAX)), Ok(()));

@@ -103,19 +103,83 @@ fn deliver_hourly(
 }
 
 #[test]
-fn expires_old_files_and_skips_torn_blocks() {
+fn an_entry_is_found_for_exactly_the_retention_and_its_file_is_removed_while_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = |dir: &Path| Options { history: Duration::from_secs(2), ..options(dir) };
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    fixture.hold(hold(0, b"due")).unwrap();
+    let id = deliver(&mut fixture);
+    block_on(fixture.store.flush_history());
+    fixture.clock.set_wall(NOW + 2_000);
+    assert!(completion_of(&fixture, id).is_some());
+    fixture.clock.set_wall(NOW + 2_001);
+    assert_eq!(completion_of(&fixture, id), None);
+    wait_until("removal of the file", || files(dir.path()).is_empty());
+    fixture.close();
+}
+
+#[test]
+fn expires_old_files_and_reports_a_truncated_one() {
     let dir = tempfile::tempdir().unwrap();
     let options = |dir: &Path| Options { history: Duration::from_hours(3), ..options(dir) };
     let ids = deliver_hourly(dir.path(), &options, 0..7);
     let remaining = files(dir.path());
-    let torn =
-        std::fs::OpenOptions::new().write(true).open(&remaining[remaining.len() - 2]).unwrap();
+    assert_eq!(remaining.len(), 4);
+    let torn = std::fs::OpenOptions::new().write(true).open(&remaining[2]).unwrap();
     torn.set_len(torn.metadata().unwrap().len() - 1).unwrap();
     let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 7 * HOUR));
     let known: Vec<_> = ids.iter().map(|id| completion_of(&fixture, *id).is_some()).collect();
-    // The file of hour 2 ends at hour 3, so it is just within the retention at hour 6.
-    assert_eq!(known, [false, false, true, true, true, false, true]);
+    assert_eq!(known, [false, false, false, false, true, false, true]);
+    let gaps = || Vec::from_iter(ids.iter().filter(|id| has_gap(&fixture, **id)));
+    assert_eq!(gaps(), [&ids[5]]);
+    assert_eq!(fixture.metrics.store_damaged.get(), 1);
+    fixture.clock.set_wall(NOW + 8 * HOUR + 1);
+    assert!(gaps().is_empty());
     fixture.close();
+}
+
+fn has_gap(fixture: &StoreFixture, id: TimerId) -> bool {
+    block_on(fixture.store.search_history(HistoryQuery::ids([id]), 9)).unwrap().gap.is_some()
+}
+
+#[test]
+fn a_corrupt_block_hides_no_later_one_and_a_crash_is_no_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(history_options(dir.path()));
+    let ids = [(); 3].map(|()| {
+        fixture.hold(hold(0, b"due")).unwrap();
+        let id = deliver(&mut fixture);
+        block_on(fixture.store.flush_history());
+        id
+    });
+    fixture.close();
+    let file = files(dir.path()).remove(0);
+    let intact = std::fs::read(&file).unwrap();
+    let filter = std::fs::read(file.with_extension("names")).unwrap();
+    let check = |bytes: &[u8], is_sealed, expected: [bool; 3], is_damaged| {
+        std::fs::write(&file, bytes).unwrap();
+        match is_sealed {
+            true => std::fs::write(file.with_extension("names"), &filter).unwrap(),
+            false => std::fs::remove_file(file.with_extension("names")).unwrap(),
+        }
+        let report = survey(dir.path(), Depth::Records, &mut |_, _| {}).unwrap();
+        assert_eq!(report.damaged.len(), usize::from(is_damaged), "{:?}", report.damaged);
+        let fixture = StoreFixture::open(history_options(dir.path()));
+        assert_eq!(ids.map(|id| completion_of(&fixture, id).is_some()), expected);
+        assert_eq!(has_gap(&fixture, ids[0]), is_damaged);
+        assert_eq!(fixture.metrics.store_damaged.get(), u64::from(is_damaged));
+        fixture.close();
+    };
+    // The length, checksum, base time and data of the first block.
+    for (at, is_sealed) in [(32, true), (36, false), (40, true), (60, false)] {
+        let mut bytes = intact.clone();
+        bytes[at] ^= 1;
+        check(&bytes, is_sealed, [false, true, true], true);
+    }
+    let torn = &intact[..intact.len() - 1];
+    check(torn, false, [true, true, false], false);
+    check(torn, true, [true, true, false], true);
+    check(&[], true, [false; 3], true);
 }
 
 /// Reports no free disk space.
@@ -171,6 +235,6 @@ fn failed_writes_create_no_extra_files() {
         fixture.store.delivered(&identity);
         wait_until("a write attempt", || disk.0.load(Ordering::Relaxed) >= attempts);
     }
-    fixture.close();
     assert_eq!(files(dir.path()).len(), 1);
+    fixture.close();
 }

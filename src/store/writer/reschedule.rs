@@ -43,10 +43,8 @@ impl Writer {
             if let Some(lsn) = self.log.add_reschedule(&request.hold, replaced, level, request.len)
             {
                 // Recovery derives the same from the RESCHEDULE record.
-                if self.log.concerns_far(request.due) {
-                    let place = (request.due.due_ms, request.due.lsn);
-                    self.far.cancels.add([(lsn, CancelRecord::replaced(place))]);
-                }
+                let place = (request.due.due_ms, request.due.lsn);
+                self.far.cancels.add([(lsn, CancelRecord::replaced(place))]);
                 return Ok(Ok(lsn));
             }
             self.persist_reschedules(added)?;

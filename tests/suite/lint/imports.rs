@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 38] = [
+const STORE: [&str; 40] = [
     "error",
     "message",
     "marks",
@@ -30,7 +30,9 @@ const STORE: [&str; 38] = [
     "query",
     "replication",
     "writer",
+    "witness",
     "recovery",
+    "lost_completions",
     "check",
     "completion_waiters",
     "withdrawn",

@@ -11,6 +11,7 @@ use super::Catalog;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::corruption::Corruption;
+use crate::store::far::cancel_files::cancel_file_path;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::completed_set::CompletedSet;
 use crate::store::far::completion_file::{completion_file_path, release_marker_path};
@@ -33,6 +34,7 @@ impl Catalog {
         let mut retried = std::mem::take(&mut self.checkpoint.set_aside);
         retried.retain(|state| slot_path(&self.dir, state.number).exists());
         self.files.extend(retried.iter().map(|state| (state.number, *state)));
+        self.report_short_files(on_corruption)?;
         let mut damaged = 0;
         for state in self.files.values().copied().collect::<Vec<_>>() {
             let path = completion_file_path(&self.dir, &state);
@@ -58,6 +60,27 @@ impl Catalog {
         self.checkpoint.files = self.files.values().copied().collect();
         self.open.retain(|_, number| self.files.contains_key(number));
         Ok(damaged)
+    }
+
+    /// Otherwise nothing would notice until the messages are due.
+    fn report_short_files(
+        &self,
+        on_corruption: &mut dyn FnMut(&Path, Corruption),
+    ) -> io::Result<()> {
+        let slots = self.files.values().map(|it| (slot_path(&self.dir, it.number), it.len));
+        let cancels = self.checkpoint.cancels.files.iter();
+        let cancels = cancels.map(|it| (cancel_file_path(&self.dir, it.number), it.len));
+        for (path, expected) in slots.chain(cancels) {
+            let len = match path.metadata() {
+                Err(err) if err.kind() == io::ErrorKind::NotFound => 0,
+                metadata => metadata?.len(),
+            };
+            if len < expected {
+                let reason = "the file is missing, or shorter than its checkpointed length";
+                on_corruption(&path, Corruption { offset: len, len: expected - len, reason });
+            }
+        }
+        Ok(())
     }
 
     /// Rebuilds a missing or corrupt index. Returns whether the completions are intact.

@@ -4,10 +4,13 @@
 //! history/{number}.names
 //!  0 "RMQTNAME" │ 8 u32 version 1 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 u64 block count
 //! 32 blocks of 32 bytes: a split block Bloom filter, as in Parquet files
+//!    the seal, absent in earlier releases: u64 bytes of the history file │ i64 its latest time
+//!      │ u32 CRC-32 of these two
 //!    u32 CRC-32 of all preceding bytes, absent in early releases
 //! ```
 
 use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -15,12 +18,15 @@ use std::path::Path;
 use memmap2::{Advice, Mmap};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::store::encoding::{FileKind, PutFields, u64_at, verify_crc};
+use crate::clock::EpochMs;
+use crate::store::encoding::{FileKind, PutFields, i64_at, u64_at, verify_crc};
 use crate::store::message::TimerId;
 
 const KIND: FileKind = FileKind { magic: b"RMQTNAME", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 32;
 const BLOCK_BYTES: usize = 32;
+const SEAL_LEN: usize = 20;
+const CRC_LEN: usize = 4;
 /// More than the filter of any history file.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 /// Gives a false positive rate of about 1 in 8,000. Each false positive reads a whole file.
@@ -36,6 +42,43 @@ const SALT: [u32; 8] = [
     0x9efc_4947,
     0x5c6b_fb31,
 ];
+
+/// What a history file had when it was synced for the last time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Seal {
+    pub(super) len: u64,
+    /// No record has completed later.
+    pub(super) until_ms: EpochMs,
+}
+
+/// Returns `None` if the filter is missing, or has no valid seal.
+pub(super) fn read_seal(path: &Path) -> io::Result<Option<Seal>> {
+    let file = match File::open(path) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let len = file.metadata()?.len();
+    let trailer_len = (SEAL_LEN + CRC_LEN) as u64;
+    if len % BLOCK_BYTES as u64 != trailer_len {
+        return Ok(None);
+    }
+    let mut bytes = [0; SEAL_LEN];
+    file.read_exact_at(&mut bytes, len - trailer_len)?;
+    let decode = |body| Some(Seal { len: u64_at(body, 0)?, until_ms: i64_at(body, 8)? });
+    Ok(verify_crc(&bytes).and_then(decode))
+}
+
+/// Reads the whole filter. Returns `None` if it is missing.
+pub(super) fn is_intact(path: &Path, store_id: u64) -> io::Result<Option<bool>> {
+    let bytes = match std::fs::read(path) {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes?,
+    };
+    let len_without_crc = u64_at(&bytes, 24)
+        .and_then(|blocks| blocks.checked_mul(BLOCK_BYTES as u64)?.checked_add(HEADER_LEN as u64));
+    let is_whole = len_without_crc == Some(bytes.len() as u64) || verify_crc(&bytes).is_some();
+    Ok(Some(is_whole && KIND.has_header(&bytes, store_id)))
+}
 
 pub(super) fn hash_id(id: TimerId) -> u64 {
     xxh3_64(&id.0.to_le_bytes())
@@ -97,6 +140,20 @@ impl BloomFilter {
         contains_any(&self.bytes, self.blocks, hashes)
     }
 
+    /// For a file whose records are not all known.
+    pub(super) fn match_everything(&mut self) {
+        self.bytes[HEADER_LEN..].fill(u8::MAX);
+    }
+
+    pub(super) fn encode_sealed(mut self, seal: Seal) -> Vec<u8> {
+        let mut trailer = Vec::new();
+        trailer.put_u64s([seal.len]);
+        trailer.put_i64(seal.until_ms);
+        trailer.append_crc();
+        self.bytes.extend(trailer);
+        self.encode()
+    }
+
     pub(super) fn encode(mut self) -> Vec<u8> {
         self.bytes.append_crc();
         self.bytes
@@ -123,7 +180,6 @@ impl MappedFilter {
         file.read_exact_at(&mut bytes, 0).ok()?;
         let body = verify_crc(&bytes).filter(|body| KIND.has_header(body, store_id));
         let Some(blocks) = body.and_then(|body| u64_at(body, 24)) else {
-            tracing::warn!(file = %path.display(), "a Bloom filter is corrupt; delete it and restart");
             return Some(Self { map: None, blocks: 0 });
         };
         #[expect(unsafe_code, reason = "mapping a file is unsafe")]
@@ -133,6 +189,10 @@ impl MappedFilter {
         // Only a hint.
         drop(map.advise(Advice::Random));
         Some(Self { map: Some(map), blocks })
+    }
+
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.map.is_none()
     }
 
     pub(super) fn len(&self) -> usize {

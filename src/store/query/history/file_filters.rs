@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use super::bloom::{self, BloomFilter, MappedFilter};
 use crate::sync::Mutex;
@@ -14,12 +14,16 @@ const ACTIVE_CAPACITY: usize = 2_500_000;
 /// Only the newest filters are mapped, because each is read in full first.
 const MAX_MAPPED_BYTES: usize = 512 << 20;
 
+pub(super) fn history_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:012}.hist"))
+}
+
 /// Returns the path of a file's Bloom filter.
 pub(super) fn filter_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:012}.names"))
 }
 
-/// Returns the length of each history file, by file number.
+/// Returns the size of each history file with its filter, by number. Either may be missing.
 pub(super) fn list_files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
     let entries = match std::fs::read_dir(dir) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -29,10 +33,12 @@ pub(super) fn list_files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
     for entry in entries {
         let entry = entry?;
         let name = entry.file_name();
-        let number = name.to_str().and_then(|name| name.strip_suffix(".hist")?.parse().ok());
+        let parts = name.to_str().and_then(|name| name.split_once('.'));
+        let parts = parts.filter(|(_, kind)| matches!(*kind, "hist" | "names"));
+        let number = parts.and_then(|(number, _)| number.parse().ok());
         // Skip a file that has just been removed.
         if let (Some(number), Ok(meta)) = (number, entry.metadata()) {
-            found.insert(number, meta.len());
+            *found.entry(number).or_default() += meta.len();
         }
     }
     Ok(found)
@@ -45,6 +51,8 @@ pub(super) struct FileFilters {
     /// `None` after a file was added or removed.
     numbers: Mutex<Option<Arc<[u64]>>>,
     state: Mutex<State>,
+    /// A query must not use a filter that the first mapping would find corrupt.
+    first_mapping: Once,
 }
 
 #[derive(Default)]
@@ -58,7 +66,13 @@ struct State {
 
 impl FileFilters {
     pub(super) fn new(dir: PathBuf, store_id: u64) -> Self {
-        Self { dir, store_id, numbers: Mutex::default(), state: Mutex::default() }
+        Self {
+            dir,
+            store_id,
+            numbers: Mutex::default(),
+            state: Mutex::default(),
+            first_mapping: Once::new(),
+        }
     }
 
     /// The numbers of all files, in ascending order.
@@ -71,6 +85,7 @@ impl FileFilters {
     }
 
     pub(super) fn may_contain(&self, number: u64, hashes: &[u64]) -> bool {
+        self.map_once();
         let state = self.state.lock();
         if number == state.active {
             return state.active_filter.as_ref().is_some_and(|it| it.may_contain(hashes));
@@ -97,10 +112,19 @@ impl FileFilters {
         self.state.lock().active_filter.get_or_insert_with(new).add(hashes);
     }
 
-    /// Call it after removing a file.
+    /// Call it after removing a file, or replacing its filter.
     pub(super) fn forget(&self, number: u64) {
         self.state.lock().mapped.remove(&number);
         *self.numbers.lock() = None;
+    }
+
+    /// Call it before [`Self::map_sealed`].
+    pub(super) fn map_once(&self) {
+        self.first_mapping.call_once(|| self.map_sealed());
+    }
+
+    pub(super) fn is_corrupt(&self, number: u64) -> bool {
+        self.state.lock().mapped.get(&number).is_some_and(|filter| filter.is_corrupt())
     }
 
     /// Maps the filters of the newest sealed files.

@@ -1,0 +1,125 @@
+//! Searches and checks the history files, and reports their damage.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use prometheus_client::metrics::counter::Counter;
+
+use super::bloom;
+use super::file_filters::{filter_path, history_path, list_files};
+use super::file_reader::{self, FileScan};
+use super::record::{self, HistoryRecord, RecordPredicate};
+use crate::clock::EpochMs;
+use crate::disk::failure::is_temporary;
+use crate::store::corruption::Corruption;
+use crate::sync::Mutex;
+
+const UNREADABLE: &str = "the history file cannot be read";
+const DAMAGED_FILTER: &str = "the Bloom filter is corrupt; the next start rebuilds it";
+
+/// A file that may have had records that match a query, but is damaged or cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HistoryGap {
+    pub(super) file: PathBuf,
+    /// None of its records is later.
+    pub(crate) until_ms: EpochMs,
+    /// If set, a later read may succeed.
+    pub(crate) read_error: Option<String>,
+}
+
+impl fmt::Display for HistoryGap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = self.file.display();
+        match &self.read_error {
+            Some(cause) => write!(f, "the history file {file} cannot be read: {cause}")?,
+            None => write!(f, "the history file {file} is damaged")?,
+        }
+        f.write_str("; restore it, or delete it and its .names file to forget its entries")
+    }
+}
+
+pub(super) struct HistoryFiles {
+    pub(super) dir: PathBuf,
+    pub(super) store_id: u64,
+    damage_count: Counter,
+    /// Each file is reported once.
+    reported: Mutex<HashSet<PathBuf>>,
+}
+
+impl HistoryFiles {
+    pub(super) fn new(data_dir: &Path, store_id: u64, damage_count: Counter) -> Self {
+        Self { dir: data_dir.join("history"), store_id, damage_count, reported: Mutex::default() }
+    }
+
+    /// Calls `visit` with the matching records of a file, and reports any damage or read error.
+    pub(super) fn read(
+        &self,
+        number: u64,
+        is_wanted: RecordPredicate<'_>,
+        visit: &mut dyn FnMut(HistoryRecord),
+    ) -> io::Result<FileScan> {
+        let mut on_block = |base_ms, block: &[u8]| {
+            match base_ms {
+                Some(base_ms) => record::read(block, base_ms, is_wanted, visit),
+                None => record::read_v1(block, is_wanted, visit),
+            };
+        };
+        let scanned = file_reader::scan(&self.dir, number, self.store_id, &mut on_block);
+        let path = history_path(&self.dir, number);
+        match &scanned {
+            Ok(scan) => self.report(&path, &scan.damage),
+            // The request gets the cause.
+            Err(err) if is_temporary(err) => {}
+            Err(_) => self.report(&path, &[whole_file(UNREADABLE)]),
+        }
+        scanned
+    }
+
+    /// Returns whether the file has a filter that is not corrupt, and reports one that is.
+    pub(super) fn check_filter(&self, number: u64) -> io::Result<bool> {
+        let path = filter_path(&self.dir, number);
+        let is_intact = bloom::is_intact(&path, self.store_id)?;
+        if is_intact == Some(false) {
+            self.report(&path, &[whole_file(DAMAGED_FILTER)]);
+        }
+        Ok(is_intact == Some(true))
+    }
+
+    fn report(&self, path: &Path, damage: &[Corruption]) {
+        if !damage.is_empty() && self.reported.lock().insert(path.to_owned()) {
+            for corruption in damage {
+                self.damage_count.inc();
+                corruption.log(path, "requests that depend on its entries are undecided");
+            }
+        }
+    }
+}
+
+fn whole_file(reason: &'static str) -> Corruption {
+    Corruption { offset: 0, len: 0, reason }
+}
+
+/// Reads all history files of a data directory, and passes each problem to `report`.
+pub(crate) fn verify(
+    data_dir: &Path,
+    store_id: u64,
+    report: &mut dyn FnMut(PathBuf, Corruption),
+) -> io::Result<()> {
+    let dir = data_dir.join("history");
+    for number in list_files(&dir)?.into_keys() {
+        let damage = match file_reader::scan(&dir, number, store_id, &mut |_, _| {}) {
+            Ok(scan) => scan.damage,
+            Err(_) => vec![whole_file(UNREADABLE)],
+        };
+        for corruption in damage {
+            report(history_path(&dir, number), corruption);
+        }
+        let filter = filter_path(&dir, number);
+        if bloom::is_intact(&filter, store_id).unwrap_or(Some(false)) == Some(false) {
+            report(filter, whole_file(DAMAGED_FILTER));
+        }
+    }
+    Ok(())
+}

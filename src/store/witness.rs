@@ -1,0 +1,136 @@
+//! Two small files that say how far the timerlog and the checkpoints had come. They are outside
+//! both directories, so an older copy of either contradicts them.
+//!
+//! - `shutdown.json`: the end of the log at the last graceful shutdown, and the cancel records that
+//!   only the log had then.
+//! - `far.json`: a checkpoint generation, saved before segments are deleted on account of it.
+//!
+//! Without them, less is detected, but nothing is lost.
+
+use std::io;
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
+use super::far::Checkpoint;
+use super::log::lock_and_format::{Format, SegmentSeq};
+use super::message::Lsn;
+use crate::disk::Disk;
+use crate::disk::state_file::{Policy, StateFile};
+use crate::sync::Mutex;
+
+/// The newest ones are kept. They take 64 MiB.
+const MAX_CANCELS: usize = 1 << 20;
+
+pub(super) const OUTDATED_FAR: &str = "the checkpoints are older than far.json says, and the \
+    timerlog no longer has the changes since. Restore far/ or the whole directory from the latest \
+    copy. To start anyway, delete far.json: later far messages are lost, and cancelled ones arrive";
+
+#[derive(Default, Serialize, Deserialize)]
+struct ShutdownFile {
+    store: u64,
+    log_end: u64,
+    /// In Base64.
+    cancels: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct FarFile {
+    store: u64,
+    /// Its generation.
+    checkpoint: u64,
+}
+
+/// What the files said at startup.
+#[derive(Default)]
+pub(super) struct Testimony {
+    pub(super) log_end: Lsn,
+    pub(super) cancels: Vec<CancelRecord>,
+    generation: u64,
+}
+
+impl Testimony {
+    /// Whether both checkpoints are from an older copy, and `oldest` cannot bring them up to date.
+    pub(super) fn is_outdated(
+        &self,
+        checkpoint: &Checkpoint,
+        oldest: Lsn,
+        format: &Format,
+    ) -> bool {
+        checkpoint.generation + 1 < self.generation && format.locate(oldest).0 > format.first
+    }
+}
+
+/// The segment of a checkpoint's position, and its compaction position.
+type Progress = (SegmentSeq, Lsn);
+
+pub(super) struct Witness {
+    format: Format,
+    shutdown: StateFile<ShutdownFile>,
+    far: StateFile<FarFile>,
+    progress: Mutex<ProgressState>,
+}
+
+#[derive(Default)]
+struct ProgressState {
+    /// Of the previous checkpoint.
+    previous: Option<Progress>,
+    saved: Option<Progress>,
+}
+
+impl Witness {
+    pub(super) fn new(dir: &Path, format: Format, disk: &Disk) -> Self {
+        Self {
+            format,
+            shutdown: StateFile::new(disk.clone(), dir.join("shutdown.json"), Policy::Cache),
+            far: StateFile::new(disk.clone(), dir.join("far.json"), Policy::Cache),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Ignores the files of another store.
+    pub(super) fn load(&self) -> io::Result<Testimony> {
+        let store = self.format.store_id;
+        let shutdown = self.shutdown.load()?.filter(|it| it.store == store).unwrap_or_default();
+        let far = self.far.load()?.filter(|it| it.store == store).unwrap_or_default();
+        let cancels = STANDARD.decode(shutdown.cancels).unwrap_or_default();
+        let cancels = cancels.chunks_exact(CANCEL_RECORD_LEN).filter_map(CancelRecord::decode);
+        let log_end = Lsn(shutdown.log_end);
+        Ok(Testimony { log_end, cancels: cancels.collect(), generation: far.checkpoint })
+    }
+
+    /// A segment is deleted once two checkpoints have passed it, so the second one is recorded.
+    pub(super) fn record_checkpoint(&self, checkpoint: &Checkpoint) {
+        let latest = (self.format.locate(checkpoint.position).0, checkpoint.compacted_before);
+        let mut progress = self.progress.lock();
+        let previous = progress.previous.replace(latest);
+        let file = FarFile { store: self.format.store_id, checkpoint: checkpoint.generation };
+        if previous != progress.saved && save(&self.far, &file) {
+            progress.saved = previous;
+        }
+    }
+
+    /// The log must be synced up to `log_end`.
+    pub(super) fn record_shutdown(&self, log_end: Lsn, cancels: &[CancelRecord]) {
+        let mut bytes = Vec::new();
+        for record in &cancels[cancels.len().saturating_sub(MAX_CANCELS)..] {
+            record.encode(&mut bytes);
+        }
+        let store = self.format.store_id;
+        let file = ShutdownFile { store, log_end: log_end.0, cancels: STANDARD.encode(bytes) };
+        save(&self.shutdown, &file);
+    }
+}
+
+/// Returns whether it succeeded.
+fn save<T: Serialize + DeserializeOwned + Send + 'static>(file: &StateFile<T>, value: &T) -> bool {
+    let saved = file.save_blocking(value);
+    if let Err(err) = &saved {
+        tracing::warn!(%err, "cannot write {}", file.path().display());
+    }
+    saved.is_ok()
+}
