@@ -15,11 +15,11 @@
 //! on a stock broker.
 
 mod api;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod contract;
 mod data;
 mod formats;
-mod http;
+pub(crate) mod http;
 mod openapi;
 
 use std::path::{Path, PathBuf};

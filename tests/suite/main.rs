@@ -9,6 +9,7 @@
 mod bench;
 mod cli;
 mod compat;
+mod damage;
 mod decide;
 mod dispatch;
 mod e2e;

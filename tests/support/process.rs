@@ -112,6 +112,22 @@ impl ProxyProcess {
         proxy
     }
 
+    /// Like [`ProxyProcess::start`], but returns the log if the proxy exits with code 1 instead.
+    pub fn try_start(settings: Settings) -> Result<Self, String> {
+        let (child, stdout) = spawn(&settings);
+        let [namesrv, admin, ready_line] = [const { String::new() }; 3];
+        let mut proxy = Self { namesrv, admin, ready_line, settings, child, stdout };
+        match proxy.stdout.recv_timeout(READY_TIMEOUT) {
+            Ok(line) => proxy.accept_ready(line),
+            Err(RecvTimeoutError::Timeout) => panic!("the proxy was not ready in time"),
+            Err(RecvTimeoutError::Disconnected) => {
+                assert_eq!(proxy.child.wait().expect("wait for the proxy").code(), Some(1));
+                return Err(proxy.log());
+            }
+        }
+        Ok(proxy)
+    }
+
     /// Kills the process with SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).expect("kill the proxy");
@@ -131,6 +147,10 @@ impl ProxyProcess {
             }
             Err(RecvTimeoutError::Disconnected) => panic!("the proxy exited before it was ready"),
         };
+        self.accept_ready(line);
+    }
+
+    fn accept_ready(&mut self, line: String) {
         let Some((namesrv, admin)) = parse_ready(&line) else {
             panic!("expected the ready line, got {line:?}");
         };

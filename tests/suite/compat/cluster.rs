@@ -22,51 +22,51 @@ use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
 /// Access keys and secrets.
-pub(super) const SENDER: (&str, &str) = ("shop-orders", "secret-of-the-shop");
-pub(super) const PROXY: (&str, &str) = ("timer-proxy", "secret-of-the-proxy");
-pub(super) const TOPIC: &str = "Orders";
-pub(super) const QUEUE: i32 = 2;
+pub(crate) const SENDER: (&str, &str) = ("shop-orders", "secret-of-the-shop");
+pub(crate) const PROXY: (&str, &str) = ("timer-proxy", "secret-of-the-proxy");
+pub(crate) const TOPIC: &str = "Orders";
+pub(crate) const QUEUE: i32 = 2;
 const VERSION_4_9_7: i32 = 407;
 const CONFIG: &str = "brokerRole=SYNC_MASTER\nmaxMessageSize=4194304\n\
     messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h\n";
 
 /// A message that consumers would see.
 #[derive(Debug, Clone)]
-pub(super) struct StoredMessage {
-    pub(super) at_ms: EpochMs,
-    pub(super) topic: String,
-    pub(super) queue: i32,
-    pub(super) flag: i32,
-    pub(super) properties: BTreeMap<String, String>,
-    pub(super) body: Vec<u8>,
+pub(crate) struct StoredMessage {
+    pub(crate) at_ms: EpochMs,
+    pub(crate) topic: String,
+    pub(crate) queue: i32,
+    pub(crate) flag: i32,
+    pub(crate) properties: BTreeMap<String, String>,
+    pub(crate) body: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct HalfMessage {
+pub(crate) struct HalfMessage {
     flag: i32,
     properties: String,
     body: String,
 }
 
 #[derive(Default)]
-pub(super) struct BrokerState {
-    pub(super) stored: Vec<StoredMessage>,
+pub(crate) struct BrokerState {
+    pub(crate) stored: Vec<StoredMessage>,
     /// Indexed by queue offset.
-    pub(super) half_messages: Vec<HalfMessage>,
+    pub(crate) half_messages: Vec<HalfMessage>,
     /// `commitOrRollback` of each end-transaction request.
-    pub(super) transaction_ends: Vec<String>,
-    pub(super) journals: JournalQueues,
+    pub(crate) transaction_ends: Vec<String>,
+    pub(crate) journals: JournalQueues,
 }
 
-pub(super) struct Cluster {
-    pub(super) name_server: ScriptedPeer,
-    pub(super) broker: ScriptedPeer,
+pub(crate) struct Cluster {
+    pub(crate) name_server: ScriptedPeer,
+    pub(crate) broker: ScriptedPeer,
     state: Arc<Mutex<BrokerState>>,
     has_acl: bool,
 }
 
 impl Cluster {
-    pub(super) async fn start(has_acl: bool, clock: impl Clock) -> Self {
+    pub(crate) async fn start(has_acl: bool, clock: impl Clock) -> Self {
         let state = Arc::<Mutex<BrokerState>>::default();
         let shared = Arc::clone(&state);
         // A loopback address of its own keeps other tests off the broker's VIP port.
@@ -94,12 +94,12 @@ impl Cluster {
         Self { name_server, broker, state, has_acl }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, BrokerState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, BrokerState> {
         self.state.lock().unwrap()
     }
 
     /// Connects to the broker through the proxy with this name server address.
-    pub(super) async fn producer(&self, proxy: &str) -> Producer {
+    pub(crate) async fn producer(&self, proxy: &str) -> Producer {
         let request = Command::request(105, &[("topic", TOPIC)], Bytes::new());
         let route = Producer::connect(proxy, false).await.call(request).await;
         let address = broker_addresses(&route.body).unwrap().into_values().next().unwrap();
@@ -107,7 +107,7 @@ impl Cluster {
     }
 }
 
-pub(super) struct Producer {
+pub(crate) struct Producer {
     client: RawClient,
     signs: bool,
 }
@@ -118,7 +118,7 @@ impl Producer {
     }
 
     /// Expects success (or a slow flush), retrying while the proxy is busy.
-    pub(super) async fn call(&mut self, mut request: Command) -> Command {
+    pub(crate) async fn call(&mut self, mut request: Command) -> Command {
         if self.signs {
             request.header.ext.set(bytes("AccessKey"), bytes(SENDER.0));
             let signature = signature(&request, SENDER.1);
@@ -138,7 +138,7 @@ impl Producer {
     }
 
     /// Commits the half message at this queue offset.
-    pub(super) async fn commit(&mut self, half: usize, unique_key: &str, is_check_back: bool) {
+    pub(crate) async fn commit(&mut self, half: usize, unique_key: &str, is_check_back: bool) {
         let ext = [
             ("producerGroup", "group"),
             ("tranStateTableOffset", &half.to_string()),
@@ -153,7 +153,7 @@ impl Producer {
 
 impl BrokerState {
     /// Stores a half message again, as a check-back does. Returns the copy's queue offset.
-    pub(super) fn check_back(&mut self, half: usize) -> usize {
+    pub(crate) fn check_back(&mut self, half: usize) -> usize {
         let mut copy = self.half_messages[half].clone();
         if !copy.properties.contains("TRANSACTION_CHECK_TIMES") {
             copy.properties.push_str("TRANSACTION_CHECK_TIMES\u{1}1\u{2}");

@@ -4,38 +4,38 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-pub(super) use crate::support::http::Response;
+pub(crate) use crate::support::http::Response;
 use crate::support::{TEST_TIMEOUT, http};
 
 /// Whether the proxy or a peer ran out of time, as they may on a loaded machine.
-pub(super) fn is_transient(response: &Response) -> bool {
+pub(crate) fn is_transient(response: &Response) -> bool {
     let Response { status, body, .. } = response;
     *status == 503 || body.contains("undecided") || body.contains("unanswered")
 }
 
-pub(super) struct Admin {
+pub(crate) struct Admin {
     address: String,
     header: Option<(&'static str, &'static str)>,
 }
 
 impl Admin {
-    pub(super) fn at(address: &impl ToString) -> Self {
+    pub(crate) fn at(address: &impl ToString) -> Self {
         Self { address: address.to_string(), header: None }
     }
 
-    pub(super) fn with_header(&self, header: &'static str) -> Self {
+    pub(crate) fn with_header(&self, header: &'static str) -> Self {
         Self { address: self.address.clone(), header: header.split_once(": ") }
     }
 
     /// Sends a request that is written as `METHOD PATH [BODY]`.
-    pub(super) async fn call(&self, request: &str) -> Response {
+    pub(crate) async fn call(&self, request: &str) -> Response {
         let (method, rest) = request.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
         http::request(&self.address, method, path, self.header.as_slice(), body).await
     }
 
     /// Repeats a request until `done` or a timeout, and returns the last response.
-    pub(super) async fn poll(&self, request: &str, done: impl Fn(&Response) -> bool) -> Response {
+    pub(crate) async fn poll(&self, request: &str, done: impl Fn(&Response) -> bool) -> Response {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let response = self.call(request).await;
@@ -47,14 +47,14 @@ impl Admin {
     }
 
     /// Waits until the response contains `text`.
-    pub(super) async fn wait_for(&self, request: &str, text: &str) -> Response {
+    pub(crate) async fn wait_for(&self, request: &str, text: &str) -> Response {
         let response = self.poll(request, |response| response.body.contains(text)).await;
         assert!(response.body.contains(text), "{request}: no {text} in {response:?}");
         response
     }
 
     /// Expects status 200, retrying transient failures.
-    pub(super) async fn ok(&self, request: &str) -> Response {
+    pub(crate) async fn ok(&self, request: &str) -> Response {
         let response = self.poll(request, |response| !is_transient(response)).await;
         assert_eq!(response.status, 200, "{request}: {response:?}");
         response

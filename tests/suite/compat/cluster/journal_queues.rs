@@ -8,11 +8,11 @@ use super::CommitLogRecord;
 use crate::support::peer::{ReceivedRequest, Reply};
 
 #[derive(Default)]
-pub(in crate::compat) struct JournalQueues(BTreeMap<String, Vec<Bytes>>);
+pub(crate) struct JournalQueues(BTreeMap<String, Vec<Bytes>>);
 
 impl JournalQueues {
     /// Appends the message that `body` builds for its offset, and returns the offset.
-    pub(in crate::compat) fn append(&mut self, topic: &str, body: impl Fn(u64) -> Bytes) -> u64 {
+    pub(crate) fn append(&mut self, topic: &str, body: impl Fn(u64) -> Bytes) -> u64 {
         let queue = self.0.entry(topic.to_owned()).or_default();
         let offset = queue.len() as u64;
         queue.push(body(offset));

@@ -1,0 +1,119 @@
+//! A damaged history leaves the requests that depend on it undecided, until an operator acts.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::faults::files_in;
+use super::populate::{Populated, message, now_ms};
+use super::{Verdict, binary, verify};
+use crate::compat::cluster::{QUEUE, TOPIC};
+use crate::compat::http::Admin;
+use crate::e2e::harness::{Proxy, TestClock, until};
+use crate::support::client::send_v2;
+
+const TRANSACTION: &str = "UNIQ_KEY\u{1}new\u{2}TIMER_DELAY_SEC\u{1}3600\u{2}\
+                           TRAN_MSG\u{1}true\u{2}PGROUP\u{1}group\u{2}";
+
+fn corrupt_first_blocks(data: &Path) {
+    let history = data.join("history");
+    for file in files_in(&history).iter().filter(|it| it.extension().unwrap() == "hist") {
+        let mut bytes = fs::read(history.join(file)).unwrap();
+        bytes[60] ^= 1;
+        fs::write(history.join(file), bytes).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
+    let populated = Populated::empty(&[]).await;
+    let cluster = &populated.cluster;
+    let run = populated.start(&[]).await;
+    let mut producer = run.producer(cluster).await;
+    run.admin.ok(r#"PUT /api/v1/pauses?topic=Orders {"for": "2h"}"#).await;
+    producer.call(message(TOPIC, "plain", now_ms() + 500, 10)).await;
+    let export = populated.dir.path().join("export.jsonl");
+    let command = |admin: &str, arguments: &[&str]| {
+        Command::new(binary()).args(arguments).args(["--admin", admin]).output().unwrap()
+    };
+    fs::write(&export, command(&run.process.admin, &["export"]).stdout).unwrap();
+    run.admin.ok("DELETE /api/v1/pauses?topic=Orders").await;
+    until("the delivery", || cluster.state().stored.len() == 1).await;
+    // Fill the segment, so that the record of the message is deleted.
+    for index in 0..8 {
+        producer.call(message(TOPIC, &format!("filler-{index}"), now_ms() + 100, 10_000)).await;
+    }
+    until("the deliveries", || cluster.state().stored.len() == 9).await;
+    drop(producer);
+    run.stop().await;
+
+    let data = populated.latest();
+    corrupt_first_blocks(&data);
+    assert_eq!(verify(&data).await, Verdict::Damaged);
+    let run = populated.start(&[]).await;
+    run.metric("store_damaged", 1).await;
+    let is_undecided = |body: &str| body.contains("undecided") && body.contains(".hist is damaged");
+    for request in ["DELETE /api/v1/timers/plain", "GET /api/v1/timers/plain"] {
+        let response = run.admin.poll(request, |it| is_undecided(&it.body)).await;
+        assert!(response.status == 503 && is_undecided(&response.body), "{response:?}");
+    }
+    run.admin.wait_for("POST /api/v1/timers/cancel plain", "undecided").await;
+    assert_eq!(run.admin.call("DELETE /api/v1/timers/never-sent").await.status, 404);
+    let import = command(&run.process.admin, &["import", export.to_str().unwrap()]);
+    let stderr = String::from_utf8_lossy(&import.stderr);
+    assert!(!import.status.success() && stderr.contains("may have been delivered"), "{stderr}");
+
+    // The file's filter shows that it never had this transaction.
+    let mut producer = run.producer(cluster).await;
+    producer.call(send_v2(TOPIC, QUEUE, TRANSACTION, b"body".to_vec())).await;
+    producer.commit(0, "new", false).await;
+    run.admin.wait_for("GET /api/v1/timers/new", "pending").await;
+
+    let again = command(&run.process.admin, &["import", "--again", export.to_str().unwrap()]);
+    assert!(again.status.success(), "{again:?}");
+    until("the repeated delivery", || cluster.state().stored.len() == 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_commit_waits_for_an_hour() {
+    const HOUR: i64 = 3_600_000;
+    /// When the scripted broker stores its half messages.
+    const STORED_MS: i64 = 1_700_000_000_000;
+    let Populated { cluster, dir, .. } = Populated::empty(&[]).await;
+    let clock = TestClock::new();
+    clock.set(STORED_MS);
+    let start = async || {
+        let namesrv = vec![cluster.name_server.address()];
+        let mut proxy = Proxy::with_config(Arc::clone(&dir), namesrv, clock.clone(), |config| {
+            config.history = Duration::from_hours(72);
+        })
+        .await;
+        proxy.ready().await;
+        let producer = cluster.producer(&proxy.app.namesrv.to_string()).await;
+        (proxy, producer)
+    };
+    let (proxy, mut producer) = start().await;
+    producer.call(send_v2(TOPIC, QUEUE, &TRANSACTION.replace("3600", "1"), vec![1])).await;
+    producer.commit(0, "new", false).await;
+    for index in 0..8 {
+        producer.call(message(TOPIC, &format!("filler-{index}"), STORED_MS + 500, 10_000)).await;
+    }
+    clock.advance(2_000);
+    proxy.delivered(9).await;
+    drop(producer);
+    proxy.stop().await;
+    corrupt_first_blocks(&dir.path().join("data"));
+
+    let (proxy, mut producer) = start().await;
+    Admin::at(&proxy.app.admin).wait_for("GET /api/v1/timers/new", ".hist is damaged").await;
+    cluster.state().transaction_ends.clear();
+    let copy = cluster.state().check_back(0);
+    let commit = tokio::spawn(async move { producer.commit(copy, "new", true).await });
+    Admin::at(&proxy.app.admin).wait_for("GET /metrics", "transactions_open_commits 1").await;
+    assert!(cluster.state().transaction_ends.is_empty());
+    clock.advance(HOUR);
+    commit.await.unwrap();
+    until("the end of the transaction", || !cluster.state().transaction_ends.is_empty()).await;
+}
