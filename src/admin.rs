@@ -168,8 +168,8 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     // Before the request, which may miss a message that is loaded meanwhile.
     let scope = peers.journal_scope().and_then(|scope| serde_json::to_string(&scope).ok());
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
-    (identity, scope.map(|scope| [(header::JOURNAL, scope)]), next.run(request).await)
-        .into_response()
+    let scope = scope.map(|scope| [(header::JOURNAL, scope)]);
+    (identity, scope, [(header::EXACT_HEADERS, "1")], next.run(request).await).into_response()
 }
 
 async fn live(Extract(state): Extract<State>) -> Response {

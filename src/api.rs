@@ -78,6 +78,10 @@ pub(crate) mod header {
     pub(crate) const CANCELS: &str = "x-timer-proxy-cancels";
     /// The cursor of the next page of an export.
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
+    /// Marks the pages of an export from the first that has left something out.
+    pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
+    /// Marks a proxy whose import reads `headerBase64`.
+    pub(crate) const EXACT_HEADERS: &str = "x-timer-proxy-exact-headers";
     /// The peers whose messages an export or a bulk cancel does not include.
     pub(crate) const EXCLUDES: &str = "x-timer-proxy-excludes";
 }

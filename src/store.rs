@@ -21,6 +21,8 @@ mod corruption;
 mod counts;
 mod encoding;
 mod error;
+mod export_tracker;
+mod exports;
 mod far;
 mod free_space;
 mod handle;
@@ -28,6 +30,7 @@ mod hold_outcome;
 mod journaled;
 mod level;
 mod log;
+mod loss;
 mod lost_completions;
 mod marks;
 mod message;
@@ -58,12 +61,15 @@ pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, Slo
 pub(crate) use self::completion::Completion;
 pub(crate) use self::completion_waiters::DeliverySubscription;
 pub use self::error::{HoldError, OpenError, ReadError};
+pub(crate) use self::export_tracker::{ExportId, Rescheduled};
+pub(crate) use self::exports::RunningExport;
 pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub use self::level::Level;
 pub(crate) use self::log::key_hash::unique_key_hash;
+pub(crate) use self::loss::{Loss, LossKind, LossReport};
 pub(crate) use self::marks::{Mark, Origin};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,

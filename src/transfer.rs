@@ -18,11 +18,13 @@ mod dedup;
 mod destination;
 mod evacuator;
 mod export;
+mod export_cursor;
 mod handoff_files;
 mod identity;
 mod import;
 mod import_source;
 mod known_outcome;
+mod lines;
 mod peer_check;
 mod target;
 
@@ -31,6 +33,7 @@ use std::io;
 pub(crate) use self::destination::TopicCreation;
 pub(crate) use self::evacuator::{Evacuator, EvacuatorHandle};
 pub(crate) use self::export::export;
+pub(crate) use self::export_cursor::ExportCursor;
 pub(crate) use self::handoff_files::HandoffFiles;
 pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
@@ -60,6 +63,15 @@ pub(crate) enum TransferError {
          is upgraded. If it is gone for good, repeat with --ignore-peers"
     )]
     PeersUnchecked(String),
+    #[error("the export is incomplete, and has only the messages that could be read: {0}")]
+    PartialExport(String),
+    #[error(
+        "the export cannot continue, because messages may have been rescheduled while this proxy \
+         did not follow it, as after a restart; start it again"
+    )]
+    ExpiredCursor,
+    #[error("the messages that could not be read stay here: {0}")]
+    PartialEvacuation(String),
     #[error("cannot transfer to {to}, so the messages stay here: {cause}")]
     Rejected { to: String, cause: String },
     #[error("the messages are transferred, but not the cancel records; evacuate again: {0}")]

@@ -38,7 +38,7 @@ impl BodyLimits {
     /// Enough for 100,000 ids or keys.
     pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: 1_000 };
     /// The contents of messages are not logged.
-    pub(super) const MESSAGES: Self = Self { max_bytes: 64 << 20, audited_bytes: 0 };
+    pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: 0 };
 }
 
 /// Decides which requests are allowed.

@@ -2,6 +2,7 @@
 //! unless it is sent through a [`ConnectionPool`].
 
 mod pool;
+mod write_tracker;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::pool::ConnectionPool;
+use self::write_tracker::{WriteProgress, WriteTracker};
 use super::header;
 use super::problem::Problem;
 use crate::net::stream::MaybeTlsStream;
@@ -140,6 +142,7 @@ pub(crate) struct AdminClient {
 /// An HTTP connection, which is closed on drop.
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
+    written: Arc<WriteProgress>,
     /// If it fails, so does the request.
     _task: AbortOnDropHandle<hyper::Result<()>>,
 }
@@ -178,12 +181,23 @@ impl AdminClient {
         deadline: Deadline,
     ) -> Result<(Response, Connection), ClientError> {
         let mut connection = deadline.limit(self.connect()).await.map_err(ClientError::NoEffect)?;
+        let mut is_cut_off = false;
         let exchange = async {
-            let response = connection.sender.send_request(self.encode(request)?).await?;
-            read_body(response, request.max_response_bytes).await
+            let sent = connection.sender.send_request(self.encode(request)?).await;
+            let response = match sent {
+                Ok(response) => read_body(response, request.max_response_bytes).await,
+                Err(err) => Err(err.into()),
+            };
+            is_cut_off = connection.written.is_cut_off(request.body.len());
+            response
         };
-        let response = deadline.limit(exchange).await.map_err(ClientError::NoResponse)?;
-        Ok((response, connection))
+        match deadline.limit(exchange).await {
+            Ok(response) => Ok((response, connection)),
+            Err(err) if is_cut_off => Err(ClientError::NoEffect(
+                err.context("the server closed the connection before it had the whole request"),
+            )),
+            Err(err) => Err(ClientError::NoResponse(err)),
+        }
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
@@ -193,8 +207,10 @@ impl AdminClient {
             Some(tls) => tls.handshake(&self.name, socket).await?,
             None => MaybeTlsStream::from(socket),
         };
-        let (sender, task) = handshake(TokioIo::new(stream.into_stream())).await?;
-        Ok(Connection { sender, _task: AbortOnDropHandle::new(tokio::spawn(task)) })
+        let written = Arc::default();
+        let stream = WriteTracker { stream: stream.into_stream(), progress: Arc::clone(&written) };
+        let (sender, task) = handshake(TokioIo::new(stream)).await?;
+        Ok(Connection { sender, written, _task: AbortOnDropHandle::new(tokio::spawn(task)) })
     }
 
     fn encode(&self, request: &Request) -> anyhow::Result<hyper::Request<Full<Bytes>>> {

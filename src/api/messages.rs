@@ -175,12 +175,16 @@ pub(crate) struct Messages {
     /// Only in the result of a lookup: it has reached its limit, and more messages may match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) more: bool,
+    /// Only in a list: what the page leaves out because it is unreadable. Also in `problems`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost: Vec<String>,
 }
 
 impl Merge for Messages {
     fn merge(&mut self, other: Self) {
         self.messages.extend(other.messages);
         self.more |= other.more;
+        self.lost.extend(other.lost);
         super::combine(&mut self.by, other.by, Ord::min);
         super::combine(&mut self.next, other.next, |own, _| own);
         super::combine(&mut self.count, other.count, usize::saturating_add);
@@ -188,6 +192,7 @@ impl Merge for Messages {
 
     fn label(&mut self, proxy: &str) {
         self.messages.iter_mut().for_each(|message| message.proxy = Some(proxy.to_owned()));
+        self.lost.iter_mut().for_each(|loss| *loss = format!("{proxy}: {loss}"));
     }
 }
 

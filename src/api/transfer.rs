@@ -180,7 +180,8 @@ pub(crate) struct Evacuated {
     pub(crate) twice: usize,
     /// Each message's id here and at the target.
     pub(crate) ids: Vec<[String; 2]>,
-    /// Messages that the target rejected. They stay here.
+    /// Messages that the target rejected. They stay here. The last page also has an entry with an
+    /// empty id for everything that could not be read.
     pub(crate) refused: Vec<Refused>,
     pub(crate) next: Option<String>,
     /// Messages that are still here.

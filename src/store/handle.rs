@@ -15,6 +15,7 @@ use super::error::{HoldError, OpenError, ReadError};
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
+use super::loss::Loss;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
@@ -22,7 +23,7 @@ use super::query::history::{
     Ending, History, HistoryMatches, HistoryQuery, HistoryRecord, Identity,
 };
 use super::query::key_index::NotReady;
-use super::query::scan::{Filter, MessagePage, Scan};
+use super::query::scan::{Filter, MessagePage, Scan, check_completions};
 use super::query::{Finder, Found, LookupError, OnCorrupt};
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
@@ -34,6 +35,9 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+
+/// Bounds the memory of a list that passes many unreadable records, and the size of its scans.
+const MAX_LISTED_LOSSES: usize = 10_000;
 
 /// A store that is being opened.
 pub struct Opening {
@@ -186,7 +190,15 @@ impl Store {
 
     /// Like [`Store::find`], but includes the body.
     pub(crate) async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
-        Ok(self.shared.finder.find_with_body(id).await?.map(|(_, held)| held))
+        Ok(self.find_record(id).await?.map(|(_, held)| held))
+    }
+
+    /// Like [`Store::find_with_body`], with the position of the message's latest record.
+    pub(crate) async fn find_record(
+        &self,
+        id: TimerId,
+    ) -> Result<Option<(Lsn, Held)>, LookupError> {
+        self.shared.finder.find_with_body(id).await
     }
 
     /// Every later record has at least this position. Valid after recovery.
@@ -242,40 +254,38 @@ impl Store {
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<Found>, NotReady> {
-        Ok(self.list_page(filter, after, limit).await?)
+        let (found, losses) = self.list_page(filter, after, limit).await?;
+        check_completions(&losses)?;
+        Ok(found)
     }
 
-    /// Like [`Store::list`], but preserves the cause of a failure.
+    /// Like [`Store::list`], but also returns what it has left out, and the cause of a failure.
     pub(crate) async fn list_page(
         &self,
         filter: &Filter,
         after: Option<Place>,
         limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
+    ) -> Result<(Vec<Found>, Vec<Loss>), LookupError> {
         let mut found = Vec::new();
+        let mut losses = Vec::new();
         let mut cursor = after;
         // Corrupt records are omitted, so repeat until the page is full.
         while found.len() < limit {
-            let page = self.scan(Scan::new(filter, cursor, limit - found.len())).await?;
-            found.extend(page.messages.into_iter().map(|(lsn, held)| Found { lsn, held }));
+            let wanted = limit - found.len();
+            let page = self.scan(Scan::new(filter, cursor, wanted.max(losses.len()))).await?;
+            let messages = page.messages.into_iter().take(wanted);
+            found.extend(messages.map(|(lsn, held)| Found { lsn, held }));
+            losses.extend(page.losses);
+            losses.truncate(MAX_LISTED_LOSSES);
             let Some(next) = page.next else { break };
             cursor = Some(next);
         }
-        Ok(found)
+        Ok((found, losses))
     }
 
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
-        self.scan_and(scan, |page| page).await
-    }
-
-    /// Like [`Store::scan`]. `convert` runs on the scan's low-priority thread.
-    pub(crate) async fn scan_and<T: Send + 'static>(
-        &self,
-        scan: Scan,
-        convert: impl FnOnce(MessagePage) -> T + Send + 'static,
-    ) -> Result<T, LookupError> {
-        self.shared.finder.scan(&self.shared.queue, scan, convert).await
+        self.shared.finder.scan(&self.shared.queue, scan, self.set_aside_losses()?).await
     }
 
     /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost

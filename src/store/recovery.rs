@@ -24,6 +24,7 @@ use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
 use super::log::timerlog::{RecoveredLog, SegmentUsage};
+use super::loss::Loss;
 use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
 use crate::clock::Clock;
@@ -176,6 +177,7 @@ impl Recoverer<'_> {
 
     fn report_missing(&self, path: &Path, progress: &mut RecoveryProgress) {
         progress.report.damaged += 1;
+        progress.segments.add_loss(None, Loss::of_log(path, "it is missing"));
         tracing::error!(
             file = %path.display(),
             "missing timerlog segment: its messages are lost. To recover them, restore the whole \
@@ -237,6 +239,7 @@ impl Recoverer<'_> {
             "the timerlog ends before the checkpoint or the last shutdown; messages accepted in \
              the gap are lost. A backup of the whole directory may still contain them"
         );
+        progress.segments.add_loss(None, Loss::of_log(&last.path, "it ends before the checkpoint"));
         seqs.push(last.seq);
         let next = self.format.locate(known_end).0.next();
         let path = log_path(self.log_dir, next);
@@ -296,6 +299,10 @@ impl Recoverer<'_> {
         scanned: &SegmentScan,
         progress: &mut RecoveryProgress,
     ) {
+        // A segment that was not scanned has an index, which still lists all its messages.
+        if let Some(loss) = scanned.loss(&segment.path).filter(|_| scanned.contents.end > 0) {
+            progress.segments.add_loss(Some(segment.seq), loss);
+        }
         for corruption in &scanned.corruptions {
             progress.report.damaged += 1;
             corruption.log(&segment.path, ACTION_SKIPPED);

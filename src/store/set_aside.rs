@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use super::far::{completion_file_path, release_marker_path};
 use super::handle::Store;
+use super::loss::{Loss, LossKind};
 use super::query::LookupError;
 use crate::clock::EpochMs;
 
@@ -43,6 +44,17 @@ impl Store {
             release_marker: release_marker_path(dir, state.number),
         });
         slots.collect()
+    }
+
+    /// Fails until the recovery has ended.
+    pub(super) fn set_aside_losses(&self) -> Result<Vec<Loss>, LookupError> {
+        self.shared.finder.key_index.latest()?;
+        let loss = |slot: SetAsideSlot| Loss {
+            kind: LossKind::SetAside,
+            text: slot.to_string(),
+            due_ms: slot.due_ms,
+        };
+        Ok(self.set_aside_slots().into_iter().map(loss).collect())
     }
 
     /// Fails if a search of these due times would miss messages that are set aside. That is unknown

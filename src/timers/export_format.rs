@@ -14,30 +14,30 @@
 //! `properties`. Like `topic`, these two take precedence over `fields`. Old backups have only
 //! `topic`, `queue`, `dueMs`, `properties` and `bodyBase64`.
 
+mod header;
 mod json;
 mod record;
+#[cfg(test)]
+mod round_trip;
 
 use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 
-use self::json::{Line, TextMap};
+pub(crate) use self::header::LineFormat;
+use self::json::{Line, is_compact_text};
+use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
 use crate::acl::{ProxyAccount, Signer, export_seal};
 use crate::clock::EpochMs;
 use crate::intercept::hold;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::remoting::command::Command;
-use crate::remoting::header::ExtFields;
 use crate::remoting::message_id;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::store::{Held, Hold, Mark, Origin, TimerId};
-
-/// A body of up to this size fits the line limit even if every byte needs a six-byte escape.
-const MAX_ESCAPED_BODY_BYTES: usize = 1 << 20;
 
 /// A message parsed for import.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,9 +53,10 @@ pub(crate) struct ImportedMessage {
 pub(crate) fn write(
     held: &Held,
     account: Option<&ProxyAccount>,
+    format: LineFormat,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let (line, _) = to_line(held, account, body_text(&held.hold.body))?;
+    let (line, _) = to_line(held, account, format, body_text(&held.hold.body))?;
     line.write(out)
 }
 
@@ -65,20 +66,17 @@ pub(crate) fn write_backup(
     account: Option<&ProxyAccount>,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let (line, send) = to_line(held, account, None)?;
+    let (line, send) = to_line(held, account, LineFormat::Exact, None)?;
     let send = Send::of(&send.header).ok_or("the record is not a send request")?;
-    let copy = Bytes::copy_from_slice;
-    // For a duplicate property name this keeps the last value, as a broker does.
-    let properties: ExtFields =
-        send.properties().iter().map(|(name, value)| (copy(name), copy(value))).collect();
-    Line { queue: Some(held.hold.lane.queue), properties: Some(text_map(&properties)), ..line }
-        .write(out)
+    let properties = line.fields.is_some().then(|| listed_properties(send.properties()));
+    Line { queue: Some(held.hold.lane.queue), properties, ..line }.write(out)
 }
 
 /// The fields that exports and backups share, and the request. Without `body`, uses Base64.
 fn to_line<'a>(
     held: &Held,
     account: Option<&ProxyAccount>,
+    format: LineFormat,
     body: Option<&'a str>,
 ) -> Result<(Line<'a>, Command), String> {
     let mut hold = Cow::Borrowed(&held.hold);
@@ -97,28 +95,18 @@ fn to_line<'a>(
         broker: Some(hold.lane.broker_name().to_owned()),
         ordered: hold.lane.ordered.then_some(true),
         client: Some(hold.client.clone()),
-        code: Some(send.header.code),
-        version: Some(send.header.version),
-        language: Some(text(&send.header.language)),
-        fields: Some(text_map(&send.header.ext)),
         body: body.map(Cow::Borrowed),
         body_base64: body.is_none().then(|| STANDARD.encode(&hold.body)),
         marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
         seal,
-        ..Line::default()
+        ..header::to_line(&send.header, format)
     };
     Ok((line, send))
 }
 
-fn text_map(fields: &ExtFields) -> TextMap {
-    TextMap(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
-}
-
-/// The body as text, unless it is binary, or large and JSON could more than double its size.
+/// The body as text, unless it is binary, or large and shorter in Base64.
 fn body_text(body: &[u8]) -> Option<&str> {
-    let has_long_escape = |byte: &u8| *byte < b' ' && !matches!(byte, b'\n' | b'\r' | b'\t');
-    let text = std::str::from_utf8(body).ok()?;
-    (body.len() <= MAX_ESCAPED_BODY_BYTES || !body.iter().any(has_long_escape)).then_some(text)
+    std::str::from_utf8(body).ok().filter(|_| is_compact_text(|| std::iter::once(body)))
 }
 
 /// Reads a line of an export or a backup for import. `account` is the proxy's account.
@@ -191,6 +179,9 @@ fn marks(keys: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
+    use super::json::MAX_ESCAPED_BYTES;
     use super::*;
     use crate::intercept::half_message::producer_keys;
 
@@ -211,7 +202,7 @@ mod tests {
         for body in [&b"hello"[..], b"\xff\x00"] {
             let held = held(body);
             let mut line = Vec::new();
-            write(&held, None, &mut line).unwrap();
+            write(&held, None, LineFormat::Exact, &mut line).unwrap();
             let imported = read(&line, None, NOW).unwrap();
             assert_eq!(imported.id, message_id::short(77));
             assert_eq!(producer_keys(&imported.hold.keys), b"k1 k2");
@@ -220,7 +211,13 @@ mod tests {
 
             // Transfer it again, to a third proxy.
             let mut third_hop = Vec::new();
-            write(&Held { id: TimerId(3), hold: imported.hold }, None, &mut third_hop).unwrap();
+            write(
+                &Held { id: TimerId(3), hold: imported.hold },
+                None,
+                LineFormat::Exact,
+                &mut third_hop,
+            )
+            .unwrap();
             let third_hop = read(&third_hop, None, NOW).unwrap();
             let keys: Vec<_> = third_hop.hold.keys.split(|byte| *byte == b' ').collect();
             assert!(
@@ -244,7 +241,7 @@ mod tests {
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
         let (mut line, mut backup) = (Vec::new(), Vec::new());
-        write(&held, Some(&own), &mut line).unwrap();
+        write(&held, Some(&own), LineFormat::Exact, &mut line).unwrap();
         write_backup(&held, Some(&own), &mut backup).unwrap();
         let mut restored = read(&line, Some(&own), NOW).unwrap();
         restored.hold.set_restored();
@@ -278,7 +275,7 @@ mod tests {
     #[test]
     fn applies_valid_edits_and_explains_invalid_ones() {
         let mut line = Vec::new();
-        write(&held(b"x"), None, &mut line).unwrap();
+        write(&held(b"x"), None, LineFormat::Exact, &mut line).unwrap();
         let line = String::from_utf8(line).unwrap();
         let changed = |from: &str, to: &str| read(line.replacen(from, to, 1).as_bytes(), None, NOW);
         let moved = changed("\"topic\":\"Orders\"", "\"topic\":\"New\"").unwrap();
@@ -322,7 +319,7 @@ mod tests {
             let origin = origins.last().unwrap();
             hold.keys.truncate(hold.keys.len() - origin.mark.len() - 1);
             let mut written = Vec::new();
-            write(&Held { id: origin.id, hold }, None, &mut written).unwrap();
+            write(&Held { id: origin.id, hold }, None, LineFormat::Exact, &mut written).unwrap();
             assert_eq!(String::from_utf8(written).unwrap().trim_end(), line);
         }
     }
@@ -338,15 +335,16 @@ mod tests {
     }
 
     #[test]
-    fn escaping_at_most_doubles_a_large_body() {
+    fn a_large_body_takes_no_more_space_than_in_base64() {
         for byte in [0, b'"', b'\n', 0xff] {
             let (mut held, mut line) = (held(b""), Vec::new());
-            held.hold.body = vec![byte; MAX_ESCAPED_BODY_BYTES + 1].into();
-            write(&held, None, &mut line).unwrap();
-            assert!(line.len() < 2 * held.hold.body.len() + 1_000, "{byte}: {}", line.len());
+            held.hold.body = vec![byte; MAX_ESCAPED_BYTES + 1].into();
+            write(&held, None, LineFormat::Exact, &mut line).unwrap();
+            assert!(line.len() < held.hold.body.len() * 4 / 3 + 1_000, "{byte}: {}", line.len());
             assert!(read(&line, None, NOW).unwrap().hold.body == held.hold.body, "{byte}");
         }
-        let frame = crate::config::units::parse_size(crate::config::DEFAULT_MAX_FRAME).unwrap();
-        assert!(2 * frame < crate::util::line_reader::MAX_LINE_BYTES as u64);
+        // The largest record, one part of which is small enough to be escaped and repeated.
+        let largest_line = (64 << 20) * 4 / 3 + 8 * MAX_ESCAPED_BYTES;
+        assert!(largest_line < crate::util::line_reader::MAX_LINE_BYTES);
     }
 }

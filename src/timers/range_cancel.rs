@@ -19,7 +19,7 @@ use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, HistoryQuery, LookupError, PURGED_RETENTION, TimerId};
+use crate::store::{Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId};
 use crate::sync::{Mutex, MutexGuard};
 use crate::timers::export_format;
 
@@ -73,7 +73,12 @@ impl TimerService {
         if let Some(set) = previewed {
             return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set).await;
         }
-        let mut records = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
+        let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
+        // What is in no index is never delivered, and no other range would avoid it.
+        if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
+            let cause = format!("{loss}. Nothing was cancelled: give a range without that time");
+            return Err(LookupError::Io(cause).into());
+        }
         let more = records.len() > MAX_MESSAGES;
         records.truncate(MAX_MESSAGES);
         let timers = Timer::join(records, Vec::new());

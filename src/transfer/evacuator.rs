@@ -2,6 +2,7 @@
 
 mod handle;
 mod handoff;
+mod send;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use tokio::time::{Instant, sleep};
 use self::handle::EvacuatorCommand;
 pub(crate) use self::handle::EvacuatorHandle;
 use self::handoff::Handoff;
+use self::send::{Attempt, Sent, send};
 use super::TransferError;
 use super::cancel_records;
-use super::export::encode;
 use super::handoff_files::{HandoffFiles, Intent, Outgoing};
+use super::lines::encoding_failure;
 use super::target::{EvacuationTarget, TargetClient};
-use crate::api::client::ClientError;
 use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
 use crate::dispatch::override_store::OverrideStore;
@@ -29,10 +30,10 @@ use crate::dispatch::startup_gate::StartupGuard;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{
-    Filter, Held, HoldError, LookupError, Lsn, MessagePage, Place, Scan, TimerId, WithdrawnMessage,
+    Filter, Held, HoldError, LookupError, LossReport, Lsn, MessagePage, Place, Scan, TimerId,
+    WithdrawnMessage,
 };
 use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
-use crate::util::background::run_in_background;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
@@ -47,6 +48,8 @@ pub(crate) struct Evacuator {
     open: Option<Handoff>,
     /// Results that have not been returned to an operator yet.
     unreported: Evacuated,
+    /// What the pages of the current pass have left out.
+    losses: LossReport,
     final_target: Option<EvacuationTarget>,
 }
 
@@ -63,7 +66,6 @@ impl Evacuator {
             "cannot tell which messages were being evacuated; restore the file, or delete it and \
              its .version file and accept that up to 10000 messages may be delivered twice",
         )?;
-        let (unreported, final_target) = (Evacuated::default(), None);
         let mut this = Self {
             timers,
             files,
@@ -72,8 +74,9 @@ impl Evacuator {
             in_doubt,
             sequence,
             open: None,
-            unreported,
-            final_target,
+            unreported: Evacuated::default(),
+            losses: LossReport::default(),
+            final_target: None,
         };
         if let Some(intent) = intent {
             let to = EvacuationTarget { name: intent.target.clone(), token: None };
@@ -149,8 +152,8 @@ impl Evacuator {
         let ids: HashSet<_> = intent.ids.iter().collect();
         let (filter, mut after) = (Filter { topic: None, due_ms: intent.due_ms.clone() }, None);
         loop {
-            let mut page =
-                self.timers.store.scan(Scan::for_export(&filter, after, MAX_MESSAGES)).await?;
+            let scan = Scan::for_export(&filter, after, MAX_MESSAGES);
+            let mut page = self.timers.store.scan(scan).await?.check_completions()?;
             page.messages.retain(|(_, held)| ids.contains(&held.id.0));
             // They have not been deliverable since the intent was written.
             self.withdraw(page.messages, intent.last_attempt_ms(), messages).await?;
@@ -193,7 +196,9 @@ impl Evacuator {
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
         self.unreported.warning = target.journal_warning(&self.peers);
-        self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
+        if after.is_none() {
+            self.losses = LossReport::default();
+        }
         let page =
             self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
         let next = self.hand_off(page, to, &target).await?;
@@ -203,6 +208,9 @@ impl Evacuator {
             let warning =
                 copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             self.unreported.warning = self.unreported.warning.take().or(warning);
+            // As rejections, so that the clients of earlier releases fail too.
+            let losses = self.losses.lines().into_iter();
+            self.unreported.refused.extend(losses.map(|why| Refused { id: String::new(), why }));
         }
         Ok(next)
     }
@@ -215,7 +223,12 @@ impl Evacuator {
         target: &TargetClient,
     ) -> Result<Option<Place>, TransferError> {
         // An unreadable message is parked here at its due time.
-        page.messages.retain(|(_, held)| stored::decode(&held.hold.header).is_ok());
+        page.messages.retain(|(_, held)| {
+            let failure = stored::decode(&held.hold.header).err();
+            self.losses.extend(failure.iter().map(|err| encoding_failure(held, err)));
+            failure.is_none()
+        });
+        self.losses.extend(page.losses);
         for (_, held) in &page.messages {
             let change = self.timers.store.begin_change(&held.hold.lane);
             change.map(drop).map_err(TransferError::JournalUnavailable)?;
@@ -223,20 +236,20 @@ impl Evacuator {
         let Some(handoff) = self.begin(page.messages, to, target).await? else {
             return Ok(page.next);
         };
-        match self.send(&handoff, target).await {
-            Ok(outcomes) => {
-                // Rejected messages get new records after the cursor and would be listed forever.
-                if outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
-                    page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
-                }
-                self.settle(handoff, outcomes).await.map(|()| page.next)
-            }
-            // Only on the first attempt does this prove that the target has nothing.
-            Err(ClientError::NoEffect(err)) => {
-                self.close(handoff).await.and(Err(rejection(to, &err)))
-            }
-            Err(err) => Err(self.mark_in_doubt(handoff, &err.into())),
+        let account = self.timers.settings.account.as_ref();
+        let sent = match send(&handoff, self.sequence, target, account, Attempt::First).await {
+            Ok(sent) => sent,
+            Err(err) => return Err(self.mark_in_doubt(handoff, &err)),
+        };
+        // Rejected messages get new records after the cursor and would be listed forever.
+        if sent.outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
+            page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
         }
+        self.settle(handoff, sent.outcomes).await?;
+        let Some(err) = sent.rejection else { return Ok(page.next) };
+        // The error reports them. The next page must not.
+        self.unreported.refused.clear();
+        Err(rejection(to, &err))
     }
 
     async fn begin(
@@ -275,26 +288,6 @@ impl Evacuator {
                 Err(err)
             }
         }
-    }
-
-    /// Sends the messages to the target. Fails unless every message has a definite outcome.
-    async fn send(
-        &self,
-        handoff: &Handoff,
-        target: &TargetClient,
-    ) -> Result<Vec<ImportOutcome>, ClientError> {
-        let messages: Vec<_> = handoff.messages.iter().map(|it| it.held().clone()).collect();
-        let account = self.timers.settings.account.clone();
-        let lines = run_in_background(move || encode(messages.iter(), account.as_deref())).await;
-        let results = target
-            .import(lines.map_err(|err| ClientError::NoEffect(err.into()))?, Some(self.sequence))
-            .await?;
-        let outcomes: Vec<_> = results.into_iter().map(|it| it.outcome).collect();
-        if outcomes.len() != handoff.messages.len() || outcomes.contains(&ImportOutcome::Undecided)
-        {
-            return Err(ClientError::NoResponse(anyhow!("some results are missing or undecided")));
-        }
-        Ok(outcomes)
     }
 
     /// A crash can lose the history of messages that the handoff had already completed here.
@@ -336,10 +329,11 @@ impl Evacuator {
         let attempt = async {
             let target = TargetClient::connect(&self.peers, &handoff.to, store).await?;
             target.copy_overrides(&self.overrides.current()).await?;
-            anyhow::Ok(self.send(&handoff, &target).await?)
+            let account = self.timers.settings.account.as_ref();
+            send(&handoff, self.sequence, &target, account, Attempt::Repeated).await
         };
         match attempt.await {
-            Ok(outcomes) => self.settle(handoff, outcomes).await,
+            Ok(Sent { outcomes, .. }) => self.settle(handoff, outcomes).await,
             Err(err) => Err(self.mark_in_doubt(handoff, &err)),
         }
     }
@@ -467,6 +461,9 @@ impl Evacuator {
             && started.elapsed() < limit
         {
             after = Some(next);
+        }
+        if !self.losses.is_empty() {
+            return Err(TransferError::PartialEvacuation(self.losses.to_string()));
         }
         if self.timers.store.pending() > 0 {
             return Err(TransferError::Conflict(

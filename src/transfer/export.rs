@@ -1,52 +1,173 @@
-//! Pages of pending messages as JSON Lines.
+//! The pages of an export. Together they have each message that was pending throughout, once.
 
-use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use crate::acl::ProxyAccount;
+use super::TransferError;
+use super::export_cursor::{ExportCursor, ExportProgress, ExportState};
+use super::lines::{MAX_PAGE_BYTES, encode_page};
 use crate::metrics::Metrics;
-use crate::store::{Filter, Held, LookupError, MessagePage, Place, Scan};
-use crate::timers::TimerService;
-use crate::timers::export_format;
+use crate::store::{
+    Filter, Found, Held, LookupError, Loss, Lsn, Place, Rescheduled, RunningExport, Scan,
+};
+use crate::timers::export_format::LineFormat;
+use crate::timers::{Timer, TimerService};
+use crate::util::background::run_in_background;
 
 /// Above this many accepted messages per second, an export sleeps two thirds of the time.
 const BUSY_RATE: f64 = 10_000.0;
+const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
-/// Returns one page as JSON Lines, and the cursor of the next page.
+pub(crate) struct ExportPage {
+    pub(crate) lines: Vec<u8>,
+    pub(crate) next: Option<ExportCursor>,
+    /// Whether this page or an earlier one has left something out.
+    pub(crate) is_partial: bool,
+}
+
+/// The messages whose places, when the export began, were after the cursor and up to `next`.
+struct Selection {
+    messages: BTreeMap<Place, Held>,
+    next: Option<Place>,
+    losses: Vec<Loss>,
+}
+
+/// Returns the page after `cursor`. The due times of `filter` apply unless the cursor has its own.
 pub(crate) async fn export(
     timers: &TimerService,
     metrics: &Metrics,
-    filter: &Filter,
-    (after, limit): (Option<Place>, usize),
-) -> Result<(Vec<u8>, Option<Place>), LookupError> {
-    timers.store.check_none_set_aside(&filter.due_ms)?;
+    mut filter: Filter,
+    cursor: Option<ExportCursor>,
+    limit: usize,
+) -> Result<ExportPage, TransferError> {
+    let started = Instant::now();
+    let accepted = metrics.store_accepted.get();
+    let after = cursor.map(|cursor| cursor.after);
+    let (mut progress, earlier_losses) = begin_page(timers, &mut filter, cursor).await?;
+    let selection = select(timers, progress.export, &filter, after, limit).await?;
+    let Selection { messages, next, losses } = selection;
     let account = timers.settings.account.clone();
-    let encode = move |page: MessagePage| {
-        (encode(page.messages.iter().map(|(_, held)| held), account.as_deref()), page.next)
+    let encode = move || {
+        let first = messages.values().take(limit);
+        let page = encode_page(first, account.as_deref(), LineFormat::Exact);
+        let last = messages.keys().take(page.messages).next_back().copied();
+        let is_cut = page.messages < messages.len();
+        (page, if is_cut { last } else { next })
     };
-    let (started, accepted) = (Instant::now(), metrics.store_accepted.get());
-    let page = timers.store.scan_and(Scan::for_export(filter, after, limit), encode).await?;
+    let (page, next) =
+        run_in_background(encode).await.map_err(|err| LookupError::Io(err.to_string()))?;
+
+    let losses = earlier_losses.iter().chain(&losses).map(Loss::to_string);
+    let losses: Vec<_> = losses.chain(page.failures).collect();
+    if let Some(loss) = losses.first() {
+        if progress.state == ExportState::Intact {
+            tracing::error!(loss, "an export is incomplete");
+        }
+        progress.state = ExportState::Partial;
+        timers.store.exports().add_losses(progress.export.id, losses);
+    }
+    let is_partial = progress.state == ExportState::Partial;
+    let next = next_cursor(next, progress);
+    if after.is_none() && next.is_none() {
+        timers.store.exports().end(progress.export.id);
+    }
     let elapsed = started.elapsed();
     if (metrics.store_accepted.get() - accepted) as f64 > BUSY_RATE * elapsed.as_secs_f64() {
         sleep(2 * elapsed).await;
     }
-    Ok(page)
+    Ok(ExportPage { lines: page.lines, next, is_partial })
 }
 
-pub(super) fn encode<'a>(
-    messages: impl Iterator<Item = &'a Held>,
-    account: Option<&ProxyAccount>,
-) -> Vec<u8> {
-    let mut lines = Vec::new();
-    for mut held in messages.map(Cow::Borrowed) {
-        // The importer derives this mark again. Release 89519ed would index it wrongly.
-        if held.hold.original_id().is_some() {
-            held.to_mut().hold.set_original_id(None);
-        }
-        if let Err(cause) = export_format::write(&held, account, &mut lines) {
-            tracing::error!(id = held.id.0, cause, "cannot export a message");
-        }
+/// Begins or resumes the export, and applies its range of due times to `filter`.
+async fn begin_page(
+    timers: &TimerService,
+    filter: &mut Filter,
+    cursor: Option<ExportCursor>,
+) -> Result<(ExportProgress, Vec<Loss>), TransferError> {
+    let store = &timers.store;
+    let Some(ExportCursor { after, progress: Some(progress) }) = cursor else {
+        let export = store.begin_export(filter.due_ms.clone(), cursor.map(|it| it.after))?;
+        let end_ms = filter.due_ms.end;
+        return Ok((ExportProgress { export, end_ms, state: ExportState::Intact }, Vec::new()));
+    };
+    if progress.state == ExportState::Failed {
+        let losses = store.exports().add_losses(progress.export.id, Vec::new());
+        let named = (!losses.is_empty()).then(|| losses.to_string());
+        let cause = named.unwrap_or_else(|| "the proxy's log names what is left out".to_owned());
+        return Err(TransferError::PartialExport(cause));
     }
-    lines
+    filter.due_ms = after.0..progress.end_ms;
+    let resumed = store.resume_export(progress.export, filter, after).await?;
+    let (export, losses) = resumed.ok_or(TransferError::ExpiredCursor)?;
+    Ok((ExportProgress { export, ..progress }, losses))
+}
+
+fn next_cursor(next: Option<Place>, mut progress: ExportProgress) -> Option<ExportCursor> {
+    if next.is_none() && progress.state == ExportState::Partial {
+        progress.state = ExportState::Failed;
+        return Some(ExportCursor { after: (progress.end_ms, Lsn(0)), progress: Some(progress) });
+    }
+    Some(ExportCursor { after: next?, progress: Some(progress) })
+}
+
+async fn select(
+    timers: &TimerService,
+    export: RunningExport,
+    filter: &Filter,
+    after: Option<Place>,
+    limit: usize,
+) -> Result<Selection, TransferError> {
+    let store = &timers.store;
+    let page = store.scan(Scan::for_export(filter, after, limit).before(export.start)).await?;
+    // Only now: these are all that the scan has missed, and some that it has not.
+    let replaced = store.exports().replaced(export.id, after, limit + 1);
+    let mut replaced = replaced.ok_or(TransferError::ExpiredCursor)?;
+    let mut next = page.next;
+    replaced.retain(|(place, _)| next.is_none_or(|next| *place <= next));
+    let count = count_fitting(&replaced, limit);
+    if count < replaced.len() {
+        replaced.truncate(count);
+        next = replaced.last().map(|(place, _)| *place);
+    }
+    let listed = page.messages.into_iter().map(|(lsn, held)| ((held.hold.due_ms, lsn), held));
+    let mut messages: BTreeMap<_, _> =
+        listed.filter(|(place, _)| next.is_none_or(|next| *place <= next)).collect();
+    replaced.retain(|(place, _)| !messages.contains_key(place));
+    let has_topic =
+        |held: &Held| filter.topic.as_ref().is_none_or(|it| *it == held.hold.lane.topic);
+    let rescheduled = read_rescheduled(timers, replaced).await?;
+    messages.extend(rescheduled.into_iter().filter(|(_, held)| has_topic(held)));
+    Ok(Selection { messages, next, losses: page.losses })
+}
+
+/// How many of the messages fit a page; at least one, if there is any.
+fn count_fitting(replaced: &[(Place, Rescheduled)], limit: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = replaced.iter().take(limit).take_while(|(_, message)| {
+        let has_room = bytes < MAX_PAGE_BYTES;
+        bytes += message.len as usize;
+        has_room
+    });
+    fitting.count()
+}
+
+/// Reads the latest record of each message that may still be pending.
+async fn read_rescheduled(
+    timers: &TimerService,
+    replaced: Vec<(Place, Rescheduled)>,
+) -> Result<Vec<(Place, Held)>, LookupError> {
+    let lookups = stream::iter(replaced).map(|(place, message)| async move {
+        let found = timers.store.find_record(message.id).await?;
+        Ok::<_, LookupError>(found.map(|(lsn, held)| (place, Found { lsn, held })))
+    });
+    let found: Vec<_> = lookups.buffered(MAX_CONCURRENT_LOOKUPS).try_collect().await?;
+    let mut states: Vec<_> =
+        found.iter().flatten().map(|(_, it)| Timer::from(it.clone())).collect();
+    timers.inspect(&mut states).await;
+    let pending: HashSet<_> =
+        states.iter().filter(|it| it.state.may_be_held()).map(|it| it.local_id).collect();
+    let found = found.into_iter().flatten().filter(|(_, it)| pending.contains(&it.held.id));
+    Ok(found.map(|(place, it)| (place, it.held)).collect())
 }

@@ -8,7 +8,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::api::client::{AdminClient, ClientError, Request};
+use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Live, Topics};
 use crate::api::transfer::ImportResult;
@@ -16,6 +16,7 @@ use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::Overrides;
 use crate::peers::Peers;
+use crate::timers::export_format::LineFormat;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,7 @@ pub(super) struct TargetClient {
     /// Unknown for release 89519ed.
     pub(super) store: Option<String>,
     has_journal: bool,
+    pub(super) line_format: LineFormat,
 }
 
 impl TargetClient {
@@ -54,14 +56,20 @@ impl TargetClient {
         let mut error = anyhow!("the name does not resolve");
         for client in clients {
             match identify(&client).await {
-                Ok((found, has_journal)) if store.is_none_or(|_| store == found.as_ref()) => {
+                Ok(live) if store.is_none_or(|_| store == live.header(header::STORE).as_ref()) => {
+                    let is_exact = live.header(header::EXACT_HEADERS).is_some();
                     let token = to.token.clone().or_else(|| peers.own_token());
                     return Ok(Self {
                         client,
                         token,
                         own_store: peers.store.clone(),
-                        store: found,
-                        has_journal,
+                        store: live.header(header::STORE),
+                        has_journal: live.header(header::JOURNAL).is_some(),
+                        line_format: if is_exact {
+                            LineFormat::Exact
+                        } else {
+                            LineFormat::TextOnly
+                        },
                     });
                 }
                 Ok(_) => error = anyhow!("the proxy there has another data directory now"),
@@ -93,9 +101,11 @@ impl TargetClient {
             .header(header::HANDOFF, sequence)
             .header(header::CANCELS, Some(1))
             .token(self.token.as_deref());
-        match self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?.bytes() {
+        let response = self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?;
+        match response.bytes() {
             Ok(body) => Ok(ImportResult::parse_all(body)),
-            Err(problem) if problem.status().is_client_error() => {
+            // The status may also come from a reverse proxy, without a problem body.
+            Err(problem) if response.0.status().is_client_error() => {
                 Err(ClientError::NoEffect(problem.into()))
             }
             Err(problem) => Err(ClientError::NoResponse(problem.into())),
@@ -178,9 +188,9 @@ fn missing_redirect<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Op
     }
 }
 
-/// The target's store id, and whether it has a journal.
-async fn identify(client: &AdminClient) -> anyhow::Result<(Option<String>, bool)> {
+/// Returns a response whose headers describe the target.
+async fn identify(client: &AdminClient) -> anyhow::Result<Response> {
     let response = client.send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await?;
     serde_json::from_slice::<Live>(response.0.body())?;
-    Ok((response.header(header::STORE), response.header(header::JOURNAL).is_some()))
+    Ok(response)
 }

@@ -6,7 +6,7 @@ use memchr::memchr2;
 
 /// The longest line, without its ending. Export writes a body in at most twice its size, so this
 /// leaves ample space for a message of 16 MiB, the default frame limit.
-pub(crate) const MAX_LINE_BYTES: usize = 48 << 20;
+pub(crate) const MAX_LINE_BYTES: usize = 96 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
@@ -133,7 +133,7 @@ mod tests {
         let mut long = io::repeat(b'y').take(2 * limit);
         let input = io::repeat(b'x').take(limit).chain(&b"\r\n"[..]).chain(&mut long);
         let err = read_all(input).unwrap_err();
-        assert_eq!(err.to_string(), "line 2: longer than the limit of 48 MiB");
+        assert_eq!(err.to_string(), "line 2: longer than the limit of 96 MiB");
         assert!(long.limit() >= limit - BUFFER_BYTES as u64);
     }
 }

@@ -19,6 +19,7 @@ mod lint;
 mod namesrv;
 mod session;
 mod support_checks;
+mod transfer;
 mod upstream;
 
 use test_support as support;

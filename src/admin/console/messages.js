@@ -202,6 +202,7 @@ function selectableTable(filter, messages, selected) {
 /** @param {Filter} filter @param {Messages} page */
 function emptyText(filter, page) {
   if (missingProxies(page)) return t("Not found at the proxies that responded.");
+  if (page.lost) return t("No readable message matches.");
   return filter.after ? t("No more messages.") : t("No message matches.");
 }
 

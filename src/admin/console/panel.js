@@ -10,7 +10,8 @@ import { formatTime } from "./format.js";
 import { t } from "./i18n.js";
 
 /** The proxies that a response lacks, with their errors. @param {Merged} response */
-export const missingProxies = (response) => [...(response.unanswered ?? []), ...(response.problems ?? [])].join(", ");
+export const missingProxies = ({ unanswered = [], problems = [], lost = [] }) =>
+  [...unanswered, ...problems.filter((it) => !lost.includes(it))].join(", ");
 
 /** @param {Merged[]} responses @returns {Merged} */
 export const combineMissing = (...responses) => ({
@@ -23,6 +24,9 @@ function partialNotice(response) {
   const proxies = missingProxies(response);
   return proxies && notice("warning", t("Incomplete: no data from {proxies}.", { proxies }));
 }
+
+/** @param {Merged} response */
+const lossNotices = ({ lost = [] }) => lost.map((loss) => notice("bad", t("Incomplete: {loss}", { loss })));
 
 /** @template {Merged} Data */
 export class Panel {
@@ -60,7 +64,8 @@ export class Panel {
       const data = await this.#load();
       if (request !== this.#requests) return;
       this.#shown = { data, atMs: Date.now() };
-      this.#show(missingProxies(data) ? "partial" : "ready", [partialNotice(data)], this.#render(data));
+      const notices = [partialNotice(data), ...lossNotices(data)];
+      this.#show(notices.some(Boolean) ? "partial" : "ready", notices, this.#render(data));
     } catch (error) {
       if (request === this.#requests) this.#showError(error);
     } finally {

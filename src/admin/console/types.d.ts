@@ -4,6 +4,8 @@
 export interface Merged {
   unanswered?: string[];
   problems?: string[];
+  /** Those of the problems that describe unreadable messages. */
+  lost?: string[];
 }
 
 export interface Access {

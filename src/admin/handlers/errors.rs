@@ -47,6 +47,10 @@ impl From<TransferError> for Problem {
             TransferError::Store(_)
             | TransferError::NotJournaled(_)
             | TransferError::PeersUnchecked(_) => StatusCode::SERVICE_UNAVAILABLE,
+            TransferError::PartialExport(_) | TransferError::PartialEvacuation(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
+            TransferError::ExpiredCursor => StatusCode::GONE,
             TransferError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
             TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
                 StatusCode::CONFLICT

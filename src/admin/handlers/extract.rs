@@ -156,11 +156,12 @@ pub(super) fn absolute_time(given: Option<&str>, at_ms: EpochMs) -> Option<Strin
 }
 
 pub(super) fn parse_after(cursor: Option<&str>) -> Result<Option<Place>, Problem> {
-    let parse = |text| {
-        parse_cursor(text)
-            .ok_or_else(|| Problem::of("after", "must be the \"next\" value of the previous page"))
-    };
+    let parse = |text| parse_cursor(text).ok_or_else(invalid_cursor);
     Ok(cursor.map(parse).transpose()?.map(|(at_ms, position)| (at_ms, Lsn(position))))
+}
+
+pub(super) fn invalid_cursor() -> Problem {
+    Problem::of("after", "must be the \"next\" value of the previous page")
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
 use super::{AdminServices, Api, Reply};
-use crate::api::NoQuery;
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
 use crate::api::problem::Problem;
+use crate::api::{Merged, NoQuery};
 use crate::store::Filter;
 use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
@@ -109,6 +109,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     let mut page = call
         .run_on_all(async { Ok(api.status.list(query.state, filter, after, limit).await?) })
         .await?;
+    add_losses_to_problems(&mut page);
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
         page.body.paginate(
@@ -122,6 +123,11 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
         .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))
 }
 
+/// Clients that do not know `lost` recognize a partial result by its `problems`.
+fn add_losses_to_problems(page: &mut Merged<Messages>) {
+    page.problems.extend(page.body.lost.iter().cloned());
+}
+
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
     call.query::<NoQuery>()?;
     let local = async {
@@ -132,6 +138,7 @@ pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages
         Ok(Messages { count: Some(api.status.controls()?.parked().await.len()), ..page })
     };
     let Json(mut page) = call.run_on_all(local).await?;
+    add_losses_to_problems(&mut page);
     page.body.paginate(DEFAULT_PAGE_SIZE, false);
     Ok(Json(page))
 }

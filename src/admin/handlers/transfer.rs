@@ -10,8 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Api;
-use super::extract::{ApiCall, bounded, parse_after, parse_body, time_range};
-use crate::api::messages::cursor;
+use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
 use crate::api::problem::Problem;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportChecked,
@@ -21,40 +20,34 @@ use crate::api::{NoQuery, header};
 use crate::config::is_address;
 use crate::config::times::stamp;
 use crate::shutdown::Stage;
-use crate::store::{Filter, Place};
+use crate::store::Filter;
 use crate::timers::MAX_MESSAGES;
-use crate::transfer::{self, EvacuationTarget, ImportSource, PeerCheck, TransferError};
+use crate::transfer::{
+    self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, TransferError,
+};
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 const DEFAULT_PAGE_SIZE: usize = 5_000;
 
-fn parse_page(
-    cursor: Option<&str>,
-    limit: Option<usize>,
-) -> Result<(Option<Place>, usize), Problem> {
-    Ok((
-        parse_after(cursor)?,
-        bounded("limit", limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)?,
-    ))
+fn page_size(limit: Option<usize>) -> Result<usize, Problem> {
+    bounded("limit", limit.unwrap_or(DEFAULT_PAGE_SIZE), 1..=MAX_MESSAGES)
 }
 
 pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, Problem> {
     let ExportQuery { topic, from, to, after, limit } = call.query()?;
-    let filter = Filter {
-        topic: topic.map(Into::into),
-        due_ms: time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?,
-    };
-    let (lines, next) = transfer::export(
-        &api.timers,
-        &api.status.metrics,
-        &filter,
-        parse_page(after.as_deref(), limit)?,
-    )
-    .await?;
-    let next = next.map(|(due_ms, lsn)| [(header::NEXT, cursor(due_ms, lsn.0))]);
+    let parse = |text: String| ExportCursor::parse(&text).ok_or_else(invalid_cursor);
+    let cursor = after.map(parse).transpose()?;
+    let mut filter = Filter { topic: topic.map(Into::into), ..Filter::default() };
+    if !cursor.is_some_and(|cursor| cursor.has_range()) {
+        filter.due_ms = time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?;
+    }
+    let limit = page_size(limit)?;
+    let page = transfer::export(&api.timers, &api.status.metrics, filter, cursor, limit).await?;
+    let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
+    let partial = page.is_partial.then_some([(header::PARTIAL, "true")]);
     let excludes =
         api.peers.is_enabled().then(|| [(header::EXCLUDES, api.peers.names().join(", "))]);
-    Ok(([(CONTENT_TYPE, JSON_LINES)], next, excludes, lines).into_response())
+    Ok(([(CONTENT_TYPE, JSON_LINES)], next, partial, excludes, page.lines).into_response())
 }
 
 pub(crate) async fn import(
@@ -112,7 +105,8 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
         EvacuationTarget { name: to, token: call.token },
         api.status.stopping.stage() > Stage::Running,
     );
-    Ok(Json(api.evacuation.page(to, parse_page(after.as_deref(), limit)?, is_stopping).await?))
+    let page = (parse_after(after.as_deref())?, page_size(limit)?);
+    Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
 }
 
 pub(crate) async fn handoff(

@@ -5,8 +5,11 @@ use std::collections::HashMap;
 use super::StatusService;
 use super::diagnosis::{causes, waiting_reason};
 use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
+use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
-use crate::store::{End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, Place, TimerId};
+use crate::store::{
+    End, Filter, Found, HistoryFilter, HistoryQuery, LookupError, LossReport, Place, TimerId,
+};
 use crate::timers::{Timer, TimerState};
 use crate::util::background::run_in_background;
 
@@ -37,15 +40,18 @@ impl StatusService {
                 limit,
             )
         };
+        let mut lost = LossReport::default();
         let (records, history) = match state {
             None | Some(StateFilter::Pending | StateFilter::Overdue) => {
-                (store.list_page(&filter, after, limit).await?, Vec::new())
+                let (records, losses) = store.list_page(&filter, after, limit).await?;
+                lost.extend(losses);
+                (records, Vec::new())
             }
             Some(StateFilter::InFlight) => {
-                (self.dispatched(false, &filter, after, limit).await?, Vec::new())
+                (self.dispatched(false, &filter, after, limit, &mut lost).await?, Vec::new())
             }
             Some(StateFilter::Parked) => {
-                (self.dispatched(true, &filter, after, limit).await?, Vec::new())
+                (self.dispatched(true, &filter, after, limit, &mut lost).await?, Vec::new())
             }
             Some(StateFilter::InDoubt) => (self.in_doubt(&filter, after, limit).await?, Vec::new()),
             Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered).await?),
@@ -68,7 +74,7 @@ impl StatusService {
         self.add_delivery_state(&timers, &mut messages).await;
         let next =
             messages.last().filter(|_| messages.len() == limit).and_then(|last| last.place.clone());
-        Ok(Messages { messages, next, ..Messages::default() })
+        Ok(Messages { messages, next, lost: lost.lines(), ..Messages::default() })
     }
 
     /// Lists parked messages if `parked` is set, and in-flight messages otherwise.
@@ -78,6 +84,7 @@ impl StatusService {
         filter: &Filter,
         after: Option<Place>,
         limit: usize,
+        lost: &mut LossReport,
     ) -> Result<Vec<Found>, LookupError> {
         let (controls, store) = (self.controls()?, &self.timers.store);
         let mut dues = if parked {
@@ -95,10 +102,15 @@ impl StatusService {
         // An unreadable record must not make the page look like the last one.
         while records.len() < limit && rest.len() > 0 {
             let read = store.read(rest.by_ref().take(limit - records.len()).collect()).await;
-            records.extend(
-                read.into_iter()
-                    .filter_map(|(due, held)| Some(Found { lsn: due.lsn, held: held.ok()? })),
-            );
+            for (due, held) in read {
+                match held {
+                    Ok(held) => records.push(Found { lsn: due.lsn, held }),
+                    Err(err) => {
+                        let due = stamp(due.due_ms);
+                        lost.extend([format!("the message due at {due} is unreadable: {err}")]);
+                    }
+                }
+            }
         }
         Ok(records)
     }

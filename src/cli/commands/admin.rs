@@ -98,7 +98,7 @@ fn render<T: Render>(response: &Response, method: &Method) -> Rendered {
     text.field("problems", as_flags(&merged.problems.join(", ")));
     let exit = merged.body.exit(method, merged.is_partial());
     if exit == Exit::Failed && merged.is_partial() {
-        text.line("INCOMPLETE: not confirmed by the proxies listed above; retry when they respond");
+        text.line(merged.body.partial_notice());
     }
     Ok((text.0, exit))
 }

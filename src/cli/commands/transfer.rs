@@ -31,7 +31,7 @@ use crate::util::text::plural;
 /// How long to wait for a handoff in doubt to be resolved.
 const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// An import page is full when it reaches either limit.
+/// The limits of an import page. A larger line gets its own page.
 const MAX_PAGE_LINES: usize = 5_000;
 const MAX_PAGE_BYTES: usize = 15 << 20;
 /// Lets the proxy parse one page while it writes another.
@@ -137,18 +137,26 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
     let mut query = filter.clone();
-    let excluded = loop {
-        let page = proxy.send(Request::get(path::EXPORT).query(&query)).await?;
-        out.write_all(page.bytes()?).context("cannot write to stdout")?;
-        progress.add(memchr::memchr_iter(b'\n', page.bytes()?).count(), "exported");
+    let result = loop {
+        let response = proxy.send(Request::get(path::EXPORT).query(&query)).await;
+        let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
+        let (lines, page) = match page {
+            Ok(page) => page,
+            Err(err) if query.after == filter.after => return Err(err),
+            Err(err) => break Err(err),
+        };
+        out.write_all(&lines).context("cannot write to stdout")?;
+        progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
         query.after = page.header(header::NEXT);
         if query.after.is_none() {
-            break page.header(header::EXCLUDES);
+            break Ok(page.header(header::EXCLUDES));
         }
     };
-    let trailer = ExportTrailer { messages: progress.done, complete: true };
+    let trailer = ExportTrailer { messages: progress.done, complete: result.is_ok() };
     writeln!(out, "{}", serde_json::to_string(&trailer)?).context("cannot write to stdout")?;
     out.flush().context("cannot write to stdout")?;
+    let excluded =
+        result.with_context(|| format!("exported only {}", plural(progress.done, "message")))?;
     note!("exported {}", plural(progress.done, "message"));
     if let Some(peers) = excluded {
         note!(
@@ -219,12 +227,20 @@ struct ImportPager<R: Read> {
     is_empty: bool,
     /// The first trailer that does not match its export.
     defect: Option<String>,
+    /// The line that did not fit the previous page, as a page of its own so far.
+    overflow: (Vec<usize>, Vec<u8>),
 }
 
 impl<R: Read> ImportPager<R> {
     fn new(file: R) -> Self {
         let checker = TrailerChecker::default();
-        Self { lines: LineReader::new(file), checker, is_empty: true, defect: None }
+        Self {
+            lines: LineReader::new(file),
+            checker,
+            is_empty: true,
+            defect: None,
+            overflow: Default::default(),
+        }
     }
 
     /// Why the file is incomplete. Call it after the last page.
@@ -235,7 +251,7 @@ impl<R: Read> ImportPager<R> {
 
     /// Returns the line numbers and the bytes of the next page, or `None` at end of file.
     fn next(&mut self) -> io::Result<Option<(Vec<usize>, Vec<u8>)>> {
-        let (mut numbers, mut page) = (Vec::new(), Vec::new());
+        let (mut numbers, mut page) = std::mem::take(&mut self.overflow);
         while numbers.len() < MAX_PAGE_LINES && page.len() < MAX_PAGE_BYTES {
             let Some((number, line)) = self.lines.next_line()? else { break };
             self.is_empty = false;
@@ -249,6 +265,10 @@ impl<R: Read> ImportPager<R> {
                     let entry = ExportEntry::parse(line, SystemClock::new().wall_ms());
                     matches!(entry, Ok(ExportEntry::Backup(_)))
                 });
+                if !page.is_empty() && page.len() + line.len() >= MAX_PAGE_BYTES {
+                    self.overflow = (vec![number], [line, b"\n"].concat());
+                    break;
+                }
                 numbers.push(number);
                 page.extend_from_slice(line);
                 page.push(b'\n');
@@ -306,17 +326,20 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
                 plural(page.twice, "message")
             );
         }
-        for rejection in &page.refused {
+        let (losses, refused): (Vec<_>, Vec<_>) =
+            page.refused.iter().partition(|it| it.id.is_empty());
+        for rejection in &refused {
             *rejected.entry(escaped(&rejection.why)).or_default() += 1;
         }
         moved += page.moved;
         progress.add_with_estimate(page.moved, "transferred", page.pending);
         // Stop if the target rejects a whole page, for example because its disk is full.
-        let all_rejected = page.moved == 0 && !page.refused.is_empty();
+        let all_rejected = page.moved == 0 && !refused.is_empty();
+        let has_failed = !rejected.is_empty() || !losses.is_empty();
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = page.stopping && after.is_none();
-        if all_rejected || rest_follows || after.is_none() && (moved == 0 || !rejected.is_empty()) {
+        if all_rejected || rest_follows || after.is_none() && (moved == 0 || has_failed) {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",
                 plural(progress.done, "message"),
@@ -325,11 +348,12 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             for (why, messages) in rejected.iter().take(MAX_ERRORS_SHOWN) {
                 note!("{messages} not transferred: {why}");
             }
+            losses.iter().for_each(|loss| note!("not transferred: {}", escaped(&loss.why)));
             page.warning.iter().for_each(|warning| note!("warning: {}", escaped(warning)));
             if rest_follows {
                 note!("the proxy is shutting down and will transfer new messages before it exits");
             }
-            let is_done = rejected.is_empty() && (page.pending == 0 || rest_follows);
+            let is_done = !has_failed && (page.pending == 0 || rest_follows);
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         if after.is_none() {
@@ -343,6 +367,16 @@ mod tests {
     use super::*;
 
     const EXPORT: &str = include_str!("../../../tests/suite/compat/89519ed/no-acl.export.jsonl");
+
+    #[test]
+    fn a_line_that_would_overfill_a_page_starts_the_next() {
+        let lens = [9, MAX_PAGE_BYTES, 9, MAX_PAGE_BYTES - 11, 9];
+        let text = lens.map(|len| "x".repeat(len)).join("\n");
+        let mut pager = ImportPager::new(text.as_bytes());
+        let pages = std::iter::from_fn(|| pager.next().unwrap());
+        let numbers: Vec<_> = pages.map(|(numbers, _)| numbers).collect();
+        assert_eq!(numbers, [&[1][..], &[2], &[3, 4], &[5]]);
+    }
 
     #[test]
     fn each_export_in_a_file_is_checked_against_its_own_trailer() {

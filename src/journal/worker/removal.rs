@@ -117,8 +117,10 @@ impl Worker {
         counts.kept = 0;
         loop {
             let scan = Scan::of_broker(self.queue.lane_broker.clone(), PageOrder::Due(after));
-            let MessagePage { messages, next } =
-                store.scan(scan.with_bodies(knowledge.needs_bodies())).await?;
+            let MessagePage { messages, next, .. } = store
+                .scan(scan.with_bodies(knowledge.needs_bodies()))
+                .await?
+                .check_completions()?;
             let (mut removed, mut unknown, mut kept) = (Vec::new(), Vec::new(), Vec::new());
             for (lsn, held) in messages {
                 let journaled =

@@ -209,7 +209,7 @@ impl Worker {
         }
         let delay = rewriter.not_before.saturating_sub(now);
         let guard = (!is_catch_up).then(|| connection.clone());
-        let task = tokio::spawn(list(Arc::clone(&self.context), selection, delay, guard));
+        let task = tokio::spawn(list(Arc::clone(&self.context), selection, purpose, delay, guard));
         rewriter.listing = Some((purpose, AbortOnDropHandle::new(task)));
         rewriter.changed = HashSet::new();
         starts_pass
@@ -286,6 +286,7 @@ impl Worker {
 async fn list(
     context: Arc<JournalContext>,
     selection: Scan,
+    purpose: Purpose,
     delay: Duration,
     guard: Option<Connection>,
 ) -> anyhow::Result<Listed> {
@@ -296,7 +297,16 @@ async fn list(
         // The queue may have the only certain copies of those messages.
         context.store().check_none_set_aside(&(EpochMs::MIN..EpochMs::MAX))?;
     }
-    let page = context.store().scan(selection).await?;
+    let page = context.store().scan(selection).await?.check_completions()?;
+    if let Some(loss) = page.losses.first() {
+        // A compaction would drop the copies of what is left out. The others have none to drop.
+        ensure!(
+            !matches!(purpose, Purpose::Compaction),
+            "{loss}. The journal may have the only copies: restart on an empty data directory to \
+             recover them"
+        );
+        tracing::error!(%loss, "cannot write some messages to the journal");
+    }
     let bytes: usize =
         page.messages.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
     if let Some(connection) = guard {

@@ -11,10 +11,12 @@ use super::completed_set::CompletedSet;
 use super::completion_file::damaged_error;
 use super::early_completions;
 use super::index_entry::SlotEntry;
-use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile};
+use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile, slot_path};
 use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
+use crate::disk::failure::is_temporary;
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::RecordCodec;
+use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 
 /// Reads pending entries from checkpointed slot files.
@@ -52,39 +54,110 @@ pub(super) fn pending_in_block<'a>(
 
 // === impl PendingReader ===
 
+/// Why some or all messages of a slot file cannot be listed.
+enum ReadFailure {
+    Io(io::Error),
+    /// This many entries are in no readable block.
+    MissingEntries(u64),
+    Short(u64),
+    UnknownCompletions(io::Error),
+}
+
+impl From<io::Error> for ReadFailure {
+    fn from(err: io::Error) -> Self {
+        Self::Io(err)
+    }
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool;
+
 impl PendingReader<'_> {
     /// Calls `visit` with batches of pending entries at or after `from`, and their lane table. A
-    /// sealed file is read in order until `visit` returns `false`. A missing file is treated as
-    /// empty.
+    /// sealed file is read in order until `visit` returns `false`. Returns what is left out
+    /// because the file is damaged, and fails only on a temporary error.
     pub(in super::super) fn read(
         &self,
         state: &FileState,
         from: Place,
-        visit: &mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool,
-    ) -> io::Result<()> {
-        let file = match SlotFile::open_to_read(self.dir, state.number) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
+        visit: Visit<'_>,
+    ) -> io::Result<Option<Loss>> {
+        let Err(failure) = self.read_file(state, from, visit) else { return Ok(None) };
+        let path = slot_path(self.dir, state.number);
+        let path = path.display();
+        let mut kind = LossKind::Unreadable;
+        let cause = match failure {
+            ReadFailure::Io(err) | ReadFailure::UnknownCompletions(err) if is_temporary(&err) => {
+                return Err(err);
+            }
+            ReadFailure::Io(err) if err.kind() == io::ErrorKind::NotFound => {
+                format!("{path} is missing")
+            }
+            ReadFailure::Io(err) => format!("cannot read {path}: {err}"),
+            ReadFailure::MissingEntries(count) => {
+                format!("{path} is corrupt or truncated, which affects up to {count} of them")
+            }
+            ReadFailure::Short(len) => format!("{path} has only {len} of {} bytes", state.len),
+            ReadFailure::UnknownCompletions(err) => {
+                kind = LossKind::UnknownCompletions;
+                err.to_string()
+            }
         };
-        let codec = RecordCodec::new(self.format.store_id);
+        Ok(Some(Loss::of_slot(kind, state.slot.start_ms..state.slot.end_ms(), cause)))
+    }
+
+    fn read_file(
+        &self,
+        state: &FileState,
+        from: Place,
+        visit: Visit<'_>,
+    ) -> Result<(), ReadFailure> {
+        let file = SlotFile::open_to_read(self.dir, state.number)?;
         if state.sealed {
-            return self.read_index(&file, state, from, &codec, visit);
+            self.read_index(&file, state, from, visit)?;
+        } else {
+            self.read_blocks(&file, state, from, visit)?;
         }
-        let listed = early_completions::read(self.dir, state, self.format)?
-            .ok_or_else(|| damaged_error(self.dir, state))?;
+        // An index that was built after a truncation does not have the lost entries.
+        let len = file.file.metadata()?.len();
+        if len < state.len { Err(ReadFailure::Short(len)) } else { Ok(()) }
+    }
+
+    fn is_in_range(&self, entry: &SlotEntry, from: Place) -> bool {
+        entry.key() >= from && entry.lsn < self.before
+    }
+
+    fn completions<T>(
+        &self,
+        state: &FileState,
+        read: io::Result<Option<T>>,
+    ) -> Result<T, ReadFailure> {
+        read.and_then(|intact| intact.ok_or_else(|| damaged_error(self.dir, state)))
+            .map_err(ReadFailure::UnknownCompletions)
+    }
+
+    fn read_blocks(
+        &self,
+        file: &SlotFile,
+        state: &FileState,
+        from: Place,
+        visit: Visit<'_>,
+    ) -> Result<(), ReadFailure> {
+        let listed = early_completions::read(self.dir, state, self.format);
+        let listed = self.completions(state, listed)?;
+        let mut entries = 0;
         let mut on_block = |header: BlockHeader| {
+            entries += header.entries.len() as u64;
             let pending = pending_in_block(&header, &listed, self.completions)
                 .filter(|entry| self.is_in_range(entry, from));
             visit(header.lanes.lanes(), &pending.copied().collect::<Vec<_>>());
             Ok(())
         };
+        let codec = RecordCodec::new(self.format.store_id);
         let start = state.split.max(HEADER_LEN);
-        file.walk(start, state.len, state.len, &codec, &mut on_block, &mut |_| {})?;
-        Ok(())
-    }
-
-    fn is_in_range(&self, entry: &SlotEntry, from: Place) -> bool {
-        entry.key() >= from && entry.lsn < self.before
+        let mut is_corrupt = false;
+        file.walk(start, state.len, state.len, &codec, &mut on_block, &mut |_| is_corrupt = true)?;
+        // A corrupt block header alone loses nothing.
+        if is_corrupt { check_count(entries, state.messages) } else { Ok(()) }
     }
 
     fn read_index(
@@ -92,32 +165,38 @@ impl PendingReader<'_> {
         file: &SlotFile,
         state: &FileState,
         from: Place,
-        codec: &RecordCodec,
-        visit: &mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool,
-    ) -> io::Result<()> {
-        // A rebuilt index has the same ordinals.
-        let rebuild = || SlotIndex::in_memory(file, state, codec, &mut |_| {});
+        visit: Visit<'_>,
+    ) -> Result<(), ReadFailure> {
+        let codec = RecordCodec::new(self.format.store_id);
+        let rebuild = || SlotIndex::in_memory(file, state, &codec, &mut |_| {});
         let mut index = match SlotIndex::open(self.dir, state.number, state.len, self.format)? {
             Some(index) => index,
             None => rebuild()?,
         };
-        let completed = CompletedSet::read(self.dir, state, index.entries, self.format)?
-            .ok_or_else(|| damaged_error(self.dir, state))?;
+        let entries = index.entries;
+        let completed = CompletedSet::read(self.dir, state, entries, self.format);
+        let completed = self.completions(state, completed)?;
         for chunk in index.chunk_before(from).unwrap_or_default()..index.chunks() {
-            let entries = match index.chunk(chunk) {
-                Ok(Some(entries)) => entries,
+            let in_chunk = match index.chunk(chunk) {
+                Ok(Some(in_chunk)) => in_chunk,
                 Ok(None) | Err(_) => {
                     index = rebuild()?;
+                    // The completed set needs the same ordinals.
+                    check_count(index.entries, entries)?;
                     index.chunk(chunk)?.unwrap_or_default()
                 }
             };
-            let pending = pending_in_chunk((chunk, &entries), &completed, self.completions);
+            let pending = pending_in_chunk((chunk, &in_chunk), &completed, self.completions);
             let pending: Vec<_> =
                 pending.filter(|entry| self.is_in_range(entry, from)).copied().collect();
             if !visit(index.lanes.lanes(), &pending) {
                 break;
             }
         }
-        Ok(())
+        check_count(entries, state.messages)
     }
+}
+
+fn check_count(found: u64, expected: u64) -> Result<(), ReadFailure> {
+    if found < expected { Err(ReadFailure::MissingEntries(expected - found)) } else { Ok(()) }
 }

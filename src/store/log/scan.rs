@@ -16,6 +16,7 @@ use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_index::SegmentContents;
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{u32_at, u32_of, u64_at};
+use crate::store::loss::Loss;
 use crate::store::message::{LaneId, LaneKey, Lsn};
 
 /// The result of scanning a segment.
@@ -98,6 +99,12 @@ impl SegmentScan {
     fn add_corruption(&mut self, offset: usize, len: usize, invalid: InvalidRecord) {
         let why = invalid.reason();
         self.corruptions.push(Corruption { offset: offset as u64, len: len as u64, reason: why });
+    }
+
+    /// Describes the skipped data, if there is any.
+    pub(crate) fn loss(&self, path: &Path) -> Option<Loss> {
+        let Corruption { offset, reason, .. } = self.corruptions.first()?;
+        Some(Loss::of_log(path, &format!("it is corrupt at offset {offset} ({reason})")))
     }
 
     /// Whether no record was ever written. The file may even lack a header.

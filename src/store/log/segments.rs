@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::segment::{Segment, SegmentSeq};
 use super::segment_index::{LogSnapshot, SegmentContents};
+use crate::store::loss::Loss;
 use crate::sync::{Mutex, RwLock};
 use crate::util::background::yield_cpu;
 
@@ -14,6 +15,8 @@ pub(crate) struct Segments {
     files: RwLock<BTreeMap<SegmentSeq, Arc<Segment>>>,
     /// The open segment and its contents. It has no index file yet.
     open: Mutex<(SegmentSeq, SegmentContents)>,
+    /// What recovery has skipped, with its segment unless that is missing.
+    losses: Mutex<Vec<(Option<SegmentSeq>, Loss)>>,
 }
 
 impl Segments {
@@ -28,6 +31,19 @@ impl Segments {
     pub(crate) fn move_into(&self, other: &Self) {
         let mine = std::mem::take(&mut *self.files.write());
         other.files.write().extend(mine);
+        let losses = std::mem::take(&mut *self.losses.lock());
+        other.losses.lock().extend(losses);
+    }
+
+    pub(crate) fn add_loss(&self, seq: Option<SegmentSeq>, loss: Loss) {
+        self.losses.lock().push((seq, loss));
+    }
+
+    /// What recovery has skipped, except in segments that have been reclaimed since.
+    pub(crate) fn losses(&self) -> Vec<Loss> {
+        let mut losses = self.losses.lock().clone();
+        losses.retain(|(seq, _)| seq.is_none_or(|seq| self.get(seq).is_some()));
+        losses.into_iter().map(|(_, loss)| loss).collect()
     }
 
     pub(crate) fn remove(&self, seq: SegmentSeq) -> Option<Arc<Segment>> {

@@ -7,6 +7,7 @@ pub(crate) mod totals;
 use std::collections::BinaryHeap;
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,16 +15,18 @@ use bytes::Bytes;
 use self::snapshot::PendingVisitor;
 use super::{Finder, Found, LookupError};
 use crate::clock::EpochMs;
-use crate::store::far::{SlotEntry, SlotFile};
+use crate::disk::failure::is_temporary;
+use crate::store::far::{SlotEntry, SlotFile, slot_path};
 use crate::store::log::record::{ALIGN, RecordCodec};
+use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{Held, Home, LaneKey, Lsn, Place};
 use crate::store::queues::to_writer::{CommitQueue, SnapshotPurpose};
 use crate::util::background::{minimize_thread_priority, yield_cpu};
 
 /// Maximum record bytes per page with bodies. A larger message gets its own page.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
-/// The page size of [`Scan::of_broker`].
-const BROKER_PAGE_MESSAGES: usize = 50_000;
+/// The page size of the scans that no user waits for.
+const LARGE_PAGE_MESSAGES: usize = 50_000;
 
 /// Selects pending messages by topic and due time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +66,8 @@ pub(crate) struct Scan {
     /// The value of [`LaneKey::broker`], which names a journal queue.
     broker: Option<String>,
     order: PageOrder,
+    /// Records at or after this position are skipped.
+    before: Lsn,
     limit: usize,
     with_bodies: bool,
     /// Whether it only uses CPU time that nothing else wants.
@@ -83,6 +88,21 @@ pub(crate) struct MessagePage {
     pub(crate) messages: Vec<(Lsn, Held)>,
     /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<Place>,
+    /// What may belong to the page, and is left out. A slot file can affect several pages.
+    pub(crate) losses: Vec<Loss>,
+}
+
+impl MessagePage {
+    /// For callers that can do without the messages that are never delivered.
+    pub(crate) fn check_completions(self) -> Result<Self, LookupError> {
+        check_completions(&self.losses).map(|()| self)
+    }
+}
+
+/// Fails if messages are left out that this process may still deliver.
+pub(in crate::store) fn check_completions(losses: &[Loss]) -> Result<(), LookupError> {
+    let unknown = losses.iter().find(|loss| loss.kind == LossKind::UnknownCompletions);
+    unknown.map_or(Ok(()), |loss| Err(LookupError::Io(loss.to_string())))
 }
 
 impl Scan {
@@ -92,6 +112,7 @@ impl Scan {
             filter: filter.clone(),
             broker: None,
             order: PageOrder::Due(after),
+            before: Lsn(u64::MAX),
             limit,
             with_bodies: false,
             is_idle_work: false,
@@ -104,8 +125,18 @@ impl Scan {
     }
 
     pub(crate) fn of_broker(broker: String, order: PageOrder) -> Self {
-        let all = Self::new(&Filter::default(), None, BROKER_PAGE_MESSAGES);
+        let all = Self::new(&Filter::default(), None, LARGE_PAGE_MESSAGES);
         Self { broker: Some(broker), order, ..all }
+    }
+
+    /// The records from a position of the log on, in that order.
+    pub(in crate::store) fn since(filter: &Filter, from: Lsn) -> Self {
+        let all = Self::new(filter, None, LARGE_PAGE_MESSAGES);
+        Self { order: PageOrder::Lsn(from.0..u64::MAX), ..all }
+    }
+
+    pub(crate) fn before(self, before: Lsn) -> Self {
+        Self { before, ..self }
     }
 
     pub(crate) fn with_bodies(self, with_bodies: bool) -> Self {
@@ -130,7 +161,15 @@ impl Scan {
     }
 
     fn matches(&self, entry: &SlotEntry, lane: &LaneKey) -> bool {
-        self.filter.matches(entry, lane) && self.broker.as_ref().is_none_or(|it| *it == lane.broker)
+        entry.lsn < self.before
+            && self.filter.matches(entry, lane)
+            && self.broker.as_ref().is_none_or(|it| *it == lane.broker)
+    }
+
+    /// The due times that a page covers if it ends at `next`.
+    fn page_range(&self, next: Option<Place>) -> Range<EpochMs> {
+        let last = next.filter(|_| matches!(self.order, PageOrder::Due(_)));
+        self.start().0..last.map_or(self.filter.due_ms.end, |(due_ms, _)| due_ms.saturating_add(1))
     }
 
     /// Limits the size of a page with bodies. Returns the cursor of the next page, if there may be
@@ -152,6 +191,7 @@ impl Scan {
 struct PageCollector<'a> {
     scan: &'a Scan,
     first: BinaryHeap<PageEntry>,
+    losses: Vec<Loss>,
 }
 
 /// The sort key and record location of a pending message.
@@ -191,70 +231,129 @@ impl PendingVisitor for PageCollector<'_> {
             }
         }
     }
+
+    fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
+        self.losses.push(loss);
+        Ok(())
+    }
 }
 
 impl Finder {
-    /// See [`crate::store::Store::scan_and`].
-    pub(crate) async fn scan<T: Send + 'static>(
+    /// See [`crate::store::Store::scan`]. `set_aside` are the losses of all due times.
+    pub(crate) async fn scan(
         &self,
         queue: &Arc<CommitQueue>,
         scan: Scan,
-        convert: impl FnOnce(MessagePage) -> T + Send + 'static,
-    ) -> Result<T, LookupError> {
+        set_aside: Vec<Loss>,
+    ) -> Result<MessagePage, LookupError> {
         let queue = Arc::clone(queue);
-        self.run_scan(move |finder| finder.read_page(&queue, &scan).map(convert)).await
+        self.run_scan(move |finder| finder.read_page(&queue, &scan, &set_aside)).await
     }
 
-    fn read_page(&self, queue: &CommitQueue, scan: &Scan) -> Result<MessagePage, LookupError> {
+    fn read_page(
+        &self,
+        queue: &CommitQueue,
+        scan: &Scan,
+        set_aside: &[Loss],
+    ) -> Result<MessagePage, LookupError> {
         if scan.is_idle_work {
             minimize_thread_priority();
         }
         self.scan_with_retry(queue, SnapshotPurpose::Query, &|cut| {
-            let mut page = PageCollector { scan, first: BinaryHeap::new() };
-            self.scan_pending(cut, scan.start(), &mut page)?;
-            let mut listed = page.first.into_sorted_vec();
+            let mut collector =
+                PageCollector { scan, first: BinaryHeap::new(), losses: set_aside.to_vec() };
+            self.scan_pending(cut, scan.start(), &mut collector)?;
+            let PageCollector { first, mut losses, .. } = collector;
+            if queue.exports.has_interrupted_reschedules() {
+                let cause = "the disk failed while they were rescheduled; restart the proxy";
+                losses.push(Loss::of_log(&self.files.log_dir, cause));
+            }
+            let mut listed = first.into_sorted_vec();
             let next = scan.cut_page(&mut listed);
-            let messages = self.read_listed(&listed, |held, lsn| {
-                (lsn, if scan.with_bodies { held } else { Found::new(held, lsn).held })
-            })?;
-            Ok(MessagePage { messages, next })
+            let due_ms = scan.page_range(next);
+            losses.retain(|loss| loss.overlaps(&due_ms));
+            let mut page = MessagePage { messages: Vec::new(), next, losses };
+            self.read_listed(&listed, scan.with_bodies, &mut page)?;
+            Ok(page)
         })
     }
 
-    /// Reads the listed messages, skipping corrupt records.
-    fn read_listed<T>(
+    /// Adds each listed message to the page, or to its losses if the record is damaged.
+    fn read_listed(
         &self,
         listed: &[PageEntry],
-        convert: impl Fn(Held, Lsn) -> T,
-    ) -> io::Result<Vec<T>> {
-        let codec = RecordCodec::new(self.files.format.store_id);
-        let mut found = Vec::new();
+        with_bodies: bool,
+        page: &mut MessagePage,
+    ) -> io::Result<()> {
         let mut open = None;
-        for one in listed {
+        for entry in listed {
             yield_cpu();
-            let PageEntry {
-                position: (_, lsn),
-                home: Home { file: number, scaled_offset: at },
-                len,
-                ..
-            } = *one;
-            let held = if one.home.is_log() {
-                let segment = self.files.segments.get(self.files.format.locate(lsn).0);
-                self.read(&*segment.ok_or(io::ErrorKind::NotFound)?, lsn, len).ok().flatten()
-            } else {
-                // Reuse the open file: consecutive messages are usually in the same one.
-                let file = match open.take() {
-                    Some((known, file)) if known == number => file,
-                    _ => SlotFile::open_to_read(&self.files.far_dir, number)?,
-                };
-                let record = file.read(u64::from(at) * ALIGN as u64, len.into());
-                open = Some((number, file));
-                record
-                    .ok()
-                    .and_then(|record| codec.check(&record, lsn).ok()?.decode_message(&record).ok())
+            let lsn = entry.position.1;
+            let read = match entry.home.is_log() {
+                true => self.read_from_log(entry)?,
+                false => self.read_from_slot(entry, &mut open)?,
             };
-            found.extend(held.map(|held| convert(held, lsn)));
+            match read {
+                Ok(held) if with_bodies => page.messages.push((lsn, held)),
+                Ok(held) => page.messages.push((lsn, Found::new(held, lsn).held)),
+                Err(loss) => page.losses.push(loss),
+            }
         }
-        Ok(found)
+        Ok(())
+    }
+
+    fn read_from_log(&self, entry: &PageEntry) -> io::Result<Result<Held, Loss>> {
+        let lsn = entry.position.1;
+        let (seq, offset) = self.files.format.locate(lsn);
+        let segment = self.files.segments.get(seq).ok_or(io::ErrorKind::NotFound)?;
+        entry.message_or_loss(self.read(&segment, lsn, entry.len), &segment.path, offset)
+    }
+
+    /// Reuses the `open` file, because consecutive messages are usually in the same one.
+    fn read_from_slot(
+        &self,
+        entry: &PageEntry,
+        open: &mut Option<(u32, SlotFile)>,
+    ) -> io::Result<Result<Held, Loss>> {
+        let far_dir = &self.files.far_dir;
+        let number = entry.home.file;
+        let offset = u64::from(entry.home.scaled_offset) * ALIGN as u64;
+        let file = match open.take().filter(|(known, _)| *known == number) {
+            Some((_, file)) => file,
+            None => match SlotFile::open_to_read(far_dir, number) {
+                Ok(file) => file,
+                Err(err) => {
+                    self.latest_state(number)?;
+                    return entry.message_or_loss(Err(err), &slot_path(far_dir, number), offset);
+                }
+            },
+        };
+        let (_, file) = open.insert((number, file));
+        let codec = RecordCodec::new(self.files.format.store_id);
+        let read = file.read(offset, entry.len.into()).map(|record| {
+            codec.check(&record, entry.position.1).ok()?.decode_message(&record).ok()
+        });
+        if !matches!(read, Ok(Some(_))) {
+            self.latest_state(number)?;
+        }
+        entry.message_or_loss(read, &file.path, offset)
+    }
+}
+
+impl PageEntry {
+    /// `read` is `None` if the record is corrupt. Only a temporary error is passed on.
+    fn message_or_loss(
+        &self,
+        read: io::Result<Option<Held>>,
+        path: &Path,
+        offset: u64,
+    ) -> io::Result<Result<Held, Loss>> {
+        let cause = match read {
+            Ok(Some(held)) => return Ok(Ok(held)),
+            Ok(None) => io::Error::other("the record is corrupt"),
+            Err(err) if is_temporary(&err) => return Err(err),
+            Err(err) => err,
+        };
+        Ok(Err(Loss::of_record(path, offset, self.position.0, &cause)))
     }
 }

@@ -17,6 +17,7 @@ use crate::clock::Clock;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
+use crate::store::export_tracker::ExportTracker;
 use crate::store::hold_outcome::Outcome;
 use crate::store::level::Boundaries;
 use crate::store::log::segment::SegmentSeq;
@@ -154,6 +155,7 @@ pub(crate) struct CommitQueue {
     failed: watch::Sender<bool>,
     stall: Duration,
     clock: Arc<dyn Clock>,
+    pub(crate) exports: ExportTracker,
 }
 
 impl CommitQueue {
@@ -170,7 +172,8 @@ impl CommitQueue {
         };
         let (work, watchdog) = (Condvar::new(), Condvar::new());
         let failed = watch::Sender::new(false);
-        Self { state: Mutex::new(state), work, watchdog, failed, stall, clock }
+        let exports = ExportTracker::new(Arc::clone(&clock));
+        Self { state: Mutex::new(state), work, watchdog, failed, stall, clock, exports }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

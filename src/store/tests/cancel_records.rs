@@ -287,7 +287,9 @@ fn a_listing_fails_rather_than_show_cancelled_messages() {
     let store = WithCompletions::new(false);
     let fixture = store.start();
     fs::remove_file(&store.completions).unwrap();
-    let err = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap_err();
-    assert!(err.to_string().contains("0000000001.ends"), "{err}");
+    assert_eq!(block_on(fixture.store.list(&Filter::default(), None, 9)), Err(NotReady));
+    let (found, losses) = block_on(fixture.store.list_page(&Filter::default(), None, 9)).unwrap();
+    assert_eq!(found.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
+    assert!(losses[0].to_string().contains("0000000001.ends"), "{losses:?}");
     fixture.close();
 }

@@ -7,12 +7,14 @@ use std::sync::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
+use rustix::io::Errno;
 
 use super::compaction::{wait_for_compaction, with_straggler};
-use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::keys::retry_until_ready;
 use super::withdraw::{cancel, change, poll_notices};
 use super::*;
+use crate::disk::access::faults;
 
 const TOPICS: [&str; 3] = ["A", "B", "C"];
 
@@ -168,6 +170,34 @@ fn a_message_that_cannot_be_read_is_left_out_of_its_page() {
     }
     let lanes = block_on(fixture.store.pending_by_lane(&Filter::default())).unwrap();
     assert_eq!(lanes.values().map(|sum| sum.count).sum::<u64>(), 5);
+    fixture.close();
+}
+
+#[test]
+fn only_a_permanent_read_error_is_a_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = StoreFixture::open(options(dir.path()));
+    fixture.hold(hold_for("A", NOW + MINUTE, 7)).unwrap();
+    fixture.hold(hold_for("A", NOW + 3 * DAY, 7)).unwrap();
+    fixture.flush_to_slots(1);
+    let list = || block_on(fixture.store.list_page(&Filter::default(), None, 9));
+    wait_until("the slot file", || {
+        list().is_ok() && fixture.store.shared.finder.key_index.latest().unwrap().files.len() == 1
+    });
+    for extension in ["log", "slot"] {
+        let list_with = |errno: Errno| {
+            let fail = move |path: &Path| match path.extension().is_some_and(|it| it == extension) {
+                true => Err(errno.into()),
+                false => Ok(()),
+            };
+            let _hook = faults::install(dir.path(), Arc::new(fail));
+            list()
+        };
+        assert!(matches!(list_with(Errno::MFILE), Err(LookupError::Io(_))), "{extension}");
+        let (found, losses) = list_with(Errno::IO).unwrap();
+        assert_eq!((found.len(), losses.len()), (1, 1), "{extension}");
+    }
+    assert_eq!(list().map(|(found, losses)| (found.len(), losses.len())), Ok((2, 0)));
     fixture.close();
 }
 

@@ -6,6 +6,7 @@ use std::io;
 use super::Writer;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::error::HoldError;
+use crate::store::export_tracker::Rescheduled;
 use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::record::ReplacedRecord;
 use crate::store::log::timerlog::{Timerlog, record_len};
@@ -65,7 +66,7 @@ impl Writer {
             return Ok(());
         }
         self.commit(Vec::new())?;
-        self.sync_log()?;
+        self.sync_log().inspect_err(|_| self.queue.exports.record_interrupted_reschedules())?;
         self.replicate(added.iter().map(|(request, _, lsn)| StoredRecord {
             lsn: *lsn,
             id: request.id,
@@ -86,6 +87,7 @@ impl Writer {
         let due = Due { due_ms: hold.due_ms, lsn, len, lane, home };
         let replaced = ReplacedRecord { id, key: (old.due_ms, old.lsn) };
         self.log.register_hold(&hold, Some(replaced), level, due);
+        self.queue.exports.record_reschedule(replaced.key, lsn, Rescheduled { id, len });
         self.counts.by_topic.add(&hold.lane.topic, [due.due_ms].into_iter(), 1);
         self.decrement_topic_count(old);
         self.lanes.release(old.lane, 1);

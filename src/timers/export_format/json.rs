@@ -10,7 +10,22 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::clock::EpochMs;
 
 /// Bounds the memory that a line of many tiny entries takes once it is parsed.
-const MAX_MAP_ENTRIES: usize = 1 << 16;
+pub(super) const MAX_MAP_ENTRIES: usize = 1 << 16;
+/// Text of up to this size fits the line limit even if every byte needs a six-byte escape.
+pub(super) const MAX_ESCAPED_BYTES: usize = 1 << 20;
+
+/// Whether these strings are small, or are UTF-8 that takes no more space in JSON than in Base64.
+pub(super) fn is_compact_text<'a, I: Iterator<Item = &'a [u8]>>(parts: impl Fn() -> I) -> bool {
+    let len: usize = parts().map(<[u8]>::len).sum();
+    let added_by_escape = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        ..b' ' => 5,
+        _ => 0,
+    };
+    len <= MAX_ESCAPED_BYTES
+        || (parts().all(|part| std::str::from_utf8(part).is_ok())
+            && parts().flatten().map(added_by_escape).sum::<usize>() <= len / 3)
+}
 
 /// Declares [`Line`]. A derived `Deserialize` would not name the field that has the wrong type.
 macro_rules! line_fields {
@@ -61,6 +76,8 @@ line_fields! {
     "language" => language: String,
     /// The ext fields of the send request.
     "fields" => fields: TextMap,
+    /// The stored header, if `language` and `fields` cannot hold it. Release 0cd96f6 rejects it.
+    "headerBase64" => header_base64: String,
     /// Backups only, like `queue`.
     "properties" => properties: TextMap,
     "body" => body: Cow<'a, str>,

@@ -6,12 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
+use super::header::{self, as_text};
 use super::json::{Line, TextMap};
 use crate::clock::EpochMs;
 use crate::intercept::validate;
 use crate::remoting::code::request::SEND_MESSAGE;
 use crate::remoting::command::Command;
-use crate::remoting::header::Header;
+use crate::remoting::header::ExtFields;
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties};
 use crate::remoting::send::{Send, SendField};
 
@@ -23,6 +24,8 @@ const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 const EPOCH_SECONDS: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
 /// The longest `--max-delay`.
 const MAX_DELAY_MS: i64 = 3_660 * 86_400_000;
+/// How far the clock may be behind that of the proxy that accepted a message.
+const CLOCK_MARGIN_MS: i64 = 86_400_000;
 /// Errors quote the input, which can be megabytes long.
 const MAX_ERROR_BYTES: usize = 300;
 
@@ -112,12 +115,12 @@ impl ExportRecord {
 
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
         let topic = required(line.topic.take(), "topic")?;
-        check_topic(&topic)?;
         let due_ms = line.due_ms.take().map(|due_ms| check_due(due_ms, now_ms)).transpose()?;
         let (queue, properties) = (line.queue.take(), line.properties.take());
         let body = take_body(&mut line)?;
         // An old backup has no fields besides those taken above.
         let mut record = if line == Line::default() {
+            check_topic(&topic)?;
             Self { due_ms, ..Self::new(&topic, body.unwrap_or_default(), now_ms) }
         } else {
             let body = body.ok_or("missing field `body` or `bodyBase64`")?;
@@ -128,10 +131,13 @@ impl ExportRecord {
         let send = Send::of(&record.send.header).ok_or("code: not the code of a send request")?;
         let queue = queue.filter(|queue| *queue != send.queue_id());
         let properties = properties.filter(|TextMap(listed)| {
-            let listed = listed.iter().map(|(name, value)| (&name[..], &value[..]));
-            listed.collect::<BTreeMap<_, _>>() != send.properties().iter().collect()
+            let TextMap(original) = listed_properties(send.properties());
+            let by_name = |all: &[(Bytes, Bytes)]| all.iter().cloned().collect::<BTreeMap<_, _>>();
+            by_name(listed) != by_name(&original)
         });
-        if send.topic() != topic.as_bytes() {
+        if as_text(send.topic()) != topic {
+            // Some brokers take other names, so this check is only for edits.
+            check_topic(&topic)?;
             record.set(SendField::Topic, topic);
         }
         if let Some(queue) = queue {
@@ -144,7 +150,8 @@ impl ExportRecord {
         Ok(record)
     }
 
-    fn with_source(line: Line<'_>, due_ms: EpochMs, body: Bytes) -> Result<Self, String> {
+    fn with_source(mut line: Line<'_>, due_ms: EpochMs, body: Bytes) -> Result<Self, String> {
+        let header = header::from_line(&mut line);
         let source = RecordSource {
             id: required(line.id, "id")?,
             accepted_ms: required(line.accepted_ms, "acceptedMs")?,
@@ -154,14 +161,7 @@ impl ExportRecord {
             marks: line.marks.unwrap_or_default(),
             seal: line.seal,
         };
-        let header = Header {
-            code: required(line.code, "code")?,
-            version: line.version.unwrap_or_default(),
-            language: line.language.unwrap_or_default().into(),
-            ext: required(line.fields, "fields")?.0.into_iter().collect(),
-            ..Header::default()
-        };
-        let send = Command { header, ..Command::request(0, &[], body) };
+        let send = Command { header: header?, ..Command::request(0, &[], body) };
         Ok(Self { send, due_ms: Some(due_ms), source: Some(source) })
     }
 
@@ -198,6 +198,13 @@ impl ExportRecord {
     }
 }
 
+/// The `properties` of a backup line. A duplicate name has its last value, as on a broker.
+pub(super) fn listed_properties(properties: Properties<'_>) -> TextMap {
+    let unique: ExtFields =
+        properties.iter().map(|(name, value)| (as_text(name), as_text(value))).collect();
+    TextMap(unique.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
+}
+
 fn required<T>(value: Option<T>, name: &str) -> Result<T, String> {
     value.ok_or_else(|| format!("missing field `{name}`"))
 }
@@ -227,7 +234,7 @@ fn check_due(due_ms: EpochMs, now_ms: EpochMs) -> Result<EpochMs, String> {
         "looks like a time in seconds"
     } else if due_ms < MIN_DUE_MS {
         "is before September 2001"
-    } else if due_ms.saturating_sub(now_ms) > MAX_DELAY_MS {
+    } else if due_ms.saturating_sub(now_ms) > MAX_DELAY_MS + CLOCK_MARGIN_MS {
         "is more than 3660 days ahead"
     } else {
         return Ok(due_ms);

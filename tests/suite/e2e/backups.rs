@@ -156,7 +156,7 @@ async fn bad_input_sends_nothing() {
         (OLD_BACKUP.replace("eA==", "?"), "bodyBase64: "),
         (OLD_BACKUP.replace("\"1\"", "1"), "properties: DELAY: "),
         (format!("[{OLD_BACKUP}]"), "expected one JSON object per line, found a JSON array"),
-        ("x".repeat(49 << 20), "longer than the limit of 48 MiB"),
+        ("x".repeat(97 << 20), "longer than the limit of 96 MiB"),
     ] {
         let stderr = cluster.send_file(&format!("{OLD_BACKUP}\n\n{line}\n")).await.unwrap_err();
         assert!(stderr.contains(&format!("line 3: {expected}")), "{stderr}");

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 40] = [
+const STORE: [&str; 43] = [
     "error",
     "message",
     "marks",
@@ -15,6 +15,8 @@ const STORE: [&str; 40] = [
     "encoding",
     "cancel_record",
     "corruption",
+    "loss",
+    "export_tracker",
     "thread",
     "level",
     "hold_outcome",
@@ -41,6 +43,7 @@ const STORE: [&str; 40] = [
     "cancel_reschedule",
     "cancels",
     "set_aside",
+    "exports",
     "startup",
     "pending_lookup",
     "transfer",

@@ -17,11 +17,19 @@ use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::config::times::stamp;
 use crate::timers::MAX_MESSAGES;
 
+const UNCONFIRMED: &str =
+    "INCOMPLETE: not confirmed by the proxies listed above; retry when they respond";
+
 pub(crate) trait Render: DeserializeOwned {
     fn render(&self, text: &mut Text);
 
     fn exit(&self, method: &Method, is_partial: bool) -> Exit {
         if is_partial && method != Method::GET { Exit::Failed } else { Exit::Done }
+    }
+
+    /// The last line of a partial result that counts as a failure.
+    fn partial_notice(&self) -> &'static str {
+        UNCONFIRMED
     }
 }
 
@@ -180,7 +188,14 @@ impl Render for Messages {
     }
 
     fn exit(&self, _: &Method, _: bool) -> Exit {
-        if self.more { Exit::Failed } else { Exit::Done }
+        if self.more || !self.lost.is_empty() { Exit::Failed } else { Exit::Done }
+    }
+
+    fn partial_notice(&self) -> &'static str {
+        match self.lost.is_empty() {
+            true => UNCONFIRMED,
+            false => "INCOMPLETE: some messages are unreadable; see the problems above",
+        }
     }
 }
 

@@ -16,6 +16,9 @@ pub(crate) enum TransferSubcommand {
     ///
     /// Covers only this proxy, not its peers. The proxy keeps serving. The last line has the
     /// message count; a file without it is incomplete.
+    ///
+    /// Exit codes: 0 complete, 1 failed or some messages are unreadable. The file then has those
+    /// that could be read.
     #[command(visible_alias = "backup")]
     Export {
         /// Export only this topic.

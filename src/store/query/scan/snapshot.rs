@@ -12,12 +12,17 @@ use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::clock::EpochMs;
-use crate::store::far::{Checkpoint, PendingReader, SlotEntry};
+use crate::disk::failure::is_temporary;
+use crate::store::far::{Checkpoint, FileState, PendingReader, SlotEntry};
 use crate::store::log::completions::CompletionTracker;
-use crate::store::log::scan::contents_of;
+use crate::store::log::record::RecordCodec;
+use crate::store::log::scan::scan;
 use crate::store::log::segment::Segment;
 use crate::store::log::segment_index::{LogSnapshot, SegmentContents};
+use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 use crate::store::query::key_index::QUERY_TIMEOUT;
 use crate::store::query::{Finder, LookupError, lookup_io_error};
@@ -28,6 +33,9 @@ use crate::util::background::{run_in_background, yield_cpu};
 /// A scan restarts from the latest checkpoint if a file is removed while it runs.
 const MAX_SCAN_ATTEMPTS: usize = 5;
 
+/// A segment that cannot be read at once is read in parts of this size.
+const SECTOR_BYTES: usize = 4096;
+
 /// Receives the pending messages found by a scan.
 pub(super) trait PendingVisitor {
     /// The scan may skip messages at or after this key.
@@ -35,6 +43,15 @@ pub(super) trait PendingVisitor {
 
     /// Receives entries from a slot file, or from the timerlog if `file` is 0, with their lanes.
     fn visit(&mut self, file: u32, lanes: &[LaneKey], pending: &[SlotEntry]);
+
+    /// Receives what the scan leaves out. Counts do without it, unless it is unknown whether those
+    /// messages count.
+    fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
+        match loss.kind {
+            LossKind::UnknownCompletions => Err(io::Error::other(loss.to_string())),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Finder {
@@ -86,6 +103,7 @@ impl Finder {
         let log: Vec<_> = numbers.filter_map(|seq| segments.get(seq)).collect();
         // Get the checkpoint after the segments, so that it covers all removed segments.
         let checkpoint = self.key_index.latest().map_err(io::Error::other)?;
+        segments.losses().into_iter().try_for_each(|loss| visitor.leave_out(loss))?;
         let completed = self.scan_log(cut, &log, &checkpoint, from, visitor)?;
         self.scan_files(cut, &checkpoint, &completed, from, visitor)
     }
@@ -104,7 +122,8 @@ impl Finder {
             CompletionTracker::new(*format, log.first().map_or(cut.seq, |oldest| oldest.seq));
         let mut recent = HashSet::new();
         for segment in log.iter().rev() {
-            let contents = self.contents(segment, cut)?;
+            let (contents, loss) = self.contents(segment, cut)?;
+            loss.map_or(Ok(()), |loss| visitor.leave_out(loss))?;
             yield_cpu();
             if format.lsn(segment.seq, contents.end) > checkpoint.position {
                 // A completion without a due time is for a message that was never in a slot file.
@@ -133,17 +152,33 @@ impl Finder {
         Ok(recent)
     }
 
-    /// Returns the contents of a segment as of the cut.
-    fn contents(&self, segment: &Segment, cut: &LogSnapshot) -> io::Result<SegmentContents> {
+    /// Returns the contents of a segment as of the cut, and what they lack.
+    fn contents(
+        &self,
+        segment: &Segment,
+        cut: &LogSnapshot,
+    ) -> io::Result<(SegmentContents, Option<Loss>)> {
+        let RecordFiles { log_dir, format, segments, .. } = &self.files;
         let is_active = segment.seq == cut.seq;
-        if is_active && let Some(contents) = self.files.segments.copy_open(cut) {
-            return Ok(contents);
+        if is_active && let Some(contents) = segments.copy_open(cut) {
+            return Ok((contents, None));
         }
-        let mut contents = contents_of(&self.files.log_dir, segment, None, &self.files.format)?;
+        let (mut contents, loss) = match SegmentContents::read(log_dir, segment.seq, format) {
+            Some(contents) => (contents, None),
+            None => {
+                let (bytes, failure) = read_readable(segment, format.segment_bytes)?;
+                let codec = RecordCodec::new(format.store_id);
+                let mut scanned = scan(&bytes, segment.seq, format, &codec);
+                scanned.treat_as_sealed();
+                let unreadable = failure.map(|err| Loss::of_log(&segment.path, &err.to_string()));
+                let loss = unreadable.or_else(|| scanned.loss(&segment.path));
+                (scanned.contents, loss)
+            }
+        };
         if is_active {
             contents.truncate_to(cut);
         }
-        Ok(contents)
+        Ok((contents, loss))
     }
 
     fn scan_files(
@@ -167,18 +202,43 @@ impl Finder {
             if state.slot.end_ms() <= from.0 || (state.slot.start_ms, Lsn(0)) >= visitor.end() {
                 continue;
             }
-            reader.read(state, from, &mut |lanes, entries| {
+            let loss = reader.read(state, from, &mut |lanes, entries| {
                 visitor.visit(state.number, lanes, entries);
                 yield_cpu();
                 entries.last().is_none_or(|last| last.key() < visitor.end())
             })?;
-            // A file that is no longer in the checkpoint may have been partly removed during the
-            // read.
-            let last = self.key_index.latest().map_err(io::Error::other)?;
-            if last.files.iter().all(|other| other.number != state.number) {
-                return Err(io::ErrorKind::NotFound.into());
+            // Files are removed once the slot file has left the checkpoint, or has been sealed.
+            let latest = self.latest_state(state.number)?;
+            if let Some(loss) = loss {
+                if latest.sealed != state.sealed {
+                    return Err(io::ErrorKind::NotFound.into());
+                }
+                visitor.leave_out(loss)?;
             }
         }
         Ok(())
     }
+
+    /// Fails with `NotFound`, which restarts the scan, if the slot file is no longer in use.
+    pub(super) fn latest_state(&self, number: u32) -> io::Result<FileState> {
+        let latest = self.key_index.latest().map_err(io::Error::other)?;
+        let state = latest.files.iter().find(|state| state.number == number);
+        state.copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+/// Reads a segment, with zeros for the parts that cannot be read. Returns the first such error.
+fn read_readable(segment: &Segment, len: u64) -> io::Result<(Bytes, Option<io::Error>)> {
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    let mut failure = None;
+    if segment.read_at(&mut bytes, 0).is_err() {
+        for (sector, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+            match segment.read_at(sector, offset) {
+                Ok(()) => {}
+                Err(err) if is_temporary(&err) => return Err(err),
+                Err(err) => failure = failure.or(Some(err)),
+            }
+        }
+    }
+    Ok((bytes.into(), failure))
 }

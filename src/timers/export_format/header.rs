@@ -1,0 +1,87 @@
+//! The send header in a line. JSON text cannot hold every header that a client can send: not one
+//! with invalid UTF-8, and within the line limit not a large one of control characters. Only such a
+//! header is written in Base64 too, or instead.
+
+use std::collections::{HashMap, VecDeque};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use super::json::{Line, MAX_MAP_ENTRIES, TextMap, is_compact_text};
+use crate::remoting::header::Header;
+use crate::remoting::stored;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LineFormat {
+    Exact,
+    /// For releases up to 0cd96f6. Invalid UTF-8 becomes U+FFFD, as it does on delivery.
+    TextOnly,
+}
+
+/// The fields of a line that describe the header.
+pub(super) fn to_line(header: &Header, format: LineFormat) -> Line<'static> {
+    let parts = || {
+        let fields = header.ext.iter().flat_map(|(name, value)| [&name[..], &value[..]]);
+        fields.chain([&header.language[..]])
+    };
+    let is_exact = format == LineFormat::Exact;
+    let has_text = !is_exact || (header.ext.len() <= MAX_MAP_ENTRIES && is_compact_text(parts));
+    let has_bytes = is_exact && (!has_text || parts().any(|it| std::str::from_utf8(it).is_err()));
+    let fields = || header.ext.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
+    Line {
+        code: Some(header.code),
+        version: Some(header.version),
+        language: has_text.then(|| String::from_utf8_lossy(&header.language).into_owned()),
+        fields: has_text.then(|| TextMap(fields())),
+        header_base64: has_bytes.then(|| STANDARD.encode(stored::encode(header))),
+        ..Line::default()
+    }
+}
+
+/// Takes the header from a line. Text that has been edited takes precedence over the Base64 form.
+pub(super) fn from_line(line: &mut Line<'_>) -> Result<Header, String> {
+    let code = line.code.ok_or("missing field `code`")?;
+    let exact = line.header_base64.take().map(|text| decode(&text)).transpose();
+    let exact = exact.map_err(|cause| format!("headerBase64: {cause}"))?;
+    let header = match (line.fields.take(), exact) {
+        (None, None) => return Err("missing field `fields`".to_owned()),
+        (None, Some(exact)) => exact,
+        (Some(TextMap(mut fields)), exact) => {
+            let mut language = Bytes::from(line.language.take().unwrap_or_default());
+            if let Some(exact) = exact {
+                restore_fields(&mut fields, &exact);
+                if as_text(&exact.language) == language {
+                    language = exact.language;
+                }
+            }
+            Header { language, ext: fields.into_iter().collect(), ..Header::default() }
+        }
+    };
+    Ok(Header { code, version: line.version.unwrap_or_default(), ..header })
+}
+
+fn decode(text: &str) -> Result<Header, String> {
+    let bytes = STANDARD.decode(text).map_err(|err| err.to_string())?;
+    stored::decode(&bytes.into()).map_err(|err| err.to_string())
+}
+
+/// Gives each field that still reads as it was written its original bytes.
+fn restore_fields(fields: &mut [(Bytes, Bytes)], exact: &Header) {
+    // Different bytes can have the same text.
+    let mut originals = HashMap::<_, VecDeque<_>>::new();
+    for (name, value) in exact.ext.iter() {
+        let same_text = originals.entry((as_text(name), as_text(value))).or_default();
+        same_text.push_back((name.clone(), value.clone()));
+    }
+    for field in fields {
+        if let Some(original) = originals.get_mut(field).and_then(VecDeque::pop_front) {
+            *field = original;
+        }
+    }
+}
+
+/// The bytes as a line has them.
+pub(super) fn as_text(bytes: &[u8]) -> Bytes {
+    String::from_utf8_lossy(bytes).into_owned().into()
+}

@@ -1,0 +1,123 @@
+//! Exports, lists and evacuations of the binary: with damaged files, reschedules and large pages.
+
+mod damage;
+mod page_size;
+mod reschedules;
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+use rocketmq_timer_proxy::remoting::command::Command as Request;
+use rocketmq_timer_proxy::remoting::route::broker_addresses;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::e2e::harness::{hold_all, namesrv_for};
+use crate::support::client::{RawClient, send_v2};
+use crate::support::http::{Response, request};
+use crate::support::peer::ScriptedPeer;
+use crate::support::process::{ProxyProcess, Settings};
+use crate::support::{bytes, variable};
+
+const MAX_ATTEMPTS: usize = 50;
+const MINUTE: i64 = 60_000;
+const DAY: i64 = 24 * 60 * MINUTE;
+
+fn binary() -> PathBuf {
+    variable("BINARY").unwrap_or_else(|| crate::BINARY.into())
+}
+
+/// A proxy process with its own cluster.
+struct Node {
+    process: ProxyProcess,
+    /// Delays count from this time.
+    start_ms: i64,
+    _cluster: [ScriptedPeer; 2],
+    dir: TempDir,
+}
+
+struct Output {
+    stdout: String,
+    stderr: String,
+    code: Option<i32>,
+}
+
+impl Node {
+    async fn start() -> Self {
+        let broker = ScriptedPeer::broker().await;
+        let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+        let dir = tempfile::tempdir().unwrap();
+        let process = ProxyProcess::start(Settings::new(binary(), namesrv.address(), dir.path()));
+        let start_ms = SystemClock::new().wall_ms();
+        Self { process, start_ms, _cluster: [broker, namesrv], dir }
+    }
+
+    /// Holds each body with its delay. The message at position N has the key `kN`.
+    async fn hold(&self, messages: impl Iterator<Item = (i64, String)>) {
+        let mut namesrv = RawClient::connect(&self.process.namesrv).await;
+        let cluster = namesrv.call(Request::request(106, &[], bytes("")), 1).await;
+        let (_, address) = broker_addresses(&cluster.body).unwrap().into_iter().next().unwrap();
+        let sends = messages.enumerate().map(|(n, (delay_ms, body))| {
+            let due_ms = self.start_ms + delay_ms;
+            send_v2("Orders", 0, &format!("KEYS\u{1}k{n}\u{2}TIMER_DELIVER_MS\u{1}{due_ms}"), body)
+        });
+        let mut client = RawClient::connect(address).await;
+        for chunk in sends.collect::<Vec<_>>().chunks(200) {
+            hold_all(&mut client, chunk.to_vec()).await;
+        }
+    }
+
+    async fn http(&self, method: &str, path: &str, body: &str) -> Response {
+        call_api(&self.process.admin, method, path, body).await
+    }
+
+    async fn change(&self, method: &str, n: usize, body: &str) {
+        let response = self.http(method, &format!("timers?topic=Orders&key=k{n}"), body).await;
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+
+    fn run(&self, args: &[&str]) -> Output {
+        let mut command = Command::new(binary());
+        let output = command.args(args).args(["--admin", &self.process.admin]).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Output {
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+            code: output.status.code(),
+        }
+    }
+
+    fn pending(&self) -> u64 {
+        let metrics = self.process.admin_get("/metrics");
+        let line = metrics.lines().find(|it| !it.starts_with('#') && it.contains("store_pending "));
+        line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+    }
+}
+
+/// Repeats the request while the store is not ready for it.
+async fn call_api(admin: &str, method: &str, path: &str, body: &str) -> Response {
+    let path = format!("/api/v1/{path}");
+    for _ in 0..MAX_ATTEMPTS {
+        let response = request(admin, method, &path, &[], body).await;
+        let is_not_ready = ["is starting", "is busy"].iter().any(|it| response.body.contains(it));
+        if response.status != 503 || !is_not_ready {
+            return response;
+        }
+    }
+    panic!("{method} {path}: the store is not ready")
+}
+
+fn next_cursor(page: &Response) -> Option<String> {
+    page.headers.iter().find(|(name, _)| name == "x-timer-proxy-next").map(|(_, it)| it.clone())
+}
+
+/// The body of each message of an export.
+fn bodies(lines: &str) -> Vec<String> {
+    let body = |line| Some(serde_json::from_str::<Value>(line).unwrap()["body"].as_str()?.into());
+    lines.lines().filter_map(body).collect()
+}
+
+fn body(n: usize) -> String {
+    format!("message-{n:03}")
+}
