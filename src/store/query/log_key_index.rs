@@ -139,7 +139,9 @@ struct State {
     messages: Vec<u32>,
     lanes: usize,
     topics: Vec<Bytes>,
-    offsets: HashMap<u32, Vec<u32>>,
+    /// Most keys occur once, and a list for each would take several times the memory.
+    first_offsets: HashMap<u32, u32>,
+    later_offsets: HashMap<u32, Vec<u32>>,
 }
 
 /// The result of a search in the active segment.
@@ -162,8 +164,12 @@ impl ActiveKeyIndex {
         let state = self.caught_up(segments);
         let from = from(state.seq);
         let hashes = hashes(&state.topics).into_iter().map(short_hash);
-        let lists = hashes.filter_map(|hash| state.offsets.get(&hash)).map(|offsets| {
-            offsets[offsets.partition_point(|offset| u64::from(*offset) < from)..].iter().copied()
+        let lists = hashes.filter_map(|hash| {
+            let first = *state.first_offsets.get(&hash)?;
+            let later = state.later_offsets.get(&hash).map_or(&[][..], Vec::as_slice);
+            let later = &later[later.partition_point(|offset| u64::from(*offset) < from)..];
+            let first = (u64::from(first) >= from).then_some(first);
+            Some(first.into_iter().chain(later.iter().copied()))
         });
         let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
         ActiveMatches { seq: state.seq, offsets: first_of(lists, limit), end }
@@ -198,8 +204,12 @@ impl State {
             let (offset, hashes) = contents.keys_of(at);
             self.messages.push(offset);
             for hash in hashes {
-                let offsets = self.offsets.entry(short_hash(*hash)).or_default();
+                let hash = short_hash(*hash);
                 // A message may have one key twice.
+                if *self.first_offsets.entry(hash).or_insert(offset) == offset {
+                    continue;
+                }
+                let offsets = self.later_offsets.entry(hash).or_default();
                 if offsets.last() != Some(&offset) {
                     offsets.push(offset);
                 }
