@@ -2,6 +2,7 @@
 
 mod backlog;
 mod cancel_records;
+mod capacity;
 mod compaction;
 mod crash;
 mod crash_images;
