@@ -117,15 +117,7 @@ fn open(
     let (lock, format) = lock_and_prepare(&options, &disk)?;
     let (log_dir, far_dir) = (lock_and_format::dir_of(&dir), far::dir_of(&dir));
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
-    let cannot_start =
-        |source| OpenError::Io { what: "cannot start threads for", path: dir, source };
-    let history = Arc::new(History::new(
-        &options.dir,
-        format.store_id,
-        Arc::clone(&clock),
-        options.history,
-        metrics.store_damaged.clone(),
-    ));
+    let history = new_history(&options, format, &clock, metrics);
     let start = || {
         let queue = CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts));
         let (due, due_rx) = unbounded_channel();
@@ -190,7 +182,18 @@ fn open(
         let store = Store { shared: Arc::new(shared) };
         Ok(Opening { store, due: due_rx, recovered: recovered_rx })
     };
-    start().map_err(cannot_start)
+    start().map_err(OpenError::io("cannot start threads for", &dir))
+}
+
+fn new_history(
+    options: &Options,
+    format: Format,
+    clock: &Arc<dyn Clock>,
+    metrics: &Metrics,
+) -> Arc<History> {
+    let clock = Arc::clone(clock);
+    let damage_count = metrics.store_damaged.clone();
+    Arc::new(History::new(&options.dir, format.store_id, clock, options.history, damage_count))
 }
 
 fn create_dirs(folders: &[&Path], dir: &Path, disk: &Disk) -> Result<(), OpenError> {
