@@ -40,6 +40,10 @@ const MAX_ADMIN_DESCRIPTORS: u64 = 1_024;
 /// An admin request may be forwarded to each peer, with a second connection for pings.
 const ADMIN_COST_PER_PEER: u64 = 2;
 const ADMIN_DESCRIPTORS_PER_PEER: u64 = MIN_ADMIN_DESCRIPTORS * ADMIN_COST_PER_PEER;
+/// Under a low limit, the peers get at most this fraction of it, and the admin port has fewer
+/// connections instead.
+const PEERS_DIVISOR: u64 = 8;
+const MIN_ADMIN_CONNECTIONS: u64 = 8;
 
 /// What needs more descriptors as the data or the cluster grows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -81,7 +85,8 @@ impl Plan {
     pub(super) fn shares(&self) -> Shares {
         let clients = self.clients() * self.client_cost();
         let admin_cost = 1 + ADMIN_COST_PER_PEER * self.peers;
-        let admin_connections = self.admin_descriptors(self.limit) / admin_cost;
+        let admin_connections =
+            (self.admin_descriptors(self.limit) / admin_cost).max(MIN_ADMIN_CONNECTIONS);
         Shares {
             clients,
             clients_at_most: self.available().max(clients).saturating_add(HEADROOM / 2),
@@ -118,7 +123,7 @@ impl Plan {
 
     fn admin_descriptors(&self, limit: u64) -> u64 {
         let own = (limit / ADMIN_DIVISOR).clamp(MIN_ADMIN_DESCRIPTORS, MAX_ADMIN_DESCRIPTORS);
-        own + ADMIN_DESCRIPTORS_PER_PEER * self.peers
+        own + (ADMIN_DESCRIPTORS_PER_PEER * self.peers).min(limit / PEERS_DIVISOR)
     }
 }
 
@@ -147,6 +152,7 @@ mod tests {
         assert_eq!(clients(4_096, Inventory { port_pairs: 30, ..SMALL }), 1_013);
         assert_eq!(clients(4_096, Inventory { name_servers: 16, ..SMALL }), 1_098);
         assert_eq!(clients(4_096, Inventory { peers: 3, ..SMALL }), 981);
+        assert_eq!(clients(4_096, Inventory { peers: 26, ..SMALL }), 938);
         assert_eq!(clients(4_096, Inventory { journal_queues: 8, ..SMALL }), 1_077);
     }
 
@@ -165,7 +171,7 @@ mod tests {
         let plan = Plan::new(128, &Inventory { peers: 20, ..SMALL }, None);
         assert!(plan.is_overcommitted());
         assert_eq!(plan.shares().clients, 48);
-        assert_eq!(plan.shares().admin_connections, 64);
+        assert_eq!(plan.shares().admin_connections, 8);
     }
 
     #[test]
