@@ -340,13 +340,13 @@ impl LocalRequests {
                 return Ok(Some(Holding::InJournal));
             }
         }
-        if let Some(holding) = self.find_held(half, &marks).await.map_err(CommitError::retry)? {
+        let may_be_repeated = is_check_back(request) || commit.is_resumed;
+        let found = self.find_held(half, &marks, may_be_repeated).await;
+        if let Some(holding) = found.map_err(CommitError::retry)? {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
-        if (is_check_back(request) || commit.is_resumed)
-            && self.was_withdrawn(half, &admission.broker.name).await?
-        {
+        if may_be_repeated && self.was_withdrawn(half, &admission.broker.name).await? {
             return Ok(Some(Holding::Here(None)));
         }
         if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
@@ -379,6 +379,7 @@ impl LocalRequests {
         &self,
         half: &BrokerMessage,
         marks: &TransactionMarks,
+        may_be_repeated: bool,
     ) -> Result<Option<Holding>, LookupError> {
         let topic = real_topic(half);
         let store = &self.parts.store;
@@ -392,7 +393,7 @@ impl LocalRequests {
         }
         let filter =
             names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
-        Ok(self.has_completed(half, filter).await?.then_some(Holding::Here(None)))
+        Ok(self.has_completed(half, filter, may_be_repeated).await?.then_some(Holding::Here(None)))
     }
 
     async fn hold(

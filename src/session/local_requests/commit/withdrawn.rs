@@ -14,16 +14,19 @@ const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 const CLOCK_TOLERANCE_MS: i64 = 600_000;
 
 impl LocalRequests {
-    /// Whether the history has the message.
+    /// Whether the history has the message. A gap in it does not delay a first commit.
     pub(super) async fn has_completed(
         &self,
         half: &BrokerMessage,
         query: HistoryQuery,
+        may_be_repeated: bool,
     ) -> Result<bool, LookupError> {
         let found = self.parts.store.search_history(query, 1).await?;
         let earliest_ms = half.born_ms.min(half.stored_ms).saturating_sub(CLOCK_TOLERANCE_MS);
         let gap = found.gap.filter(|gap| found.records.is_empty() && gap.until_ms >= earliest_ms);
-        let Some(gap) = gap else { return Ok(!found.records.is_empty()) };
+        let Some(gap) = gap.filter(|_| may_be_repeated) else {
+            return Ok(!found.records.is_empty());
+        };
         if self.now_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
             return Err(LookupError::Io(gap.to_string()));
         }
