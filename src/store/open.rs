@@ -19,6 +19,7 @@ use super::free_space::FreeSpace;
 use super::handle::{Inner, Opening, Store};
 use super::level::Boundaries;
 use super::log::lock_and_format::{self, DirLock, Format};
+use super::log::segment::HEADER_LEN;
 use super::log::segment_allocator::SegmentAllocator;
 use super::log::segments::Segments;
 use super::log::timerlog::Timerlog;
@@ -246,7 +247,9 @@ impl Engine {
     fn record_shutdown(&self) {
         if let Some(witness) = self.witness.as_ref().filter(|_| self.queue.poisoned().is_none()) {
             let log = self.segments.snapshot();
-            witness.record_shutdown(self.format.lsn(log.seq, log.end), &self.far.cancels.all());
+            // Recovery may go back from a blank segment to the one before.
+            let end = if log.end > HEADER_LEN { self.format.lsn(log.seq, log.end) } else { Lsn(0) };
+            witness.record_shutdown(end, &self.far.cancels.all());
         }
     }
 
