@@ -209,7 +209,9 @@ impl Worker {
         }
         let delay = rewriter.not_before.saturating_sub(now);
         let guard = (!is_catch_up).then(|| connection.clone());
-        let task = tokio::spawn(list(Arc::clone(&self.context), selection, purpose, delay, guard));
+        let keeps_base = !is_catch_up && self.can_keep_base(connection, header);
+        let context = Arc::clone(&self.context);
+        let task = tokio::spawn(list(context, selection, purpose, keeps_base, delay, guard));
         rewriter.listing = Some((purpose, AbortOnDropHandle::new(task)));
         rewriter.changed = HashSet::new();
         starts_pass
@@ -263,6 +265,13 @@ impl Worker {
         }
     }
 
+    /// Whether a pass can still wait. Once the broker deletes the base, the copies of all older
+    /// messages are gone, not only those of the damaged ones.
+    fn can_keep_base(&self, connection: &Connection, header: &EntryHeader) -> bool {
+        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
+        age < 2 * connection.facts.compaction_period() && !self.report(|it| it.has_expired_base)
+    }
+
     fn needs_pass(&self, connection: &Connection, header: &EntryHeader) -> bool {
         if self.state.as_ref().is_none_or(|state| !state.is_loaded) {
             return false;
@@ -282,26 +291,27 @@ impl Worker {
     }
 }
 
-/// Lists a page after `delay`. With `guard`, fails unless that broker has room for it.
+/// Lists a page after `delay`. With `guard`, fails unless that broker has room for it. With
+/// `keeps_base`, fails if messages cannot be read: the queue may have their only copies.
 async fn list(
     context: Arc<JournalContext>,
     selection: Scan,
     purpose: Purpose,
+    keeps_base: bool,
     delay: Duration,
     guard: Option<Connection>,
 ) -> anyhow::Result<Listed> {
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
-    if guard.is_some() {
-        // The queue may have the only certain copies of those messages.
+    if keeps_base {
         context.store().check_none_set_aside(&(EpochMs::MIN..EpochMs::MAX))?;
     }
     let page = context.store().scan(selection).await?.check_completions()?;
     if let Some(loss) = page.losses.first() {
-        // A compaction would drop the copies of what is left out. The others have none to drop.
+        // Only a compaction drops the copies of what is left out.
         ensure!(
-            !matches!(purpose, Purpose::Compaction),
+            !keeps_base || purpose != Purpose::Compaction,
             "{loss}. The journal may have the only copies: restart on an empty data directory to \
              recover them"
         );
