@@ -69,7 +69,7 @@ impl SharedServices {
             Arc::clone(&handoff_files),
             Arc::clone(&peers),
             Arc::clone(&overrides),
-            metrics.handoff_in_doubt.clone(),
+            metrics,
         )?;
         Ok((Self { timers, overrides, peers, handoff_files }, evacuator))
     }

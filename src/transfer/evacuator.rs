@@ -27,6 +27,7 @@ use crate::api::messages::cursor;
 use crate::api::transfer::{Evacuated, HandoffResolved, ImportOutcome, Owner, Refused};
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::startup_gate::StartupGuard;
+use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::remoting::{message_id, stored};
 use crate::store::{
@@ -37,6 +38,8 @@ use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+const OPEN_COMMITS: &str = "transaction commits are still open here; keep this proxy running, \
+    fix the cause in its log, and evacuate again";
 
 pub(crate) struct Evacuator {
     timers: Arc<TimerService>,
@@ -44,6 +47,7 @@ pub(crate) struct Evacuator {
     peers: Arc<Peers>,
     overrides: Arc<OverrideStore>,
     in_doubt: Gauge,
+    open_commits: Gauge,
     sequence: i64,
     open: Option<Handoff>,
     /// Results that have not been returned to an operator yet.
@@ -60,7 +64,7 @@ impl Evacuator {
         files: Arc<HandoffFiles>,
         peers: Arc<Peers>,
         overrides: Arc<OverrideStore>,
-        in_doubt: Gauge,
+        metrics: &Metrics,
     ) -> anyhow::Result<Self> {
         let Outgoing { sequence, intent } = files.read_outgoing().context(
             "cannot tell which messages were being evacuated; restore the file, or delete it and \
@@ -71,7 +75,8 @@ impl Evacuator {
             files,
             peers,
             overrides,
-            in_doubt,
+            in_doubt: metrics.handoff_in_doubt.clone(),
+            open_commits: metrics.transactions_open_commits.clone(),
             sequence,
             open: None,
             unreported: Evacuated::default(),
@@ -209,7 +214,8 @@ impl Evacuator {
                 copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             self.unreported.warning = self.unreported.warning.take().or(warning);
             // As rejections, so that the clients of earlier releases fail too.
-            let losses = self.losses.lines().into_iter();
+            let open_commits = (self.open_commits.get() > 0).then(|| OPEN_COMMITS.to_owned());
+            let losses = self.losses.lines().into_iter().chain(open_commits);
             self.unreported.refused.extend(losses.map(|why| Refused { id: String::new(), why }));
         }
         Ok(next)
