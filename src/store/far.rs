@@ -458,10 +458,8 @@ impl Far {
             self.boundaries = self.boundaries.advanced_to(now);
             self.load_without_writing();
             self.load_wheel();
-            let next = self.uncopied.iter().map(|message| message.due.due_ms).min();
             let boundary_at = self.boundaries.next_advance_ms();
-            let deadlines = [next.map(|_| boundary_at), self.loader.deadline()];
-            self.ctx.inbox.wait(deadlines.into_iter().flatten().min());
+            self.ctx.inbox.wait(self.loader.deadline().into_iter().chain([boundary_at]).min());
         }
     }
 
