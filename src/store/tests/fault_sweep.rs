@@ -96,7 +96,12 @@ impl Workload {
             poll_notices(&mut self.fixture, &mut self.queued);
             request.is_finished()
         });
-        match (request.join().unwrap(), due_ms) {
+        let outcome = request.join().unwrap();
+        if outcome.is_err() {
+            // The request may fail just before the store is marked as poisoned.
+            self.fixture.await_writer();
+        }
+        match (outcome, due_ms) {
             (Ok(Changed::Done { .. }), None) => {
                 self.pending.remove(&id);
                 self.cancelled.insert(id);

@@ -369,5 +369,7 @@ async fn a_check_back_waits_for_lost_cancel_files_but_not_for_ever() {
     assert_eq!(test.check_back().await, (2, false));
     assert_eq!(decisions(&test.broker), [ROLLBACK, ROLLBACK]);
     test.clock.advance(HOUR + 1);
-    assert_eq!(test.check_back().await, (0, true));
+    let proxy = test.start().await;
+    until("the open commit to be held", || proxy.metrics.store_accepted.get() == 1).await;
+    proxy.stop().await;
 }
