@@ -45,7 +45,7 @@ impl Ledger {
 /// A data directory as a crash would leave it.
 #[derive(Debug)]
 pub(super) struct CrashImage {
-    number: usize,
+    checks_lookups: bool,
     op: DiskOp,
     path: PathBuf,
     files: Vec<(PathBuf, Vec<u8>)>,
@@ -173,7 +173,7 @@ impl CrashRecorder {
         let files = files.into_iter().map(|(path, bytes)| (relative(path), bytes)).collect();
         let ledger = self.ledger.lock().unwrap().clone();
         CrashImage {
-            number: 0,
+            checks_lookups: false,
             op,
             path: relative(path.to_path_buf()),
             files,
@@ -188,13 +188,16 @@ impl Fault for CrashRecorder {
         let mut state = self.state.lock().unwrap();
         if self.only.is_none_or(|only| only == state.operations) {
             // Every message acknowledged so far must be recoverable from these images.
-            let number = state.operations;
-            let killed = CrashImage { number, ..self.capture(op, path, self.files()) };
+            // Without its syncs, a file may be corrupt, and a lookup in it never succeeds.
+            let checks_lookups = self.skipped_sync.is_none()
+                && state.operations.is_multiple_of(LOOKUP_SAMPLE_INTERVAL);
+            let killed = CrashImage { checks_lookups, ..self.capture(op, path, self.files()) };
             let synced = state.dir_entries.values().flatten();
             let synced = synced.map(|(suffix, id)| {
                 (suffix.clone(), state.synced.get(id).cloned().unwrap_or_default())
             });
-            let power_loss = CrashImage { number, ..self.capture(op, path, synced.collect()) };
+            let power_loss =
+                CrashImage { checks_lookups, ..self.capture(op, path, synced.collect()) };
             state.images.killed.push(killed);
             state.images.power_loss.push(power_loss);
         }
@@ -266,7 +269,7 @@ pub(super) fn check_recovery(image: &CrashImage) -> Discrepancies {
             }
         };
     // Only sample lookups, because opening the key index dominates the run time.
-    let sampled = pending.clone().filter(|_| image.number.is_multiple_of(LOOKUP_SAMPLE_INTERVAL));
+    let sampled = pending.clone().filter(|_| image.checks_lookups);
     let not_found = fixture.not_found(sampled.copied().collect());
     let mut unrecorded = Vec::from_iter(image.ledger.cancelled.iter().copied());
     unrecorded.retain(|id| !cancel_records::is_cancelled(&fixture, TimerId(*id)));
