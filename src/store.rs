@@ -39,6 +39,7 @@ mod near;
 mod open;
 mod options;
 mod pending_lookup;
+mod progress_files;
 mod query;
 mod queues;
 mod reader;
@@ -51,7 +52,6 @@ mod thread;
 mod topic_counts;
 mod transfer;
 mod withdrawn;
-mod witness;
 mod writer;
 
 pub(crate) use self::cancel_record::{CancelCause, CancelRecord};

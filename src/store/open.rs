@@ -29,6 +29,7 @@ use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
 use super::near::relocated::Relocations;
 use super::options::{NEAR_BYTES, Options};
+use super::progress_files::{OUTDATED_FAR, ProgressFiles};
 use super::query::Finder;
 use super::query::history::{self, History, HistoryWriter};
 use super::query::key_index::{self, KeyIndex, KeyIndexer};
@@ -39,7 +40,6 @@ use super::reader::{Reader, RecordFiles};
 use super::recovery::{RecoveredStore, Recoverer, Recovery};
 use super::replication::Replicator;
 use super::thread::spawn;
-use super::witness::{OUTDATED_FAR, Witness};
 use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
@@ -70,7 +70,7 @@ struct Engine {
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
     recovered_end: Arc<SetOnce<Lsn>>,
-    witness: Option<Arc<Witness>>,
+    progress: Option<Arc<ProgressFiles>>,
     /// Held until the last write is done.
     _lock: DirLock,
 }
@@ -112,7 +112,7 @@ fn open(
     clock: Arc<dyn Clock>,
     metrics: &Metrics,
     replicator: Option<Arc<dyn Replicator>>,
-    has_witness: bool,
+    saves_progress: bool,
 ) -> Result<Opening, OpenError> {
     let (dir, disk) = (options.dir.clone(), Disk::new(Arc::clone(&options.fault)));
     let (lock, format) = lock_and_prepare(&options, &disk)?;
@@ -153,7 +153,7 @@ fn open(
             recovered_end: Arc::default(),
         };
         let engine = Engine {
-            witness: has_witness.then(|| Arc::new(Witness::new(&options.dir, format, &disk))),
+            progress: saves_progress.then(|| Arc::new(ProgressFiles::new(&dir, format, &disk))),
             far,
             options,
             format,
@@ -245,19 +245,19 @@ impl Engine {
     }
 
     fn record_shutdown(&self) {
-        if let Some(witness) = self.witness.as_ref().filter(|_| self.queue.poisoned().is_none()) {
+        if let Some(progress) = self.progress.as_ref().filter(|_| self.queue.poisoned().is_none()) {
             let log = self.segments.snapshot();
             // Recovery may go back from a blank segment to the one before.
             let end = if log.end > HEADER_LEN { self.format.lsn(log.seq, log.end) } else { Lsn(0) };
-            witness.record_shutdown(end, &self.far.cancels.all());
+            progress.record_shutdown(end, &self.far.cancels.all());
         }
     }
 
     /// Also returns the messages whose completions were lost.
     fn recover(&self) -> Result<(RecoveredStore, Vec<Due>), OpenError> {
-        let testimony = self.witness.as_ref().map(|witness| witness.load()).transpose();
-        let testimony = testimony.map_err(OpenError::io("cannot read", &self.options.dir))?;
-        let testimony = testimony.unwrap_or_default();
+        let saved = self.progress.as_ref().map(|files| files.load()).transpose();
+        let saved = saved.map_err(OpenError::io("cannot read", &self.options.dir))?;
+        let saved = saved.unwrap_or_default();
         let far_dir = far::dir_of(&self.options.dir);
         let recoverer = Recoverer {
             log_dir: &lock_and_format::dir_of(&self.options.dir),
@@ -267,7 +267,7 @@ impl Engine {
             clock: &*self.clock,
             lanes: &self.lanes,
             was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
-            shutdown_end: testimony.log_end,
+            shutdown_end: saved.log_end,
         };
         let mut initial = recoverer.recover()?;
         let far = &initial.far;
@@ -277,14 +277,14 @@ impl Engine {
         if let Some(file) = uncovered {
             return Err(OpenError::OldCheckpoint(file));
         }
-        if testimony.is_outdated(&far.checkpoint, far.oldest, &self.format) {
+        if saved.is_outdated(&far.checkpoint, far.oldest, &self.format) {
             return Err(OpenError::io("cannot use", &far_dir)(std::io::Error::other(OUTDATED_FAR)));
         }
         if initial.report.damaged == 0 {
             return Ok((initial, Vec::new()));
         }
-        let is_checkpointed = far.checkpoint.position >= testimony.log_end;
-        let cancels = if is_checkpointed { &[][..] } else { &testimony.cancels };
+        let is_checkpointed = far.checkpoint.position >= saved.log_end;
+        let cancels = if is_checkpointed { &[][..] } else { &saved.cancels };
         let withdrawn = lost_completions::withdraw(&mut initial, cancels, &far_dir, &self.format);
         Ok((initial, withdrawn.map_err(OpenError::io("cannot read", &far_dir))?))
     }
@@ -368,11 +368,11 @@ impl Engine {
 
     fn far_context(&self, boundaries: Boundaries) -> far::FarContext {
         let keys = Arc::clone(&self.keys);
-        let witness = self.witness.clone();
+        let progress = self.progress.clone();
         let on_checkpoint = move |checkpoint: &far::Checkpoint| {
             keys.publish(checkpoint);
-            if let Some(witness) = &witness {
-                witness.record_checkpoint(checkpoint);
+            if let Some(progress) = &progress {
+                progress.record_checkpoint(checkpoint);
             }
         };
         far::FarContext {

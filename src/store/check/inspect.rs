@@ -23,7 +23,7 @@ use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::message::{Lsn, Pending};
-use crate::store::witness::{OUTDATED_FAR, Testimony};
+use crate::store::progress_files::{OUTDATED_FAR, SavedProgress};
 
 /// Size of each read. A read error skips the whole block.
 const READ_BLOCK_BYTES: usize = 64 << 10;
@@ -73,8 +73,9 @@ pub fn survey(
         inspector.inspect_segment(*seq);
     }
     inspector.report_gaps(&seqs)?;
-    let testimony = other_files::inspect_state_files(dir, format, &mut inspector.report);
-    inspector.check_consistency(&seqs, &testimony.map_err(OpenError::io("cannot list", dir))?)?;
+    let saved_progress = other_files::inspect_state_files(dir, format, &mut inspector.report);
+    inspector
+        .check_consistency(&seqs, &saved_progress.map_err(OpenError::io("cannot list", dir))?)?;
     inspector.report.segments.reverse();
     inspector.inspect_slots(&mut |done| progress(seqs.len() + done, files))?;
     if depth == Depth::Records {
@@ -275,17 +276,17 @@ impl Inspector {
     fn check_consistency(
         &mut self,
         seqs: &[SegmentSeq],
-        testimony: &Testimony,
+        saved_progress: &SavedProgress,
     ) -> Result<(), OpenError> {
         if self.end < self.checkpoint.position {
             let why = "the timerlog ends before the checkpoint; messages in the gap are lost";
             self.report_corrupt(self.log_dir.clone(), 0, 0, why);
-        } else if self.end < testimony.log_end {
+        } else if self.end < saved_progress.log_end {
             let why = "the timerlog is shorter than at the last shutdown; later messages are lost";
             self.report_corrupt(self.log_dir.clone(), 0, 0, why);
         }
         let oldest = seqs.first().map_or(Lsn(0), |first| self.format.lsn(*first, 0));
-        if testimony.is_outdated(&self.checkpoint, oldest, &self.format) {
+        if saved_progress.is_outdated(&self.checkpoint, oldest, &self.format) {
             self.report_corrupt(self.far_dir.clone(), 0, 0, OUTDATED_FAR);
             self.report.refused = true;
         }

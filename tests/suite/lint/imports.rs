@@ -32,7 +32,7 @@ const STORE: [&str; 43] = [
     "query",
     "replication",
     "writer",
-    "witness",
+    "progress_files",
     "recovery",
     "lost_completions",
     "check",

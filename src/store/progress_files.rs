@@ -47,13 +47,13 @@ struct FarFile {
 
 /// What the files said at startup.
 #[derive(Default)]
-pub(super) struct Testimony {
+pub(super) struct SavedProgress {
     pub(super) log_end: Lsn,
     pub(super) cancels: Vec<CancelRecord>,
     generation: u64,
 }
 
-impl Testimony {
+impl SavedProgress {
     /// Whether both checkpoints are from an older copy, and `oldest` cannot bring them up to date.
     pub(super) fn is_outdated(
         &self,
@@ -68,7 +68,7 @@ impl Testimony {
 /// The segment of a checkpoint's position, and its compaction position.
 type Progress = (SegmentSeq, Lsn);
 
-pub(super) struct Witness {
+pub(super) struct ProgressFiles {
     format: Format,
     shutdown: StateFile<ShutdownFile>,
     far: StateFile<FarFile>,
@@ -82,7 +82,7 @@ struct ProgressState {
     saved: Option<Progress>,
 }
 
-impl Witness {
+impl ProgressFiles {
     pub(super) fn new(dir: &Path, format: Format, disk: &Disk) -> Self {
         Self {
             format,
@@ -93,14 +93,14 @@ impl Witness {
     }
 
     /// Ignores the files of another store.
-    pub(super) fn load(&self) -> io::Result<Testimony> {
+    pub(super) fn load(&self) -> io::Result<SavedProgress> {
         let store = self.format.store_id;
         let shutdown = self.shutdown.load()?.filter(|it| it.store == store).unwrap_or_default();
         let far = self.far.load()?.filter(|it| it.store == store).unwrap_or_default();
         let cancels = STANDARD.decode(shutdown.cancels).unwrap_or_default();
         let cancels = cancels.chunks_exact(CANCEL_RECORD_LEN).filter_map(CancelRecord::decode);
         let log_end = Lsn(shutdown.log_end);
-        Ok(Testimony { log_end, cancels: cancels.collect(), generation: far.checkpoint })
+        Ok(SavedProgress { log_end, cancels: cancels.collect(), generation: far.checkpoint })
     }
 
     /// A segment is deleted once two checkpoints have passed it, so the second one is recorded.
