@@ -11,7 +11,8 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::harness::{
-    Proxy, RecordingBroker, START, TestClock, body_of, cluster_body, hold_all, until,
+    Proxy, RecordingBroker, START, TestClock, body_of, cluster_body, create_data_dir, hold_all,
+    until,
 };
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
@@ -61,9 +62,7 @@ async fn dir_bound_to_old_cluster(old: &RecordingBroker, clock: &TestClock) -> A
     let dir = Arc::new(tempfile::tempdir().unwrap());
     // Use small segments, because each startup reads one.
     let data = dir.path().join("data");
-    std::fs::create_dir(&data).unwrap();
-    let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":262144}"#;
-    std::fs::write(data.join("FORMAT"), format).unwrap();
+    create_data_dir(&data, 2, 262_144);
     let namesrv = start_namesrv(&[("old", &old.peer.address())]).await;
     let mut proxy = Proxy::start_in(dir.clone(), vec![namesrv.address()], clock.clone()).await;
     proxy.ready().await;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -389,4 +389,13 @@ impl RecordingBroker {
 /// Parses the due time at the start of a body.
 pub(crate) fn due_of(body: &str) -> EpochMs {
     body.split(':').next().unwrap().parse().unwrap()
+}
+
+/// Creates an empty data directory with the given format version and segment size.
+pub(crate) fn create_data_dir(dir: &Path, format: u32, segment_bytes: u64) {
+    std::fs::create_dir_all(dir).unwrap();
+    let contents = format!(
+        r#"{{"format":{format},"store":"000000000000002a","segment_bytes":{segment_bytes}}}"#
+    );
+    std::fs::write(dir.join("FORMAT"), contents).unwrap();
 }

@@ -8,7 +8,7 @@ use rocketmq_timer_proxy::config::adoption::Mode;
 use tempfile::TempDir;
 
 use super::binary::{discover_broker, metric, settings};
-use super::harness::{Proxy, TestClock, namesrv_for, until};
+use super::harness::{Proxy, TestClock, create_data_dir, namesrv_for, until};
 use super::transactions::{ROLLBACK, broker, commit, decisions, encode_half, half};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
@@ -116,9 +116,7 @@ impl Stopped {
         let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let data = dir.path().join("data");
-        std::fs::create_dir(&data).unwrap();
-        let format = r#"{"format":4,"store":"000000000000002a","segment_bytes":262144}"#;
-        std::fs::write(data.join("FORMAT"), format).unwrap();
+        create_data_dir(&data, 4, 262_144);
         let this = Self { broker, namesrv, clock: TestClock::new(), dir };
         let proxy = this.start(|_| ()).await;
         let mut client = proxy.client().await;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use rocketmq_timer_proxy::remoting::command::Command;
 use tempfile::TempDir;
 
-use super::harness::{Proxy, START, TestClock, namesrv_for, until};
+use super::harness::{Proxy, START, TestClock, create_data_dir, namesrv_for, until};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
@@ -285,9 +285,7 @@ impl Cancelled {
         let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let data = dir.path().join("data");
-        std::fs::create_dir(&data).unwrap();
-        let format = r#"{"format":4,"store":"000000000000002a","segment_bytes":262144}"#;
-        std::fs::write(data.join("FORMAT"), format).unwrap();
+        create_data_dir(&data, 4, 262_144);
         let this = Self { broker, namesrv, clock: TestClock::new(), dir };
         this.clock.set(BORN_MS);
         let proxy = this.start().await;
