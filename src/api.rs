@@ -12,6 +12,7 @@ pub(crate) mod messages;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 pub(crate) mod problem;
+pub(crate) mod recall;
 pub(crate) mod status;
 pub(crate) mod transfer;
 
@@ -72,8 +73,8 @@ pub(crate) mod header {
     pub(crate) const TARGET: &str = "x-timer-proxy-target";
     /// The sequence number of a handoff.
     pub(crate) const HANDOFF: &str = "x-timer-proxy-handoff";
-    /// Marks a recall that applies only to messages with its due time.
-    pub(crate) const EXACT: &str = "x-timer-proxy-exact";
+    /// The [`super::recall::RecallStep`] of a forwarded recall.
+    pub(crate) const RECALL_STEP: &str = "x-timer-proxy-recall-step";
     /// Marks a handoff whose source passes its cancel records on afterwards.
     pub(crate) const CANCELS: &str = "x-timer-proxy-cancels";
     /// The cursor of the next page of an export.

@@ -178,16 +178,23 @@ impl App {
             discovery::name_servers(config, listen, &credentials, &metrics, disk, &mut tasks)
                 .await?;
         let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness)?;
-        let (services, evacuator) =
-            SharedServices::open(&settings, &store, attempts, &credentials, &clock, &metrics)?;
         let options = credentials.broker_options();
         let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
-        let brokers = BrokerRegistry::new(
+        let brokers = Arc::new(BrokerRegistry::new(
             nameservers.clone(),
             cluster.clone(),
             broker_pool.clone(),
             disk,
             &config.data_dir,
+        )?);
+        let (services, evacuator) = SharedServices::open(
+            &settings,
+            &store,
+            attempts,
+            &brokers,
+            &credentials,
+            &clock,
+            &metrics,
         )?;
         let mut context = AppContext {
             clock,
@@ -195,7 +202,7 @@ impl App {
             cluster,
             nameservers,
             broker_pool,
-            brokers: Arc::new(brokers),
+            brokers,
             credentials,
             budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
             descriptors: DescriptorBudget::default(),

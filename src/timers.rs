@@ -81,7 +81,11 @@ pub(crate) struct TimerSettings {
     /// For each topic that is still paused, the latest due time that this proxy may have attempted.
     pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
     pub(crate) attempts: Arc<AttemptBound>,
+    pub(crate) delay_levels: DelayLevelSource,
 }
+
+/// Returns the delay levels that apply to the broker with this name, in ms, if they are known.
+pub(crate) type DelayLevelSource = Box<dyn Fn(&str) -> Option<Vec<i64>> + Send + Sync>;
 
 /// A handoff whose result is unknown.
 pub(crate) struct InDoubtHandoff {

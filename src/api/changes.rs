@@ -8,6 +8,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::copies::SendIdentity;
 use super::messages::{Delivered, MatchedBy};
+use super::recall::RecallCandidate;
 use super::{Merge, is_default};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -61,10 +62,6 @@ pub(crate) struct Recall {
     pub(crate) due_ms: Option<i64>,
     /// The broker name. Set only if the client used a recall handle.
     pub(crate) broker: Option<String>,
-    /// Whether messages with another due time are left alone, as they are for a recall handle.
-    /// It is sent as [`super::header::EXACT`], because earlier releases reject unknown fields.
-    #[serde(skip)]
-    pub(crate) is_exact: bool,
 }
 
 /// The outcome of a cancel or reschedule: `never` (cancelled), `moved` (rescheduled), `delivered`,
@@ -414,9 +411,12 @@ impl HasResults for BulkResults {
 }
 
 /// The summary of a recall.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RecallOutcome {
+    #[default]
     Unknown,
     /// A message has the handle's key, but another due time or broker.
     #[serde(rename = "another")]
@@ -427,7 +427,7 @@ pub(crate) enum RecallOutcome {
     Late,
 }
 
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Recalled {
     pub(crate) outcome: RecallOutcome,
@@ -435,20 +435,19 @@ pub(crate) struct Recalled {
     pub(crate) why: Option<String>,
     #[serde(flatten)]
     pub(crate) results: Results,
-    /// Whether a proxy has other messages with the key, which may be copies.
+    /// The messages that the recall may mean, if it was only to select them.
     #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) selected: Vec<RecallCandidate>,
+    /// Whether a peer has decided alone that its messages with the key are not meant.
+    #[serde(skip)]
     pub(crate) has_mismatch: bool,
-    /// Whether a proxy knows a message with the recall's due time.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) has_match: bool,
 }
 
 impl Recalled {
     /// `if_empty` is the outcome without any result.
     pub(crate) fn new(results: Results, if_empty: RecallOutcome) -> Self {
         let Some(worst) = results.worst() else {
-            let outcome = if_empty;
-            return Self { outcome, why: None, results, has_mismatch: false, has_match: false };
+            return Self { outcome: if_empty, results, ..Self::default() };
         };
         let why = match (worst.outcome, &worst.at) {
             (Outcome::Delivered, Some(at)) => format!("it was delivered at {at}"),
@@ -465,21 +464,21 @@ impl Recalled {
                 Some(format!("too late: {why}; other copies cancelled: {cancelled}")),
             ),
         };
-        Self { outcome, why, results, has_mismatch: false, has_match: false }
+        Self { outcome, why, results, ..Self::default() }
     }
 }
 
 impl Merge for Recalled {
     fn merge(&mut self, other: Self) {
         self.outcome = self.outcome.max(other.outcome);
+        self.selected.extend(other.selected);
         self.has_mismatch |= other.has_mismatch;
-        self.has_match |= other.has_match;
         self.results.extend(other.results);
     }
 
     fn decode(body: &[u8]) -> serde_json::Result<Self> {
         let mut recalled: Self = serde_json::from_slice(body)?;
-        recalled.has_mismatch |= recalled.outcome == RecallOutcome::Mismatch;
+        recalled.has_mismatch = recalled.outcome == RecallOutcome::Mismatch;
         if recalled.results.is_empty() {
             let outcome = match recalled.outcome {
                 RecallOutcome::Unknown | RecallOutcome::Mismatch => None,

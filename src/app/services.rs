@@ -12,8 +12,9 @@ use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::store::Store;
-use crate::timers::{TimerService, TimerSettings};
+use crate::timers::{DelayLevelSource, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
+use crate::upstream::broker_metadata::BrokerRegistry;
 
 pub(super) struct SharedServices {
     pub(super) timers: Arc<TimerService>,
@@ -27,6 +28,7 @@ impl SharedServices {
         settings: &Settings,
         store: &Store,
         attempts: Arc<AttemptBound>,
+        brokers: &Arc<BrokerRegistry>,
         credentials: &AppCredentials,
         clock: &Arc<dyn Clock>,
         metrics: &Metrics,
@@ -45,6 +47,7 @@ impl SharedServices {
             // A pause may have expired while the clock was further ahead.
             paused_at_start: overrides.current().pruned(attempts.latest_ms()).stopped_ms,
             attempts,
+            delay_levels: delay_level_source(settings, Arc::clone(brokers)),
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
         let tokens = credentials.tokens.clone();
@@ -73,4 +76,9 @@ impl SharedServices {
         )?;
         Ok((Self { timers, overrides, peers, handoff_files }, evacuator))
     }
+}
+
+fn delay_level_source(settings: &Settings, brokers: Arc<BrokerRegistry>) -> DelayLevelSource {
+    let own = settings.own_levels().map(<[i64]>::to_vec);
+    Box::new(move |broker| own.clone().or_else(|| brokers.delay_levels_of(broker)))
 }

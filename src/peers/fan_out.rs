@@ -174,6 +174,26 @@ impl FanOut {
         Some(self.combine(own_scope, local.await, remote))
     }
 
+    /// The first round of a change that needs one decision for all proxies. Peers get `select`,
+    /// which changes nothing, unless there is only one and this proxy has no matches.
+    ///
+    /// `has_matches` looks for them here. The local response is empty, or its error.
+    pub(crate) async fn select_or_change<T: Merge + Default>(
+        &mut self,
+        change: &Request,
+        select: &Request,
+        has_matches: impl Future<Output = Result<bool, Problem>>,
+    ) -> Responses<T> {
+        let own_scope = self.own_scope();
+        let has_matches = has_matches.await;
+        // A frozen peer could execute the change long after the response.
+        let may_delegate = matches!(has_matches, Ok(false))
+            && self.peers.as_ref().is_some_and(|it| it.has_one_responsive_peer());
+        let choose = |peers| if may_delegate && peers == 1 { change } else { select };
+        let remote = Box::pin(self.send_each(|_, peers| choose(peers).clone())).await;
+        self.combine(own_scope, has_matches.map(|_| T::default()), remote)
+    }
+
     /// The rest of [`Self::change`], after its first round.
     pub(crate) async fn follow_transfers<T: HasResults, F: Future<Output = Result<T, Problem>>>(
         &mut self,

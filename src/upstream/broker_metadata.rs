@@ -131,6 +131,14 @@ impl BrokerRegistry {
         self.master_configs().into_iter().map(|(name, config)| (name, table(&config))).collect()
     }
 
+    /// The last known level table of the master with this name, in ms.
+    pub(crate) fn delay_levels_of(&self, broker: &str) -> Option<Vec<i64>> {
+        match &self.master_configs().get(broker)?.levels {
+            DelayLevels::Table(levels) => Some(levels.clone()),
+            DelayLevels::NotReadYet | DelayLevels::Unavailable => None,
+        }
+    }
+
     /// The last known configuration of each master by name, or an empty one.
     fn master_configs(&self) -> BTreeMap<String, Arc<BrokerConfig>> {
         let config_of = |(name, cluster): (String, String)| {

@@ -30,15 +30,23 @@ async fn hold(proxy: &ProxyProcess, key: &str, delay_s: u32) -> String {
 }
 
 async fn hold_with_body(proxy: &ProxyProcess, key: &str, delay_s: u32, body: &str) -> String {
+    let properties = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_SEC\u{1}{delay_s}");
+    let response = call(proxy, send_v2("Orders", 0, &properties, body.to_owned())).await;
+    assert_eq!(response.header.code, 0, "{response:?}");
+    id_of(&response)
+}
+
+fn id_of(response: &Command) -> String {
+    String::from_utf8(response.header.ext.get("msgId").unwrap()[16..].to_vec()).unwrap()
+}
+
+/// Sends a request to the proxy's broker port.
+async fn call(proxy: &ProxyProcess, request: Command) -> Command {
     let connect = |address: &str| RawClient::connect(address.parse::<SocketAddr>().unwrap());
     let query = Command::request(105, &[("topic", "Orders")], bytes::Bytes::new());
     let route = connect(&proxy.namesrv).await.call(query, 1).await;
     let broker = broker_addresses(&route.body).unwrap().into_values().next().unwrap();
-    let properties = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_SEC\u{1}{delay_s}");
-    let send = send_v2("Orders", 0, &properties, body.to_owned());
-    let response = connect(&broker).await.call(send, 1).await;
-    assert_eq!(response.header.code, 0, "{response:?}");
-    String::from_utf8(response.header.ext.get("msgId").unwrap()[16..].to_vec()).unwrap()
+    connect(&broker).await.call(request, 1).await
 }
 
 async fn message(proxy: &ProxyProcess, id: &str) -> Value {
@@ -99,6 +107,42 @@ async fn copies_are_changed_with_a_peer_of_release_89519ed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_are_changed_with_a_peer_of_release_0cd96f6() {
     check("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_covers_copies_and_nothing_else_with_a_peer_of_release_0cd96f6() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = name_server(&broker).await;
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    let older = ProxyProcess::start(Settings::new(older, namesrv.address(), dirs[0].path()));
+    let current = Settings::new(crate::BINARY, namesrv.address(), dirs[1].path());
+    let current = ProxyProcess::start(current.flags(&["--peers", &older.admin]));
+    for (key, copy_at, owner, has_handle) in [
+        ("A", &older, &current, true),
+        ("B", &current, &older, true),
+        ("C", &current, &older, false),
+    ] {
+        let copy = hold(copy_at, key, 3_600).await;
+        let reused = hold_with_body(copy_at, key, 7_200, "y").await;
+        let properties = format!("UNIQ_KEY\u{1}{key}\u{2}TIMER_DELAY_SEC\u{1}3600");
+        let sent = call(owner, send_v2("Orders", 0, &properties, "x")).await;
+        let id = id_of(&sent);
+        let recall = if has_handle {
+            let handle = std::str::from_utf8(sent.header.ext.get("recallHandle").unwrap()).unwrap();
+            let ext = [("topic", "Orders"), ("recallHandle", handle)];
+            Command::request(370, &ext, bytes::Bytes::new())
+        } else {
+            let due_ms = message(owner, &id).await["dueMs"].take();
+            let cancel = format!("TIMER_DELIVER_MS\u{1}{due_ms}\u{2}TIMER_DEL_UNIQKEY\u{1}{key}");
+            send_v2("Orders", 0, &cancel, "x")
+        };
+        let recalled = async { while call(&current, recall.clone()).await.header.code != 0 {} };
+        with_timeout("a recall", recalled).await;
+        assert_eq!(message(owner, &id).await["state"], "cancelled", "{key}");
+        assert_eq!(message(copy_at, &copy).await["state"], "cancelled", "{key}");
+        assert_eq!(message(copy_at, &reused).await["state"], "pending", "{key}");
+    }
 }
 
 /// That release leaves no bound of its attempts, and its clock may have been a little ahead.

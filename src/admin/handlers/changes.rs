@@ -18,6 +18,7 @@ use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
 use crate::api::overrides::OptionalTopicQuery;
 use crate::api::problem::{Preview, Problem};
+use crate::api::recall::RecallStep;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
@@ -366,9 +367,12 @@ pub(crate) async fn recall(
     body: Bytes,
 ) -> Result<Json<Recalled>, Problem> {
     check_is_from_peer(&call)?;
-    let mut recall: Recall = parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?;
-    recall.is_exact = headers.contains_key(header::EXACT);
-    Ok(Json(api.timers.recall(&recall).await?))
+    let recall: Recall = parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?;
+    let step = headers.get(header::RECALL_STEP).map(|value| {
+        RecallStep::decode(value.as_bytes())
+            .ok_or_else(|| Problem::of(header::RECALL_STEP, "not a step that this release knows"))
+    });
+    Ok(Json(api.timers.recall(&recall, step.transpose()?.as_ref()).await?))
 }
 
 /// Handles the second round of a change that another proxy coordinates.

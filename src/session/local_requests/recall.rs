@@ -1,23 +1,18 @@
 //! Cancellation by clients: a recall with the handle from a send response, or a send with
 //! `TIMER_DEL_UNIQKEY`. It succeeds only if the message is certain never to be delivered.
 
-use hyper::Method;
-
 use super::{LocalRequests, RequestOrigin, ext_bytes, reply_with_ext};
 use crate::admission::Rejection;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
-use crate::api::client::Request;
-use crate::api::{Merged, header, path};
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::why;
-use crate::peers::FanOut;
 use crate::remoting::code::response::{ILLEGAL_OPERATION, SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::remoting::send::{Send, is_send};
 use crate::store::{LookupError, TimerId};
-use crate::timers::{Operation, TimerError};
+use crate::timers::TimerError;
 
 impl LocalRequests {
     /// Executes a recall or a cancelling send. `None`: it needs no response.
@@ -55,16 +50,9 @@ impl LocalRequests {
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let mut peers = self.parts.peers.fan_out().for_messages();
-        let mut merged = self.recall_everywhere(recall, &mut peers).await?;
-        if merged.body.has_mismatch && peers.has_peers() {
-            // A copy with the same delay has another due time, which only the original explains.
-            let results = merged.body.results.messages.iter_mut();
-            let originals = results.map(|it| (it.id.clone(), it)).collect();
-            let missing =
-                self.parts.timers.extend_to_copies(&mut peers, Operation::Cancel, originals);
-            let missing = missing.await;
-            merged.add_missing(missing);
-        }
+        let merged = self.parts.timers.recall_everywhere(recall, &mut peers).await;
+        let mut merged =
+            merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
         merged.body.results.finish();
         let Recalled { outcome, why, .. } =
             Recalled::new(merged.body.results, merged.body.outcome.min(RecallOutcome::Mismatch));
@@ -91,34 +79,6 @@ impl LocalRequests {
             },
         })
     }
-
-    /// A cancelling send means all messages with its key only if no proxy has its due time.
-    async fn recall_everywhere(
-        &self,
-        recall: &Recall,
-        peers: &mut FanOut,
-    ) -> Result<Merged<Recalled>, Rejection> {
-        if peers.has_peers() && recall.due_ms.is_some() && recall.broker.is_none() {
-            let exact = Recall { is_exact: true, ..recall.clone() };
-            let merged = Box::pin(self.send_recall(&exact, peers)).await?;
-            if merged.body.has_match || merged.is_partial() {
-                return Ok(merged);
-            }
-        }
-        self.send_recall(recall, peers).await
-    }
-
-    async fn send_recall(
-        &self,
-        recall: &Recall,
-        peers: &mut FanOut,
-    ) -> Result<Merged<Recalled>, Rejection> {
-        let request = Request::new(Method::POST, path::RECALL).json(recall);
-        let request = request.header(header::EXACT, recall.is_exact.then_some(1));
-        let local = || async { Ok(self.parts.timers.recall(recall).await?) };
-        let merged = peers.change(&request, local).await;
-        merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))
-    }
 }
 
 fn illegal(remark: impl Into<String>) -> Rejection {
@@ -143,7 +103,6 @@ fn target_of(request: &Command) -> Result<Recall, String> {
         key: handle.unique_key,
         due_ms: Some(handle.due_ms),
         broker: Some(handle.broker),
-        is_exact: false,
     })
 }
 
@@ -163,7 +122,6 @@ pub(crate) fn cancel_target(send: &Command) -> Option<Recall> {
         key: String::from_utf8_lossy(key).into_owned(),
         due_ms: due.and_then(|due| due.parse().ok()),
         broker: None,
-        is_exact: false,
     })
 }
 
@@ -179,7 +137,7 @@ mod tests {
             let properties = format!("TIMER_DELIVER_MS\u{1}5\u{2}TIMER_DEL_UNIQKEY\u{1}{value}");
             let send = Command::request(310, &[("b", "Orders"), ("i", &properties)], Bytes::new());
             let (topic, key) = ("Orders".into(), key.into());
-            let expected = Recall { topic, key, due_ms: Some(5), broker: None, is_exact: false };
+            let expected = Recall { topic, key, due_ms: Some(5), broker: None };
             assert_eq!(cancel_target(&send), Some(expected));
         }
         let send = Command::request(310, &[("b", "Orders"), ("i", "DELAY\u{1}3")], Bytes::new());

@@ -39,13 +39,7 @@ impl TimerService {
         operation: Operation,
         mut originals: Originals<'_>,
     ) -> Merged<()> {
-        let mut round = CopyRound {
-            timers: self,
-            peers,
-            operation,
-            deadline: Instant::now() + BULK_TIMEOUT,
-            missing: Merged { body: (), unanswered: Vec::new(), problems: Vec::new() },
-        };
+        let mut round = CopyRound::new(self, peers, operation);
         for (name, result) in originals.iter_mut().filter(|(_, it)| it.send.is_none()) {
             round.identify_at_older_peer(name, result).await;
         }
@@ -67,10 +61,30 @@ impl TimerService {
         }
         round.missing
     }
+
+    /// Looks up the messages of `results` that come from peers of earlier releases.
+    pub(in crate::timers) async fn identify_at_older_peers(
+        &self,
+        peers: &mut FanOut,
+        results: Vec<MessageResult>,
+    ) -> Vec<SendIdentity> {
+        let mut round = CopyRound::new(self, peers, Operation::Inspect);
+        let mut sends = Vec::new();
+        for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
+            round.identify_at_older_peer(&result.id.clone(), &mut result).await;
+            sends.extend(result.send.map(|it| *it));
+        }
+        sends
+    }
 }
 
-impl CopyRound<'_> {
-    /// A recall reads no body in its first round, unless the owner has several candidates.
+impl<'a> CopyRound<'a> {
+    fn new(timers: &'a TimerService, peers: &'a mut FanOut, operation: Operation) -> Self {
+        let missing = Merged { body: (), unanswered: Vec::new(), problems: Vec::new() };
+        Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT, missing }
+    }
+
+    /// Not every owner reports the content in the first round.
     async fn add_content_hash(&mut self, send: &mut SendIdentity) {
         let has_record = send.unique_key.is_some();
         if send.content_hash.is_some() || !has_record || Instant::now() >= self.deadline {

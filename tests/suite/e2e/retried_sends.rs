@@ -1,5 +1,7 @@
 //! A cancel or reschedule covers the copies that a producer's retries have left, at any proxy.
 
+mod recalls;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,0 +1,146 @@
+//! Makes one decision on a recall for this proxy and its peers.
+//!
+//! If only one proxy has messages with the key, it decides alone. Otherwise all report their
+//! candidates, and a second round cancels the chosen one and its copies.
+
+use std::time::Duration;
+
+use hyper::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::decision::{Decision, decide};
+use super::selection::{Selection, fit_of};
+use super::{AMBIGUOUS, undecided};
+use crate::api::changes::{MessageResult, Recall, RecallOutcome, Recalled};
+use crate::api::client::Request;
+use crate::api::copies::SendIdentity;
+use crate::api::problem::Problem;
+use crate::api::recall::{CandidateState, Fit, RecallCandidate, RecallStep};
+use crate::api::{Merge, Merged, header, path};
+use crate::peers::FanOut;
+use crate::timers::resolve::Operation;
+use crate::timers::{TimerError, TimerService};
+
+/// What remains for the local messages if a peer has used up the time.
+const MIN_LOCAL_TIME: Duration = Duration::from_millis(500);
+
+impl TimerService {
+    /// Cancels the recalled message at whichever proxies hold it or its copies.
+    pub(crate) async fn recall_everywhere(
+        &self,
+        recall: &Recall,
+        peers: &mut FanOut,
+    ) -> Result<Merged<Recalled>, Problem> {
+        let local = || async { Ok(self.recall(recall, None).await?) };
+        if peers.has_peers() {
+            Box::pin(self.recall_with_peers(recall, peers)).await
+        } else {
+            peers.change(&request(recall, None)?, local).await
+        }
+    }
+
+    async fn recall_with_peers(
+        &self,
+        recall: &Recall,
+        peers: &mut FanOut,
+    ) -> Result<Merged<Recalled>, Problem> {
+        let change = request(recall, None)?;
+        let select = request(recall, Some(&RecallStep::Select))?;
+        let mut own = None;
+        let has_matches = async {
+            own = Some(self.select_for(recall).await?).filter(|it| !it.timers.is_empty());
+            Ok(own.is_some())
+        };
+        let first = peers.select_or_change(&change, &select, has_matches).await;
+        let mut first: Merged<Recalled> = first.merge()?;
+        if let Some(own) = own {
+            let is_alone = !first.is_partial()
+                && first.body.selected.is_empty()
+                && !has_decided_alone(&first.body);
+            let step = (!is_alone).then_some(&RecallStep::Select);
+            let deadline = own.deadline.max(Instant::now() + MIN_LOCAL_TIME);
+            let own = self.recall_among(recall, step, Selection { deadline, ..own }).await;
+            first.body.merge(own.map_err(TimerError::from)?);
+        }
+        let may_have_missed_copy = first.body.has_mismatch && !first.body.results.is_empty();
+        if first.body.selected.is_empty() && !may_have_missed_copy {
+            first.body.results.match_transfers();
+            if first.body.results.transferred.is_empty() || first.is_partial() {
+                return Ok(first);
+            }
+            // The message is in transit, and both of its owners may have missed it.
+            let local = async { Ok(self.recall(recall, Some(&RecallStep::Select)).await?) };
+            first = Box::pin(peers.gather(&select, local)).await.merge()?;
+        }
+        Box::pin(self.cancel_selected(recall, peers, first)).await
+    }
+
+    /// Decides among the candidates of all proxies, and runs the second round.
+    async fn cancel_selected(
+        &self,
+        recall: &Recall,
+        peers: &mut FanOut,
+        mut first: Merged<Recalled>,
+    ) -> Result<Merged<Recalled>, Problem> {
+        let mut candidates = std::mem::take(&mut first.body.selected);
+        let changed = first.body.results.messages.clone();
+        candidates.extend(self.candidates_at_older_peers(recall, peers, changed).await);
+        let chosen = match decide(candidates) {
+            Decision::Ambiguous => {
+                let body = Recalled::new(undecided(AMBIGUOUS), RecallOutcome::Unknown);
+                return Ok(Merged { body, ..first });
+            }
+            Decision::NoMatch => Box::default(),
+            Decision::Means(chosen) => chosen,
+        };
+        // A proxy that gave no result may have a message that fits better.
+        if first.is_partial() && recall.due_ms.is_some() && chosen.fit != Fit::OriginalDue {
+            return Ok(first);
+        }
+        let step = RecallStep::Cancel(chosen.clone());
+        let local = || async { Ok(self.recall(recall, Some(&step)).await?) };
+        let mut merged = peers.change(&request(recall, Some(&step))?, local).await?;
+        let Merged { unanswered, problems, .. } = first;
+        merged.add_missing(Merged { body: (), unanswered, problems });
+        // An older peer does not recognize a copy with the same delay and another due time.
+        if merged.body.has_mismatch
+            && chosen.fit >= Fit::CurrentDue
+            && let Some(original) =
+                merged.body.results.messages.iter_mut().find(|it| it.id == chosen.send.id)
+        {
+            let unique_key = Some(recall.key.clone());
+            original.send = Some(Box::new(SendIdentity { unique_key, ..chosen.send }));
+            let originals = vec![(original.id.clone(), original)];
+            let missing = self.extend_to_copies(peers, Operation::Cancel, originals).await;
+            merged.add_missing(missing);
+        }
+        Ok(merged)
+    }
+
+    /// The messages that peers of earlier releases have reported on, as if they were still pending.
+    async fn candidates_at_older_peers(
+        &self,
+        recall: &Recall,
+        peers: &mut FanOut,
+        results: Vec<MessageResult>,
+    ) -> Vec<RecallCandidate> {
+        let sends = self.identify_at_older_peers(peers, results).await.into_iter();
+        let candidates = sends.map(|mut send| {
+            send.unique_key = None;
+            RecallCandidate { fit: fit_of(recall, &send), state: CandidateState::Pending, send }
+        });
+        candidates.filter(|it| it.fit >= Fit::CurrentDue).collect()
+    }
+}
+
+/// Whether a peer has messages with the key and has not merely selected them. A peer of an earlier
+/// release ignores the step.
+fn has_decided_alone(responses: &Recalled) -> bool {
+    responses.outcome != RecallOutcome::Unknown || !responses.results.is_empty()
+}
+
+fn request(recall: &Recall, step: Option<&RecallStep>) -> Result<Request, Problem> {
+    let step = step.map(RecallStep::encode).transpose();
+    let step = step.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?;
+    Ok(Request::new(Method::POST, path::RECALL).json(recall).header(header::RECALL_STEP, step))
+}

@@ -1,0 +1,152 @@
+//! Finds this proxy's messages with the key of a recall, and how well each fits it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::decision::needs_content;
+use crate::api::changes::Recall;
+use crate::api::copies::SendIdentity;
+use crate::api::recall::{CandidateState, Fit, RecallCandidate};
+use crate::clock::EpochMs;
+use crate::config::Policy;
+use crate::intercept::delay::RequestedDelay;
+use crate::remoting::properties::{Properties, name};
+use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
+use crate::timers::resolve::{Operation, with_deadline};
+use crate::timers::timer::{Timer, TimerState};
+use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
+
+/// Shorter than the clients' timeout of 3 s.
+const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// This proxy's messages with the key of a recall.
+pub(super) struct Selection {
+    pub(super) timers: Vec<Timer>,
+    pub(super) deadline: Instant,
+}
+
+impl TimerService {
+    pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
+        let deadline = Instant::now() + RECALL_TIMEOUT;
+        self.wait_for_commit(recall.key.as_bytes()).await?;
+        let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
+        Ok(Selection { timers, deadline })
+    }
+
+    /// Finds out the states, and the content of the messages that a decision compares.
+    pub(super) async fn prepare_comparison(
+        &self,
+        recall: &Recall,
+        Selection { timers, deadline }: &mut Selection,
+    ) -> Result<(), LookupError> {
+        self.apply(timers, Operation::Inspect, *deadline).await;
+        let candidates = self.recall_candidates(recall, timers);
+        let best = candidates.iter().map(|it| it.fit).max().unwrap_or_default();
+        let compared = timers.iter_mut().zip(candidates);
+        let compared = compared.filter(|(_, it)| needs_content(it.fit, it.state, best));
+        let compared = compared.map(|(timer, _)| timer).collect();
+        with_deadline(*deadline, self.read_content_hashes(compared)).await
+    }
+
+    pub(super) fn recall_candidates(
+        &self,
+        recall: &Recall,
+        timers: &[Timer],
+    ) -> Vec<RecallCandidate> {
+        timers.iter().map(|it| self.recall_candidate(recall, it)).collect()
+    }
+
+    pub(super) fn recall_candidate(&self, recall: &Recall, timer: &Timer) -> RecallCandidate {
+        let mut send = SendIdentity { unique_key: None, ..timer.send_identity() };
+        let record = timer.record.as_ref();
+        // A later record has only the level, which the broker's table turns into a time.
+        if let Some((record, level)) = record.zip(send.level.as_ref())
+            && record.lsn.0 != timer.id.0
+        {
+            send.sent_due_ms = self.due_by_level(&record.held.hold, level);
+        }
+        let is_for_broker = record
+            .zip(recall.broker.as_ref())
+            .is_none_or(|(record, broker)| broker == record.held.hold.lane.broker_name());
+        let fit = if is_for_broker { fit_of(recall, &send) } else { Fit::Other };
+        let state = match &timer.state {
+            state if state.may_be_held() => CandidateState::Pending,
+            TimerState::Cancelled => CandidateState::Cancelled,
+            TimerState::Transferred(_) => CandidateState::Transferred,
+            _ => CandidateState::Late,
+        };
+        RecallCandidate { fit, state, send }
+    }
+
+    /// The due time that a message with this level got. `None` if the table is not known.
+    fn due_by_level(&self, hold: &Hold, level: &str) -> Option<EpochMs> {
+        let delay_levels_ms = (self.settings.delay_levels)(hold.lane.broker_name())?;
+        let policy = Policy { delay_levels_ms, ..Policy::default() };
+        let properties = Properties::new(&[]).with_entries(&[(name::DELAY, level)]);
+        match RequestedDelay::of(Properties::new(&properties), hold.accepted_ms, &policy) {
+            RequestedDelay::Later { due_ms, .. } => Some(due_ms),
+            _ => None,
+        }
+    }
+
+    /// The messages with the key, without those in the history that cannot matter.
+    async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
+        let Recall { topic, key, due_ms, .. } = recall;
+        let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
+        let candidates = self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT).await?;
+        let timers = Timer::join(candidates.into_records(), Vec::new());
+        let is_target = |it: &RecallCandidate| due_ms.is_none() || it.fit >= Fit::CurrentDue;
+        let targets = timers.iter().map(|it| self.recall_candidate(recall, it)).filter(is_target);
+        let targets: Vec<_> = targets.map(|it| it.send).collect();
+        let mut history = if targets.is_empty() || self.has_recent_transfers() {
+            self.history_of_key(recall, &timers).await?
+        } else {
+            let latest_ms = self.settings.attempts.recent_ms();
+            self.in_history(targets.iter().filter(|it| it.earliest_copy_ms() <= latest_ms)).await?
+        };
+        history.retain(|it| it.details.as_ref().is_some_and(|details| details.topic == topic));
+        Ok(Timer::join(timers.into_iter().filter_map(|it| it.record).collect(), history))
+    }
+
+    /// For a much-used key, only the entries around the due times of the recall and of `timers`.
+    async fn history_of_key(
+        &self,
+        recall: &Recall,
+        timers: &[Timer],
+    ) -> Result<Vec<HistoryRecord>, LookupError> {
+        let with_key = || HistoryQuery::default().or_key(None, recall.key.as_bytes());
+        let newest = self.store.query_history(with_key(), MAX_MESSAGES + 1).await?;
+        if newest.is_empty() && timers.is_empty() {
+            Box::pin(self.check_history_intact(with_key())).await?;
+        }
+        if newest.len() <= MAX_MESSAGES {
+            return Ok(newest);
+        }
+        let named = recall.due_ms.map(|due_ms| SendIdentity { due_ms, ..SendIdentity::default() });
+        let sends: Vec<_> = timers.iter().map(Timer::send_identity).chain(named).collect();
+        match SendIdentity::all_copy_due_times(&sends) {
+            Some(due_ms) => self.whole_history(with_key().due_in(due_ms), MAX_BULK_RECORDS).await,
+            None => Ok(newest),
+        }
+    }
+}
+
+/// How well a message for the recall's broker fits.
+pub(super) fn fit_of(recall: &Recall, send: &SendIdentity) -> Fit {
+    let Some(due_ms) = recall.due_ms else { return Fit::Key };
+    let has_handle = recall.broker.is_some();
+    // The table of levels may have changed since the send.
+    let is_original_certain = send.sent_due_ms.is_some() && send.level.is_none();
+    if send.sent_due_ms == Some(due_ms) {
+        Fit::OriginalDue
+    } else if send.due_ms == due_ms && !(has_handle && is_original_certain) {
+        Fit::CurrentDue
+    } else if !has_handle {
+        Fit::Key
+    } else if send.sent_due_ms.is_none() && send.accepted_ms <= due_ms {
+        Fit::Unknown
+    } else {
+        Fit::Other
+    }
+}
