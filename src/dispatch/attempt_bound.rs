@@ -135,7 +135,15 @@ impl AttemptBound {
     }
 
     fn unrecorded(&self) -> Option<Period> {
-        self.unrecorded.map(|period| self.with_end(period))
+        let estimate = self.unrecorded?;
+        if estimate.log_end.is_some() {
+            // An earlier start has completed it.
+            return Some(estimate);
+        }
+        // File times can be replaced, but the store shows which messages have been near.
+        let period = self.with_end(estimate);
+        let near_ms = self.store.recovered_near_ms().unwrap_or(EpochMs::MAX);
+        Some(Period { until_ms: period.until_ms.max(near_ms), ..period })
     }
 
     fn with_end(&self, period: Period) -> Period {
@@ -163,7 +171,9 @@ impl AttemptBound {
         let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
         let running = Some(running).filter(|_| !is_last);
         let earlier = self.periods().collect();
-        let state = State { earlier, reached_ms, running, unrecorded: self.unrecorded() };
+        // During recovery, the next start must begin with the same estimate.
+        let unrecorded = self.unrecorded().filter(|it| it.log_end.is_some()).or(self.unrecorded);
+        let state = State { earlier, reached_ms, running, unrecorded };
         state.write(self.store.disk(), &self.file)?;
         self.recorded_offset_ms.store(offset_ms, SeqCst);
         Ok(())

@@ -29,6 +29,7 @@ mod early_completions;
 pub(crate) mod fuzz;
 mod index_entry;
 mod job_scheduler;
+mod loadable;
 mod merge_iterator;
 mod pending_reader;
 pub(super) mod purged;

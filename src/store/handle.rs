@@ -73,6 +73,7 @@ pub(super) struct Inner {
     pub(super) withdrawn: Arc<WithdrawnSet>,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
     pub(super) recovered_end: Arc<SetOnce<Lsn>>,
+    pub(super) recovered_near_ms: Arc<SetOnce<EpochMs>>,
 }
 
 impl Drop for Inner {

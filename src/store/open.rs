@@ -70,6 +70,7 @@ struct Engine {
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
     recovered_end: Arc<SetOnce<Lsn>>,
+    recovered_near_ms: Arc<SetOnce<EpochMs>>,
     progress: Option<Arc<ProgressFiles>>,
     /// Held until the last write is done.
     _lock: DirLock,
@@ -151,6 +152,7 @@ fn open(
             withdrawn: Arc::default(),
             replicator: replicator.clone(),
             recovered_end: Arc::default(),
+            recovered_near_ms: Arc::default(),
         };
         let engine = Engine {
             progress: saves_progress.then(|| Arc::new(ProgressFiles::new(&dir, format, &disk))),
@@ -174,6 +176,7 @@ fn open(
             source,
             replicator,
             recovered_end: Arc::clone(&shared.recovered_end),
+            recovered_near_ms: Arc::clone(&shared.recovered_near_ms),
             _lock: lock,
         };
         spawn("store-writer", move || {
@@ -289,6 +292,13 @@ impl Engine {
         Ok((initial, withdrawn.map_err(OpenError::io("cannot read", &far_dir))?))
     }
 
+    /// Call it before this process makes further messages near.
+    fn report_near(&self, in_log: &[Due], far: &mut far::Far) {
+        let near_ms = in_log.iter().map(|it| it.due_ms).chain(far.latest_sealed_due_ms()).max();
+        // Nothing else sets it.
+        let _set = self.recovered_near_ms.set(near_ms.unwrap_or(EpochMs::MIN));
+    }
+
     /// Starts the other threads and inserts the recovered messages into the wheel.
     fn start(
         &self,
@@ -316,6 +326,7 @@ impl Engine {
         let boundaries = Boundaries::at(self.clock.wall_ms());
         let _wait = far::wait_for_descriptors(&self.queue);
         let mut far = far::Far::new(self.far_context(boundaries), initial.far)?;
+        self.report_near(&initial.dues, &mut far);
         let mut writer = Writer {
             far: Arc::clone(&self.far),
             boundaries,

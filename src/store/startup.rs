@@ -5,11 +5,18 @@ use tokio::time::{Instant, timeout_at};
 use super::handle::Store;
 use super::message::Lsn;
 use super::query::LookupError;
+use crate::clock::EpochMs;
 
 impl Store {
     /// Every record from this position on was written by this process. `None` during recovery.
     pub(crate) fn recovered_end(&self) -> Option<Lsn> {
         self.shared.recovered_end.get().copied()
+    }
+
+    /// The latest due time of a message that earlier processes had made near, whatever their clocks
+    /// showed. It is known before [`Self::recovered_end`].
+    pub(crate) fn recovered_near_ms(&self) -> Option<EpochMs> {
+        self.shared.recovered_near_ms.get().copied()
     }
 
     /// Returns when recovery has ended, or the store has closed.

@@ -7,9 +7,10 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::{Value, json};
 use test_support::client::{RawClient, send_v2};
-use test_support::peer::ScriptedPeer;
+use test_support::peer::{Act, Reply, ScriptedPeer, without_acl};
 use test_support::with_timeout;
 
+use crate::clock::{Clock, MINUTE};
 use crate::cluster::from_env;
 use crate::http::request;
 use crate::process::{ProxyProcess, Settings};
@@ -160,5 +161,46 @@ async fn after_an_upgrade_only_a_near_message_may_have_been_attempted() {
     let new = hold(&current, "C", 600).await;
     for (id, outcome) in [(near, "maybe"), (far, "never"), (new, "never")] {
         assert_eq!(change(&current, "DELETE", &id, "").await["outcome"], outcome);
+    }
+}
+
+/// The test's clock does not reach the file times, as if later writes had replaced them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_does_not_forget_an_attempt_from_before_the_clock_was_set_back() {
+    for (delay_s, is_rescheduled) in [(7_200, false), (36_000, true)] {
+        let broker = ScriptedPeer::start(without_acl(|seen| match seen.code() {
+            10 | 310 | 320 => Act::Never,
+            _ => Act::Reply(Reply::code(0)),
+        }))
+        .await;
+        let namesrv = name_server(&broker).await;
+        let dir = tempfile::tempdir().unwrap();
+        let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+        let mut settings = Settings::new(older, namesrv.address(), dir.path());
+        let (mut clock, mut timeline) = Clock::install(&mut settings, 0);
+        let mut older = ProxyProcess::start(settings.clone());
+        let attempted = hold(&older, "A", delay_s).await;
+        let future = hold(&older, "B", 10_800).await;
+        // The restart moves both messages to slot files.
+        older.restart();
+        clock.step(&mut timeline, 121 * MINUTE);
+        if is_rescheduled {
+            let path = format!("/api/v1/timers/{attempted}");
+            let moved = || request(&older.admin, "PATCH", &path, &[], r#"{"due": "1s"}"#);
+            with_timeout("a reschedule", async { while !moved().await.body.contains("moved") {} })
+                .await;
+        }
+        with_timeout("the attempt", async {
+            while [10, 310, 320].iter().all(|code| broker.requests_of(*code).is_empty()) {
+                message(&older, &attempted).await;
+            }
+        })
+        .await;
+        drop(older);
+        clock.step(&mut timeline, -121 * MINUTE);
+        let current = ProxyProcess::start(Settings { binary: crate::BINARY.into(), ..settings });
+        for (id, outcome) in [(attempted, "maybe"), (future, "never")] {
+            assert_eq!(change(&current, "DELETE", &id, "").await["outcome"], outcome, "{delay_s}");
+        }
     }
 }
