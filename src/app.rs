@@ -37,7 +37,8 @@ use self::shutdown::FinalSteps;
 pub(crate) use self::signals::Signals;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::clock::Clock;
-use crate::config::{OnStoreFailure, Settings};
+use crate::config::{Config, OnStoreFailure, Settings};
+use crate::disk::Disk;
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::startup_gate::StartupGate;
@@ -178,15 +179,8 @@ impl App {
             discovery::name_servers(config, listen, &credentials, &metrics, disk, &mut tasks)
                 .await?;
         let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness)?;
-        let options = credentials.broker_options();
-        let broker_pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
-        let brokers = Arc::new(BrokerRegistry::new(
-            nameservers.clone(),
-            cluster.clone(),
-            broker_pool.clone(),
-            disk,
-            &config.data_dir,
-        )?);
+        let (broker_pool, brokers) =
+            open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
         let (services, evacuator) = SharedServices::open(
             &settings,
             &store,
@@ -451,4 +445,21 @@ async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
+}
+
+/// The connections to the brokers, and what is known about them.
+fn open_brokers(
+    config: &Config,
+    nameservers: &NameServers,
+    cluster: &Cluster,
+    credentials: &AppCredentials,
+    metrics: &Metrics,
+    disk: &Disk,
+) -> anyhow::Result<(Pool, Arc<BrokerRegistry>)> {
+    let options = credentials.broker_options();
+    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
+    let data_dir = &config.data_dir;
+    let brokers =
+        BrokerRegistry::new(nameservers.clone(), cluster.clone(), pool.clone(), disk, data_dir)?;
+    Ok((pool, Arc::new(brokers)))
 }

@@ -27,7 +27,7 @@ impl Store {
         due_ms: Range<EpochMs>,
         after: Option<Place>,
     ) -> Result<RunningExport, LookupError> {
-        self.shared.recovered_end.get().ok_or(LookupError::NotReady)?;
+        self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
         let (id, start) = self.exports().begin(due_ms, after, || self.log_end());
         Ok(RunningExport { id, start })
     }
@@ -43,7 +43,7 @@ impl Store {
         if self.exports().advance(export.id, after) {
             return Ok(Some((export, Vec::new())));
         }
-        let recovered_end = *self.shared.recovered_end.get().ok_or(LookupError::NotReady)?;
+        let recovered_end = *self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
         // Otherwise it is from another directory, or from a part of the log that a crash has lost.
         let recovered = self.shared.finder.files().format.ids_before(recovered_end);
         let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));

@@ -72,8 +72,14 @@ pub(super) struct Inner {
     pub(super) delivery_waiters: Arc<DeliveryWaiters>,
     pub(super) withdrawn: Arc<WithdrawnSet>,
     pub(super) replicator: Option<Arc<dyn Replicator>>,
-    pub(super) recovered_end: Arc<SetOnce<Lsn>>,
-    pub(super) recovered_near_ms: Arc<SetOnce<EpochMs>>,
+    pub(super) at_start: Arc<StateAtStart>,
+}
+
+/// What earlier processes have left. Recovery sets each field once.
+#[derive(Default)]
+pub(super) struct StateAtStart {
+    pub(super) log_end: SetOnce<Lsn>,
+    pub(super) near_ms: SetOnce<EpochMs>,
 }
 
 impl Drop for Inner {

@@ -9,14 +9,14 @@ use std::thread;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::{SetOnce, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::check::scrub::{ScrubStop, Scrubber};
 use super::counts::PendingCounts;
 use super::error::OpenError;
 use super::far;
 use super::free_space::FreeSpace;
-use super::handle::{Inner, Opening, Store};
+use super::handle::{Inner, Opening, StateAtStart, Store};
 use super::level::Boundaries;
 use super::log::lock_and_format::{self, DirLock, Format};
 use super::log::segment::HEADER_LEN;
@@ -69,8 +69,7 @@ struct Engine {
     far: Arc<FarInbox>,
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
-    recovered_end: Arc<SetOnce<Lsn>>,
-    recovered_near_ms: Arc<SetOnce<EpochMs>>,
+    at_start: Arc<StateAtStart>,
     progress: Option<Arc<ProgressFiles>>,
     /// Held until the last write is done.
     _lock: DirLock,
@@ -151,8 +150,7 @@ fn open(
             delivery_waiters: Arc::default(),
             withdrawn: Arc::default(),
             replicator: replicator.clone(),
-            recovered_end: Arc::default(),
-            recovered_near_ms: Arc::default(),
+            at_start: Arc::default(),
         };
         let engine = Engine {
             progress: saves_progress.then(|| Arc::new(ProgressFiles::new(&dir, format, &disk))),
@@ -175,8 +173,7 @@ fn open(
             due,
             source,
             replicator,
-            recovered_end: Arc::clone(&shared.recovered_end),
-            recovered_near_ms: Arc::clone(&shared.recovered_near_ms),
+            at_start: Arc::clone(&shared.at_start),
             _lock: lock,
         };
         spawn("store-writer", move || {
@@ -225,7 +222,7 @@ impl Engine {
             Ok((writer, threads, report)) => {
                 self.queue.open();
                 // Nothing else sets it.
-                let _set = self.recovered_end.set(writer.log.end());
+                let _set = self.at_start.log_end.set(writer.log.end());
                 drop(recovered.send(Ok(report)));
                 writer.run();
                 self.far.stop();
@@ -296,7 +293,7 @@ impl Engine {
     fn report_near(&self, in_log: &[Due], far: &mut far::Far) {
         let near_ms = in_log.iter().map(|it| it.due_ms).chain(far.latest_sealed_due_ms()).max();
         // Nothing else sets it.
-        let _set = self.recovered_near_ms.set(near_ms.unwrap_or(EpochMs::MIN));
+        let _set = self.at_start.near_ms.set(near_ms.unwrap_or(EpochMs::MIN));
     }
 
     /// Starts the other threads and inserts the recovered messages into the wheel.

@@ -10,20 +10,20 @@ use crate::clock::EpochMs;
 impl Store {
     /// Every record from this position on was written by this process. `None` during recovery.
     pub(crate) fn recovered_end(&self) -> Option<Lsn> {
-        self.shared.recovered_end.get().copied()
+        self.shared.at_start.log_end.get().copied()
     }
 
     /// The latest due time of a message that earlier processes had made near, whatever their clocks
     /// showed. It is known before [`Self::recovered_end`].
     pub(crate) fn recovered_near_ms(&self) -> Option<EpochMs> {
-        self.shared.recovered_near_ms.get().copied()
+        self.shared.at_start.near_ms.get().copied()
     }
 
     /// Returns when recovery has ended, or the store has closed.
     pub(crate) async fn wait_recovered(&self) {
         let mut closed = self.shared.closed.clone();
         tokio::select! {
-            _ = self.shared.recovered_end.wait() => {}
+            _ = self.shared.at_start.log_end.wait() => {}
             _ = closed.wait_for(|closed| *closed) => {}
         }
     }
