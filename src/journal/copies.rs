@@ -5,6 +5,7 @@
 //! 'm' due time, key ─► the hold record       'k' key ─► due time
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
 //! 'c' latest due time, key ─► the tombstone record of a cancel
+//! 'w' hash in the cancel record of a transaction ─► the time until which it is needed
 //! ```
 
 use std::collections::HashMap;
@@ -25,7 +26,7 @@ use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::intercept::transaction_marks::is_transaction_mark;
-use crate::store::{HistoryQuery, MessageKey};
+use crate::store::{CancelRecord, HistoryQuery, HistoryRecord, MessageKey};
 use crate::sync::Mutex;
 use crate::util::database::{check_room, limit_log};
 
@@ -34,11 +35,14 @@ pub(super) const TOMBSTONES: u8 = b'h';
 const CANCELS: u8 = b'c';
 const DUE_TIMES: u8 = b'k';
 const TRANSACTIONS: u8 = b't';
+const WITHDRAWN_TRANSACTIONS: u8 = b'w';
 
 /// The latest tombstones become the history of a new owner.
 const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
+/// The last record written may be the short-lived one, whose counterpart lasts this much longer.
+const WITHDRAWN_TRANSACTION_TTL_MS: i64 = 72 * 3_600_000;
 /// How long a cancel is kept after its latest due time.
 pub(super) const CANCEL_TTL_MS: i64 = 3_600_000;
 /// Each data directory issues ascending ids from a random start.
@@ -98,8 +102,7 @@ impl Copies {
             if let Record::Tombstone(key, tombstone) = record
                 && tombstone.completion().is_cancel()
             {
-                let due_ms = tombstone.latest_due_ms().unwrap_or_default();
-                batch.put([cancels_from(due_ms), key_bytes(*key)].concat(), encoded);
+                put_cancel(&mut batch, *key, tombstone, encoded);
             }
             let (key, due) = match record {
                 // A pending message with its key has been restored from a backup since.
@@ -175,11 +178,15 @@ impl Copies {
         Ok(self.db()?.get_pinned([&[DUE_TIMES], &key_bytes(key)[..]].concat())?.is_some())
     }
 
-    /// Whether a message with one of these marks has been in the queue.
+    /// Whether a message with one of these marks has been in the queue, or was withdrawn from it.
     pub(super) fn has_transaction(&self, topic: &[u8], marks: &[String]) -> anyhow::Result<bool> {
         for mark in marks {
-            if self.db()?.get_pinned(transaction_key(topic, mark.as_bytes()))?.is_some() {
-                return Ok(true);
+            let held = transaction_key(topic, mark.as_bytes());
+            let hash = CancelRecord::transaction_key(topic, mark).hash;
+            for key in [held, numbered(WITHDRAWN_TRANSACTIONS, hash)] {
+                if self.db()?.get_pinned(key)?.is_some() {
+                    return Ok(true);
+                }
             }
         }
         Ok(false)
@@ -220,6 +227,14 @@ impl Drop for DirGuard {
     fn drop(&mut self) {
         // What remains is deleted at the next start.
         drop(std::fs::remove_dir_all(&self.0));
+    }
+}
+
+fn put_cancel(batch: &mut WriteBatch, key: MessageKey, tombstone: &HistoryRecord, encoded: &[u8]) {
+    let due_ms = tombstone.latest_due_ms().unwrap_or_default();
+    batch.put([cancels_from(due_ms), key_bytes(key)].concat(), encoded);
+    if CancelRecord::from_journal(key, due_ms, "", tombstone.completion()).is_transaction() {
+        batch.put(numbered(WITHDRAWN_TRANSACTIONS, key.hash), due_ms.to_be_bytes());
     }
 }
 
@@ -273,9 +288,14 @@ fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
             let oldest = cancels_from(clock.wall_ms().saturating_sub(CANCEL_TTL_MS));
             return if *key < *oldest { Decision::Remove } else { Decision::Keep };
         }
-        let accepted_ms = value.first_chunk().filter(|_| key.first() == Some(&TRANSACTIONS));
-        let age_ms = accepted_ms.map(|it| clock.wall_ms().saturating_sub(i64::from_be_bytes(*it)));
-        if age_ms > Some(TRANSACTION_TTL_MS) { Decision::Remove } else { Decision::Keep }
+        let ttl_ms = match key.first() {
+            Some(&TRANSACTIONS) => TRANSACTION_TTL_MS,
+            Some(&WITHDRAWN_TRANSACTIONS) => WITHDRAWN_TRANSACTION_TTL_MS,
+            _ => return Decision::Keep,
+        };
+        let since_ms = value.first_chunk().map(|it| i64::from_be_bytes(*it));
+        let age_ms = since_ms.map(|since_ms| clock.wall_ms().saturating_sub(since_ms));
+        if age_ms > Some(ttl_ms) { Decision::Remove } else { Decision::Keep }
     });
     Ok(options)
 }

@@ -214,13 +214,17 @@ impl Outbox {
     pub(super) fn add_completion(
         &mut self,
         (key, record): (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     ) {
         if let Some(replicated) = self.completion_without_queue() {
             return then(replicated);
         }
-        let (mut encoded, is_delivery) =
-            (Vec::with_capacity(256), record.completion() == Completion::Delivered);
+        let is_delivery = record.completion() == Completion::Delivered;
+        let mut encoded = Vec::with_capacity(256);
+        if let Some(transaction) = &transaction {
+            put_cancel(&mut encoded, transaction);
+        }
         put_tombstone(&mut encoded, key, &record);
         self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
     }

@@ -16,8 +16,8 @@ use super::outbox::{Confirmation, Mode, Outbox};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::store::{
-    BrokerTotals, ChangeConfirmation, HistoryRecord, LaneKey, MessageKey, ReplicatedCallback,
-    Replicator, StoredRecord,
+    BrokerTotals, CancelRecord, ChangeConfirmation, HistoryRecord, LaneKey, MessageKey,
+    ReplicatedCallback, Replicator, StoredRecord,
 };
 use crate::sync::Mutex;
 
@@ -208,10 +208,11 @@ impl Replicator for Queues {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_completion(completion, then);
+        queue.outbox.lock().add_completion(completion, transaction, then);
         queue.wakeup.notify_one();
     }
 

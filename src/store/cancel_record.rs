@@ -89,8 +89,8 @@ impl CancelRecord {
     }
 
     /// For a message that has completed at a former owner of the lane's journal queue. Without a
-    /// key, it stands for [`CancelRecord::forgotten`], and with their due time for
-    /// the records of [`CancelCause::Unrecorded`].
+    /// key, it stands for [`CancelRecord::forgotten`], and with their due time for the records of
+    /// [`CancelCause::Unrecorded`]. Any other key without an id is that of a transaction.
     pub(crate) fn from_journal(
         key: MessageKey,
         latest_due_ms: EpochMs,
@@ -103,23 +103,46 @@ impl CancelRecord {
         if latest_due_ms == UNRECORDED_UNTIL_MS {
             return Self::unrecorded(key);
         }
-        let cause = CancelCause::Completed(completion);
+        let cause = match key.id == NO_KEY.id {
+            true => CancelCause::Transaction,
+            false => CancelCause::Completed(completion),
+        };
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
 
     /// For a message that a commit has held. A check-back searches for the marks that have no
     /// suffix, so the last of those is enough.
-    pub(super) fn of_transaction(message: KeyFields<'_>, now_ms: EpochMs) -> Option<[Self; 2]> {
+    pub(super) fn of_transaction(
+        message: KeyFields<'_>,
+        broker: &str,
+        now_ms: EpochMs,
+    ) -> Option<Self> {
         let is_plain = |mark: &Mark<'_>| match mark {
             Mark::Transaction(text) => !text.contains(['.', '@']),
             _ => false,
         };
         let mark = Mark::all(message.keys).filter(is_plain).last()?;
-        let key = transaction_key(message.topic, &mark.to_string());
-        Some(CHECK_BACK_WINDOWS_MS.map(|window_ms| {
-            let until_ms = now_ms.saturating_add(window_ms);
-            Self { key, ..Self::without_key(until_ms, CancelCause::Transaction) }
-        }))
+        let key = Self::transaction_key(message.topic, &mark.to_string());
+        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        let record = Self::without_key(now_ms.saturating_add(longest_ms), CancelCause::Transaction);
+        Some(Self { key, lane_hash: lane_hash(broker), ..record })
+    }
+
+    /// The key of the records for the transaction with this mark.
+    pub(crate) fn transaction_key(topic: &[u8], mark: &str) -> MessageKey {
+        MessageKey { hash: xxh3_64_with_seed(mark.as_bytes(), xxh3_64(topic)), ..NO_KEY }
+    }
+
+    /// The records to store for this one. A transaction gets a second one, which is found sooner.
+    pub(super) fn with_short_lived_copy(self, now_ms: EpochMs) -> impl Iterator<Item = Self> {
+        let [shortest_ms, _] = CHECK_BACK_WINDOWS_MS;
+        let until_ms = now_ms.saturating_add(shortest_ms);
+        let has_copy = self.is_transaction() && until_ms < self.latest_due_ms;
+        has_copy.then_some(Self { latest_due_ms: until_ms, ..self }).into_iter().chain([self])
+    }
+
+    pub(crate) fn is_transaction(&self) -> bool {
+        self.cause == CancelCause::Transaction
     }
 
     pub(crate) fn forgotten(until_ms: EpochMs) -> Self {
@@ -171,6 +194,7 @@ impl CancelRecord {
     /// Whether a store passes the record on to its journal and to the target of an evacuation.
     pub(super) fn is_passed_on(&self) -> bool {
         self.as_cancel().is_some()
+            || self.is_transaction()
             || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
     }
 
@@ -237,10 +261,6 @@ impl CancelRecord {
             cause,
         })
     }
-}
-
-pub(super) fn transaction_key(topic: &[u8], mark: &str) -> MessageKey {
-    MessageKey { hash: xxh3_64_with_seed(mark.as_bytes(), xxh3_64(topic)), ..NO_KEY }
 }
 
 fn lane_hash(broker: &str) -> u32 {

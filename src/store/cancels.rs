@@ -1,9 +1,10 @@
 //! Searches and adds cancel records. Every way into the store, other than a send, consults them.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, transaction_key};
+use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
@@ -84,13 +85,14 @@ impl Store {
         let earliest_ms = born_ms.min(now_ms).saturating_sub(CLOCK_MARGIN_MS);
         let earliest_ms = earliest_ms.max(now_ms.saturating_sub(longest_ms));
         for window_ms in CHECK_BACK_WINDOWS_MS {
-            let keys: Vec<_> = marks.iter().map(|mark| transaction_key(topic, mark)).collect();
-            let is_wanted = move |record: &CancelRecord| {
-                record.cause == CancelCause::Transaction && keys.contains(&record.key)
-            };
+            let keys: Vec<_> =
+                marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
+            let is_wanted =
+                move |record: &CancelRecord| record.is_transaction() && keys.contains(&record.key);
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
             let (records, horizon) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
-            if !records.is_empty() || horizon.own_ms <= earliest_ms.saturating_add(window_ms) {
+            let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
+            if !records.is_empty() || lost_until_ms <= earliest_ms.saturating_add(window_ms) {
                 return Ok(Some(!records.is_empty()));
             }
         }
@@ -114,7 +116,7 @@ impl Store {
         let (mut records, horizon) = self.scan_cancels(due_ms, select).await?;
         records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
-        records.sort_unstable_by_key(|record| record.key);
+        records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
         records.dedup_by_key(|record| record.key);
         let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
         records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));
@@ -151,7 +153,9 @@ impl Store {
 
     /// Adds records of messages that this store does not hold. Returns when they are durable.
     pub(crate) async fn add_cancels(&self, records: Vec<CancelRecord>) -> Result<(), HoldError> {
-        let cancels = records.into_iter().map(|record| QueuedCancel { due: None, record });
+        let now_ms = self.shared.history.now_ms();
+        let records = records.into_iter().flat_map(|record| record.with_short_lived_copy(now_ms));
+        let cancels = records.map(|record| QueuedCancel { due: None, record });
         self.request(|reply| {
             self.shared.queue.complete_durably(cancels, Box::new(|done| drop(reply.send(done))));
         })

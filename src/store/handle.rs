@@ -336,7 +336,7 @@ impl Store {
         let Some((replicator, lane)) = journaled else { return self.complete(due) };
         let (completion, queue) =
             (identity.completion(Completion::Delivered, history.now_ms()), Arc::clone(queue));
-        replicator.on_completion(&lane, completion, Box::new(move |_| queue.complete(due)));
+        replicator.on_completion(&lane, completion, None, Box::new(move |_| queue.complete(due)));
         delivery_waiters.notify(due.lsn);
     }
 

@@ -17,7 +17,7 @@ pub(super) struct Removal {
     identity: Identity,
     /// Their cause is set when they are written.
     cancels: Vec<CancelRecord>,
-    transaction: Option<[CancelRecord; 2]>,
+    transaction: Option<CancelRecord>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
     journal: Option<(Arc<dyn Replicator>, LaneKey)>,
@@ -31,10 +31,11 @@ impl Store {
         let message = KeyFields::of(held.id, hold);
         let place = (hold.due_ms, lsn);
         let cancels = CancelRecord::all_of(message, place, &hold.lane.broker, CancelCause::Unknown);
+        let now_ms = shared.history.now_ms();
         Removal {
             identity: Identity::of(held),
             cancels: cancels.collect(),
-            transaction: CancelRecord::of_transaction(message, shared.history.now_ms()),
+            transaction: CancelRecord::of_transaction(message, &hold.lane.broker, now_ms),
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
             journal: shared.replicator.clone().map(|it| (it, hold.lane.clone())),
@@ -55,6 +56,7 @@ impl Removal {
         done: impl FnOnce(Result<(), HoldError>, Replicated) + Send + 'static,
     ) {
         let journal = self.journal.take().map(|it| (it, self.history_record(completion)));
+        let transaction = self.transaction;
         let write = move |replicated: Replicated| {
             let completion = match &replicated {
                 Replicated::Bypassed if completion.is_cancel() => Completion::MaybeDelivered,
@@ -69,7 +71,7 @@ impl Removal {
         };
         match journal {
             Some(((replicator, lane), tombstone)) => {
-                replicator.on_completion(&lane, tombstone, Box::new(write));
+                replicator.on_completion(&lane, tombstone, transaction, Box::new(write));
             }
             None => write(Replicated::Done),
         }
@@ -84,12 +86,14 @@ impl Removal {
     ) {
         let Self { cancels, transaction, queue, history, .. } = self;
         let cause = CancelCause::Completed(record.completion());
-        let last = transaction.iter().flatten().count() + cancels.len();
-        let cancels = cancels.into_iter().map(|record| record.with_cause(cause));
+        let transaction = transaction.map(|it| it.with_short_lived_copy(history.now_ms()));
+        let mut records: Vec<_> = transaction.into_iter().flatten().collect();
+        records.extend(cancels.into_iter().map(|record| record.with_cause(cause)));
+        let last = records.len();
         // The completion goes with the last record, so it is never durable without the others.
         let queued =
             |(record, number)| QueuedCancel { due: (number == last).then_some(due), record };
-        let cancels = transaction.into_iter().flatten().chain(cancels).zip(1..).map(queued);
+        let cancels = records.into_iter().zip(1..).map(queued);
         let on_durable = move |outcome: Result<(), HoldError>| {
             if outcome.is_ok() {
                 history.insert(&record);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use super::cancel_record::CancelRecord;
 use super::message::{Hold, LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
@@ -41,11 +42,13 @@ pub(crate) trait Replicator: Send + Sync {
     /// Called in log order, before the records are acknowledged or can be delivered.
     fn on_stored(&self, records: &[StoredRecord<'_>]);
 
-    /// The message stays pending on disk until `then` is called.
+    /// The message stays pending on disk until `then` is called. `transaction` is the cancel record
+    /// of its transaction, which must be in the journal no later than the completion.
     fn on_completion(
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     );
 

@@ -51,7 +51,11 @@ fn wait(outbox: &mut Outbox, lsn: u64) -> Receiver<Confirmation> {
 
 fn complete(outbox: &mut Outbox, id: u64, end: Completion) -> Receiver<Replicated> {
     let (sender, receiver) = channel();
-    outbox.add_completion((key(id), completion(end)), Box::new(move |it| drop(sender.send(it))));
+    outbox.add_completion(
+        (key(id), completion(end)),
+        None,
+        Box::new(move |it| drop(sender.send(it))),
+    );
     receiver
 }
 

@@ -191,7 +191,7 @@ impl Loader {
     fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) {
         let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
         let tombstone = Identity::of(&held).completion(completion, self.context.wall_ms());
-        self.queue.outbox.lock().add_completion(tombstone, Box::new(drop));
+        self.queue.outbox.lock().add_completion(tombstone, None, Box::new(drop));
         self.queue.wakeup.notify_one();
     }
 

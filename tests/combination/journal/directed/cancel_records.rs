@@ -5,6 +5,9 @@ use super::super::{A, B, TOPIC};
 use super::Test;
 use crate::child_guard::poll_until;
 use crate::runner::TIMEOUT;
+use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::wire::request::END_TRANSACTION;
+use crate::wire::response::BUSY;
 
 impl Test {
     fn export(&self) -> String {
@@ -102,5 +105,50 @@ fn the_cancels_of_an_evacuated_proxy_survive_the_loss_of_the_targets_disk() {
     test.group.await_owner(B, B);
     let results = test.import(B, "", &export);
     assert!(results[0].starts_with("known"), "{results:?}");
+    test.finish();
+}
+
+impl Test {
+    /// Leaves a transaction open at the broker whose message is cancelled, and only the repeated
+    /// cancels of a compaction pass in the journal.
+    fn cancel_open_transaction(&mut self) {
+        self.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
+        let cancelled = self.producer.send(A, Kind::Half, HOUR);
+        self.producer.end(Some(A), cancelled, Decision::Commit);
+        self.group.await_journal(A, A, |it| it["messages"] == 1);
+        assert_eq!(self.producer.cancel(A, By::UniqueKey, cancelled), "never");
+        self.producer.disconnect();
+        self.compact();
+    }
+
+    fn assert_check_back_holds_nothing(&mut self, at: usize) {
+        assert!(!self.broker.open_halves().is_empty());
+        self.broker.heal();
+        self.producer.connect(at).unwrap();
+        let is_closed = || self.broker.open_halves().is_empty().then_some(());
+        poll_until(TIMEOUT, || "the rollback".into(), is_closed);
+        assert_eq!(self.group.api(at, "GET", "status", "").json()["pending"], 0);
+    }
+}
+
+#[test]
+fn a_cancelled_transaction_survives_compactions_and_lost_disks() {
+    let mut test = Test::single();
+    test.cancel_open_transaction();
+    test.replace_machine();
+    test.compact();
+    test.replace_machine();
+    test.assert_check_back_holds_nothing(A);
+    test.finish();
+}
+
+#[test]
+fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
+    let mut test = Test::single();
+    test.cancel_open_transaction();
+    test.group.flags(B).push("--standby-for=a".into());
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    test.assert_check_back_holds_nothing(B);
     test.finish();
 }
