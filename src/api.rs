@@ -14,6 +14,7 @@ pub(crate) mod peers;
 pub(crate) mod problem;
 pub(crate) mod recall;
 pub(crate) mod status;
+pub(crate) mod transactions;
 pub(crate) mod transfer;
 
 use serde::de::DeserializeOwned;
@@ -28,6 +29,7 @@ pub(crate) mod path {
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
     pub(crate) const RECALL: &str = "/api/v1/recall";
     pub(crate) const COPIES: &str = "/api/v1/copies";
+    pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
     pub(crate) const EXPORT: &str = "/api/v1/export";
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";

@@ -253,6 +253,7 @@ pub struct Metrics {
     pub upstream_account_refused: Gauge,
     /// Transactions whose commit has not completed and is being retried.
     pub(crate) transactions_open_commits: Gauge,
+    pub(crate) transactions_set_aside: Gauge,
     /// Messages in an unresolved handoff to another proxy.
     pub(crate) handoff_in_doubt: Gauge,
     /// Failovers to another name server.
@@ -321,6 +322,7 @@ impl Metrics {
                 .register(help::DISPATCH_LATENESS_SECONDS, seconds_histogram()),
             tls_expires_at: f.add(help::TLS_EXPIRES_AT),
             transactions_open_commits: f.add(help::TRANSACTIONS_OPEN_COMMITS),
+            transactions_set_aside: f.add(help::TRANSACTIONS_SET_ASIDE),
             handoff_in_doubt: f.add(help::HANDOFF_IN_DOUBT),
             upstream_late_answers: f.add(help::UPSTREAM_LATE_ANSWERS),
             upstream_account_refused: f.add(help::UPSTREAM_ACCOUNT_REFUSED),

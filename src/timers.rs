@@ -14,6 +14,7 @@ mod resolve;
 mod results;
 mod select;
 mod timer;
+mod transactions;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -31,6 +32,7 @@ pub(crate) use self::range_cancel::write_backup;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count, is_truncated};
 pub(crate) use self::timer::{Timer, TimerState};
+pub(crate) use self::transactions::TransactionEvidence;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};

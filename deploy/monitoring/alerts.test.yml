@@ -97,6 +97,22 @@ tests:
                 Connections that verify it will then fail. Renew the certificate in --tls-cert or
                 --upstream-tls-cert; it is reloaded without a restart. See
                 docs/guide/troubleshooting.md.
+  - name: a commit is set aside until its file is deleted
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_transactions_set_aside{instance="a"}'
+        values: "0 1 0"
+    alert_rule_test:
+      - alertname: TimerProxyCommitsSetAside
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: "a: committed messages were set aside (1)"
+              description: >-
+                They may have been cancelled. Restore the others from undecided-commits/ with
+                `send --from`, then delete the files. See docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyCommitsSetAside, eval_time: 2m, exp_alerts: [] }
   - name: commits stay open until the key index is rebuilt
     interval: 1m
     input_series:

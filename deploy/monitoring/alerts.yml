@@ -76,6 +76,14 @@ groups:
           description: >-
             Fix the cause given in the log; the commits are retried automatically, also after
             a restart on the same data directory. See docs/guide/troubleshooting.md.
+      - alert: TimerProxyCommitsSetAside
+        expr: rocketmq_timer_proxy_transactions_set_aside > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }}: committed messages were set aside ({{ $value }})"
+          description: >-
+            They may have been cancelled. Restore the others from undecided-commits/ with
+            `send --from`, then delete the files. See docs/guide/troubleshooting.md.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy_handoff_in_doubt > 0
         for: 1m

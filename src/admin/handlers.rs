@@ -9,6 +9,7 @@ pub(super) mod messages;
 pub(super) mod overrides;
 pub(super) mod peers;
 pub(super) mod status;
+pub(super) mod transactions;
 pub(super) mod transfer;
 
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, changes, journal, messages, overrides, peers, status, transfer,
+    AdminServices, changes, journal, messages, overrides, peers, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::activity::Activity;
@@ -33,6 +33,7 @@ use crate::api::status::{
     Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status,
     Topics,
 };
+use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
     ImportChecked, ImportQuery, ResolveQuery,
@@ -93,6 +94,9 @@ fn message_routes() -> Vec<Route> {
         )
         .body::<ChangeCopies>()
         .returns::<BulkResults>(),
+        Route::new(Get, path::TRANSACTIONS, transactions::find, "between proxies: find a commit")
+            .query::<TransactionQuery>()
+            .returns::<TransactionFound>(),
         Route::new(Get, path::PARKED, messages::parked, "list parked messages")
             .returns_merged::<Messages>()
             .slow(),

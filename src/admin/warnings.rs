@@ -15,6 +15,8 @@ const KEY_INDEX_FAILED: &str = "the key index has failed and is being rebuilt (t
                            and delayed transactions are rejected; held messages are still delivered on time";
 const OPEN_COMMITS: &str =
     "some transaction commits have not completed and are being retried: the log has the cause";
+const SET_ASIDE_COMMITS: &str = "undecided-commits/ has committed messages that may have been \
+    cancelled: restore the others with send --from FILE, then delete the files";
 
 const IN_DOUBT: &str = "an evacuation was interrupted, and its messages are not delivered until the target responds: \
                         see the handoff command";
@@ -29,8 +31,9 @@ pub(super) fn warnings(metrics: &Metrics, mode: Mode, journal: Option<&Journal>)
     let keys = (metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0)
         .then_some(KEY_INDEX_FAILED);
     let commits = (metrics.transactions_open_commits.get() > 0).then_some(OPEN_COMMITS);
+    let set_aside = (metrics.transactions_set_aside.get() > 0).then_some(SET_ASIDE_COMMITS);
     let handoff = (metrics.handoff_in_doubt.get() > 0).then_some(IN_DOUBT);
     let all = mode.into_iter().chain(brokers.map(|(_, warning)| warning));
-    let all = all.chain(keys).chain(commits).chain(handoff).map(str::to_owned);
+    let all = all.chain(keys).chain(commits).chain(set_aside).chain(handoff).map(str::to_owned);
     all.chain(journal.into_iter().flat_map(Journal::warnings)).collect()
 }

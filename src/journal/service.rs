@@ -18,7 +18,7 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{CancelRecord, HoldCallback, LaneKey, Lsn, Outcome};
+use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome};
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -80,6 +80,17 @@ impl Journal {
             }
             Confirmation::Missing => Err(queue.unavailable()),
         }
+    }
+
+    /// Like [`Self::confirm`], but a message that has completed needs no copy.
+    pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), String> {
+        let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {
+            return Ok(());
+        };
+        let store = self.context.store();
+        let has_completed =
+            store.is_pending(record).await == Ok(false) && !store.is_withdrawn(record.held.id);
+        if has_completed { Ok(()) } else { Err(cause) }
     }
 
     /// Fails unless new messages for this broker are journaled at the moment.

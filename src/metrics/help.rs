@@ -292,6 +292,11 @@ pub(super) const TRANSACTIONS_OPEN_COMMITS: MetricInfo = (
      Alert if above 0 for 2 minutes",
 );
 
+pub(super) const TRANSACTIONS_SET_ASIDE: MetricInfo = (
+    "transactions_set_aside",
+    "Committed messages in `undecided-commits/` that need an operator's decision. Alert if above 0",
+);
+
 pub(super) const HANDOFF_IN_DOUBT: MetricInfo = (
     "handoff_in_doubt",
     "Messages of an interrupted evacuation that the target proxy has not confirmed. This proxy \

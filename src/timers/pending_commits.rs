@@ -11,6 +11,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::sync::{Mutex, MutexGuard};
 
+/// After this long, a peer may have handled a check-back while this proxy was unreachable. No broker
+/// checks back earlier by default, and a takeover takes longer too.
+const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
 /// The keys of a half message are forgotten once later ones have this many.
 const MAX_KEYS: usize = 200_000;
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(600);
@@ -23,12 +26,18 @@ pub(crate) struct PendingCommits {
 
 /// All keys are hashed. The hashes are saved with open commits, so the function must not change.
 struct State {
-    /// The keys of recent half messages, by unique key.
-    half_messages: LruCache<u64, Arc<[u64]>>,
+    /// Recent half messages, by unique key.
+    half_messages: LruCache<u64, HalfMessage>,
     /// The total number of keys in `half_messages`.
     key_count: usize,
-    /// The number of pending commits with each key.
+    /// The number of pending commits with each key or transaction mark.
     pending: HashMap<u64, usize>,
+}
+
+struct HalfMessage {
+    keys: Arc<[u64]>,
+    /// Until then, its commit is certainly the first.
+    unchecked_until: Option<Instant>,
 }
 
 impl Default for State {
@@ -47,9 +56,11 @@ impl PendingCommits {
         let keys: Arc<[_]> = all_keys.map(xxh3_64).collect();
         let mut state = self.lock();
         state.key_count += keys.len();
-        let replaced = state.half_messages.put(xxh3_64(unique_key), keys);
-        state.key_count -= replaced.map_or(0, |keys| keys.len());
-        while let Some(oldest) = state.half_messages.peek_lru().map(|(_, keys)| keys.len())
+        let unchecked_until = Some(Instant::now() + EARLIEST_CHECK_BACK);
+        let half = HalfMessage { keys, unchecked_until };
+        let replaced = state.half_messages.put(xxh3_64(unique_key), half);
+        state.key_count -= replaced.map_or(0, |half| half.keys.len());
+        while let Some(oldest) = state.half_messages.peek_lru().map(|(_, half)| half.keys.len())
             && state.key_count - oldest >= MAX_KEYS
         {
             state.half_messages.pop_lru();
@@ -59,8 +70,37 @@ impl PendingCommits {
 
     pub(crate) fn begin(self: &Arc<Self>, unique_key: &[u8]) -> PendingCommit {
         let hash = xxh3_64(unique_key);
-        let keys = self.lock().half_messages.peek(&hash).cloned();
+        let keys = self.lock().half_messages.peek(&hash).map(|half| Arc::clone(&half.keys));
         self.register(keys.unwrap_or_else(|| [hash].into()))
+    }
+
+    /// The hash that identifies a half message in the next two methods, also between proxies.
+    pub(crate) fn hash_of(unique_key: &[u8]) -> u64 {
+        xxh3_64(unique_key)
+    }
+
+    /// Notes that a check-back has reached this proxy or a peer.
+    pub(crate) fn record_check_back(&self, key_hash: u64) {
+        if let Some(half) = self.lock().half_messages.peek_mut(&key_hash) {
+            half.unchecked_until = None;
+        }
+    }
+
+    /// Whether this proxy has just relayed the half message, and no check-back has come.
+    pub(crate) fn is_before_check_back(&self, key_hash: u64) -> bool {
+        let state = self.lock();
+        let until = state.half_messages.peek(&key_hash).and_then(|half| half.unchecked_until);
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Makes [`Self::is_being_held`] true for these transaction marks.
+    pub(crate) fn begin_hold(self: &Arc<Self>, marks: &[String]) -> PendingCommit {
+        self.register(marks.iter().map(|mark| xxh3_64(mark.as_bytes())).collect())
+    }
+
+    pub(crate) fn is_being_held(&self, marks: &[String]) -> bool {
+        let state = self.lock();
+        marks.iter().any(|mark| state.pending.contains_key(&xxh3_64(mark.as_bytes())))
     }
 
     /// Like [`Self::begin`], with the [`PendingCommit::key_hashes`] of an earlier run.
@@ -116,6 +156,18 @@ impl Drop for PendingCommit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_recent_half_message_of_this_proxy_precedes_every_check_back() {
+        let commits = PendingCommits::default();
+        let hashes = [b"A1", b"A2", b"A3"].map(|key| PendingCommits::hash_of(key));
+        commits.record_half_message(b"A1", b"");
+        commits.record_half_message(b"A2", b"");
+        commits.record_check_back(hashes[1]);
+        assert_eq!(hashes.map(|it| commits.is_before_check_back(it)), [true, false, false]);
+        tokio::time::advance(EARLIEST_CHECK_BACK).await;
+        assert!(!commits.is_before_check_back(hashes[0]));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_keys_of_a_half_message_are_known_until_enough_others_follow() {

@@ -33,6 +33,7 @@ mod recall;
 mod rejections;
 mod relayed;
 mod renamed_brokers;
+mod repeated_commits;
 mod retried_sends;
 mod rollout;
 mod sighup;

@@ -15,17 +15,18 @@ mod end_half;
 mod fetch_half;
 mod locks;
 mod pending_retries;
+mod repetition;
 mod retry;
 mod saved_commit;
-mod withdrawn;
+mod set_aside;
 
 use std::borrow::Cow;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dashmap::DashSet;
+use dashmap::DashMap;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -36,6 +37,7 @@ use self::fetch_half::{broker_would_commit, fetch_half};
 use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
+use self::set_aside::SetAsideCommits;
 use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
@@ -54,14 +56,12 @@ use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::store::{Found, Held, HistoryQuery, Hold, LookupError, Lsn, Outcome};
+use crate::store::{Found, Held, Hold, Lsn, Outcome};
 use crate::timers::PendingCommit;
 
 /// Values of `commitOrRollback`.
 const COMMIT: u64 = 8;
 const ROLLBACK: u64 = 12;
-/// How long an attempt waits for the store to recover and open its key index.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_IN_FLIGHT: usize = 20_000;
 /// After this long, a commit is held even if the journal cannot be written.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,7 +76,8 @@ pub(super) struct Commits {
     file: CommitFile,
     retries: TaskTracker,
     /// Marks of records that were written but whose sync is not confirmed.
-    unconfirmed: DashSet<String>,
+    unconfirmed: DashMap<String, PendingCommit>,
+    set_aside: SetAsideCommits,
     in_flight: Semaphore,
 }
 
@@ -88,7 +89,8 @@ impl Commits {
             file: CommitFile::new(disk, data_dir, Arc::clone(&open)),
             open,
             retries: TaskTracker::new(),
-            unconfirmed: DashSet::new(),
+            unconfirmed: DashMap::new(),
+            set_aside: SetAsideCommits::new(data_dir, metrics.transactions_set_aside.clone()),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         }
     }
@@ -123,6 +125,8 @@ struct Commit {
     unreplicated: Option<Box<Found>>,
     /// When the first attempt failed.
     open_since: Option<Instant>,
+    /// When it first could not be decided whether the message has been cancelled.
+    undecided_since_ms: OnceLock<EpochMs>,
     /// An earlier run received it, and may have completed it just before a crash.
     is_resumed: bool,
 }
@@ -137,6 +141,7 @@ impl Commit {
             is_held: false,
             unreplicated: None,
             open_since: None,
+            undecided_since_ms: OnceLock::new(),
             is_resumed: false,
         }
     }
@@ -156,8 +161,8 @@ impl Commit {
 enum Holding {
     /// With a journal, and unless only the history has the message.
     Here(Option<Box<Found>>),
-    /// In the journal of another proxy or of an earlier data directory.
-    InJournal,
+    /// At another proxy, in a journal or in a file, or it has been withdrawn.
+    Elsewhere,
 }
 
 impl LocalRequests {
@@ -300,12 +305,8 @@ impl LocalRequests {
         &self,
         unreplicated: &mut Option<Box<Found>>,
     ) -> Result<(), CommitError> {
-        if let Some((journal, record)) = self.parts.journal.as_ref().zip(unreplicated.as_ref())
-            && let Err(cause) = journal.confirm(&record.held.hold.lane, record.lsn).await
-            && (self.parts.store.is_pending(record).await != Ok(false)
-                || self.parts.store.is_withdrawn(record.held.id))
-        {
-            return Err(CommitError::Retry(cause));
+        if let Some((journal, record)) = self.parts.journal.as_ref().zip(unreplicated.as_ref()) {
+            journal.confirm_pending(record).await.map_err(CommitError::Retry)?;
         }
         *unreplicated = None;
         Ok(())
@@ -329,28 +330,10 @@ impl LocalRequests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
-        let unconfirmed = &self.commits.unconfirmed;
-        let (journal, may_be_repeated) =
-            (self.parts.journal.as_ref(), is_check_back(request) || open_since.is_some());
-        // Before the store, into which a takeover moves the journal's messages.
-        if let Some(journal) = journal.filter(|_| may_be_repeated) {
-            let found =
-                journal.has_transaction(&admission.broker.name, real_topic(half), &marks.searched);
-            if found.await.map_err(CommitError::Retry)? {
-                return Ok(Some(Holding::InJournal));
-            }
-        }
-        let may_be_repeated = is_check_back(request) || commit.is_resumed;
-        let found = self.find_held(half, &marks, may_be_repeated).await;
-        if let Some(holding) = found.map_err(CommitError::retry)? {
-            marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
+        // Before the search, so that two proxies that ask each other cannot both go on.
+        let _holding = self.parts.timers.commits.begin_hold(&marks.written);
+        if let Some(holding) = self.find_earlier(half, &marks, commit).await? {
             return Ok(Some(holding));
-        }
-        if may_be_repeated && self.was_withdrawn(half, &admission.broker.name).await? {
-            return Ok(Some(Holding::Here(None)));
-        }
-        if marks.searched.iter().any(|mark| unconfirmed.contains(mark)) {
-            return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }
         let now_ms = self.now_ms();
         let policy = match admission.policy(&self.parts.policy) {
@@ -363,7 +346,7 @@ impl LocalRequests {
             return Ok(None);
         };
         // Another proxy that gets a check-back would not find an unjournaled message.
-        if let Some(journal) = journal
+        if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
         {
             journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
@@ -373,27 +356,6 @@ impl LocalRequests {
             Err(_) if message.due_ms <= now_ms => Ok(None),
             Err(rejection) => Err(CommitError::Retry(rejection.remark)),
         }
-    }
-
-    async fn find_held(
-        &self,
-        half: &BrokerMessage,
-        marks: &TransactionMarks,
-        may_be_repeated: bool,
-    ) -> Result<Option<Holding>, LookupError> {
-        let topic = real_topic(half);
-        let store = &self.parts.store;
-        let names: Vec<_> = marks.searched.iter().map(String::as_bytes).collect();
-        store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
-        match store.find_all_intact(Some(topic), &names, &[], names.len()).await {
-            Ok(held) if held.is_empty() => {}
-            Ok(mut held) => return Ok(Some(Holding::Here(held.pop().map(|(_, it)| it.into())))),
-            Err(LookupError::TooMany) => return Ok(Some(Holding::Here(None))),
-            Err(err) => return Err(err),
-        }
-        let filter =
-            names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
-        Ok(self.has_completed(half, filter, may_be_repeated).await?.then_some(Holding::Here(None)))
     }
 
     async fn hold(
@@ -424,7 +386,8 @@ impl LocalRequests {
             }
             Some(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {
-                    self.commits.unconfirmed.insert(mark);
+                    let holding = parts.timers.commits.begin_hold(std::slice::from_ref(&mark));
+                    self.commits.unconfirmed.insert(mark, holding);
                 }
                 Err(CommitError::retry(why))
             }

@@ -2,13 +2,11 @@
 //! the message until it is due. After a failure in between, the half message remains and the
 //! broker's transaction check triggers a retry.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use rocketmq_timer_proxy::remoting::command::Command;
-use tempfile::TempDir;
 
-use super::harness::{Proxy, START, TestClock, create_data_dir, namesrv_for, until};
+use super::harness::{Proxy, START, TestClock, namesrv_for};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 
@@ -18,8 +16,7 @@ pub(super) type HalfMessages = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 pub(super) const COMMIT: &str = "8";
 pub(super) const ROLLBACK: &str = "12";
 /// When every half message was born and stored.
-const BORN_MS: i64 = 1_700_000_000_000;
-const HOUR: i64 = 3_600_000;
+pub(super) const BORN_MS: i64 = 1_700_000_000_000;
 
 fn log_offset(number: usize) -> u64 {
     5_000 + 1_000 * number as u64
@@ -94,7 +91,7 @@ pub(super) fn half(delay: &str, body: &'static str) -> Command {
 }
 
 /// The END_TRANSACTION request for half message `number`.
-fn end_request(number: usize, decision: &str, from_check: bool) -> Command {
+pub(super) fn end_request(number: usize, decision: &str, from_check: bool) -> Command {
     let (offset, number) = (log_offset(number).to_string(), number.to_string());
     let ext = [
         ("producerGroup", "group"),
@@ -268,106 +265,5 @@ async fn a_cancel_does_not_overtake_a_commit() {
     assert_eq!(client.call(cancel, 3).await.header.code, 0);
     proxy.pending(0).await;
     drop(client);
-    proxy.stop().await;
-}
-
-/// A stopped proxy that has only the cancel records of a cancelled transactional message.
-struct Cancelled {
-    broker: ScriptedPeer,
-    namesrv: ScriptedPeer,
-    clock: TestClock,
-    dir: Arc<TempDir>,
-}
-
-impl Cancelled {
-    async fn new() -> Self {
-        let (broker, _halves) = broker().await;
-        let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
-        let dir = Arc::new(tempfile::tempdir().unwrap());
-        let data = dir.path().join("data");
-        create_data_dir(&data, 4, 262_144);
-        let this = Self { broker, namesrv, clock: TestClock::new(), dir };
-        this.clock.set(BORN_MS);
-        let proxy = this.start().await;
-        let mut client = proxy.client().await;
-        client.call(half("TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
-        assert_eq!(commit(&mut client, 0, false).await.header.code, 0);
-        let cancel = send_v2("Orders", 0, "TIMER_DEL_UNIQKEY\u{1}A1", "x");
-        assert_eq!(client.call(cancel, 2).await.header.code, 0);
-        // The index of a sealed segment omits the messages that have completed in it.
-        for opaque in 3..9 {
-            let filler = send_v2("Orders", 0, "TIMER_DELAY_SEC\u{1}864000", "x".repeat(100_000));
-            assert_eq!(client.call(filler, opaque).await.header.code, 0);
-        }
-        drop(client);
-        proxy.stop().await;
-        this.write_checkpoint().await;
-        this
-    }
-
-    async fn start(&self) -> Proxy {
-        let servers = vec![self.namesrv.address()];
-        let mut proxy = Proxy::with_settings(self.dir.clone(), servers, self.clock.clone(), |it| {
-            it.config.history = std::time::Duration::ZERO;
-        })
-        .await;
-        proxy.ready().await;
-        proxy
-    }
-
-    /// Moves the cancel records from the log to their files, and deletes the expired files.
-    async fn write_checkpoint(&self) {
-        let proxy = self.start().await;
-        until("a checkpoint", || proxy.metrics.store_checkpoints.get() >= 2).await;
-        proxy.stop().await;
-    }
-
-    /// In the order of their expiry.
-    fn cancel_files(&self) -> Vec<PathBuf> {
-        let entries = std::fs::read_dir(self.dir.path().join("data/far")).unwrap();
-        let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-        paths.retain(|path| path.extension().is_some_and(|it| it == "cancels"));
-        paths.sort();
-        paths
-    }
-
-    /// Returns the response code, and whether the message was held again.
-    async fn check_back(&self) -> (i32, bool) {
-        let proxy = self.start().await;
-        let mut status = 503;
-        while status == 503 {
-            status = proxy.get("/api/v1/timers/A1").await.0;
-        }
-        assert_eq!(status, 404);
-        let code = commit(&mut proxy.client().await, 0, true).await.header.code;
-        let is_held = proxy.metrics.store_accepted.get() > 0;
-        proxy.stop().await;
-        (code, is_held)
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_check_back_does_not_restore_a_cancelled_message_without_record_or_history() {
-    let test = Cancelled::new().await;
-    assert_eq!(test.check_back().await, (0, false));
-    assert_eq!(decisions(&test.broker), [ROLLBACK, ROLLBACK]);
-    test.clock.advance(71 * HOUR);
-    test.write_checkpoint().await;
-    assert_eq!(test.check_back().await, (0, false));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_check_back_waits_for_lost_cancel_files_but_not_for_ever() {
-    let test = Cancelled::new().await;
-    let mut files = test.cancel_files();
-    let last = files.pop().unwrap();
-    files.iter().for_each(|path| std::fs::remove_file(path).unwrap());
-    assert_eq!(test.check_back().await, (0, false));
-    std::fs::remove_file(last).unwrap();
-    assert_eq!(test.check_back().await, (2, false));
-    assert_eq!(decisions(&test.broker), [ROLLBACK, ROLLBACK]);
-    test.clock.advance(HOUR + 1);
-    let proxy = test.start().await;
-    until("the open commit to be held", || proxy.metrics.store_accepted.get() == 1).await;
     proxy.stop().await;
 }

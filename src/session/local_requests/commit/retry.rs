@@ -5,17 +5,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pending_retries::OpenCommit;
 use super::saved_commit::SavedCommit;
-use super::{Commit, CommitError};
+use super::{Commit, CommitError, Commits};
 use crate::admission::Admission;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::{LocalRequests, RESPONSE_TIMEOUT};
 use crate::shutdown::Stage;
 use crate::timers::PendingCommit;
 use crate::util::backoff::Backoff;
+use crate::util::random::new_rng;
 
 /// A larger request is not kept for retries. Clients send about 300 bytes.
 const MAX_RETRIED_BYTES: usize = 4_096;
@@ -43,9 +45,11 @@ impl LocalRequests {
         Ok(())
     }
 
-    /// Saves the open commits whenever they change. Never returns.
+    /// Saves the open commits whenever they change, and counts those that are set aside. Never
+    /// returns.
     pub(crate) async fn save_commits(self: Arc<Self>) -> anyhow::Result<()> {
-        self.commits.file.keep_saved().await
+        let Commits { file, set_aside, .. } = &self.commits;
+        tokio::try_join!(file.keep_saved(), set_aside.keep_counted()).map(drop)
     }
 
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
@@ -82,10 +86,12 @@ impl LocalRequests {
         let started = Instant::now();
         commit.open_since = Some(started);
         let cause = loop {
+            // Two proxies that have found each other busy must not retry at the same time.
+            let pause = backoff.next().mul_f64(new_rng().random_range(0.8..=1.0));
             tokio::select! {
                 biased;
                 () = stopping.reached(Stage::Draining) => return open.suspend(),
-                () = sleep(backoff.next()) => {}
+                () = sleep(pause) => {}
             }
             self.follow_rename(&mut commit, &mut open);
             let result = {

@@ -4,8 +4,9 @@ use super::super::producer::By;
 use super::super::{A, B, TOPIC};
 use super::Test;
 use crate::child_guard::poll_until;
+use crate::cluster::from_env;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::END_TRANSACTION;
 use crate::wire::response::BUSY;
 
@@ -151,4 +152,28 @@ fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
     test.group.await_owner(B, B);
     test.assert_check_back_holds_nothing(B);
     test.finish();
+}
+
+#[test]
+fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
+    let mut test = Test::new(Setup::default());
+    test.group.has_small_segments = false;
+    for side in [A, B] {
+        let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);
+        *test.group.flags(side) = vec![peers];
+    }
+    test.group.members[A].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    test.group.start(A);
+    test.group.start(B);
+    test.broker.inject(&[END_TRANSACTION], Fault::Reject(BUSY));
+    let cancelled = test.producer.send(A, Kind::Half, HOUR);
+    test.producer.end(Some(A), cancelled, Decision::Commit);
+    let is_held = || test.group.api(A, "GET", "status", "").json()["pending"] == 1;
+    poll_until(TIMEOUT, || "the hold".into(), || is_held().then_some(()));
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, cancelled), "never");
+    test.producer.disconnect();
+    // The restart ends its own retries of the rollback.
+    test.group.stop(A);
+    test.group.start(A);
+    test.assert_check_back_holds_nothing(B);
 }

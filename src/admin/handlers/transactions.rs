@@ -1,0 +1,49 @@
+//! Tells a peer whether this proxy has held the message of a transaction.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+
+use super::Api;
+use super::extract::ApiCall;
+use crate::api::problem::Problem;
+use crate::api::transactions::{TransactionFound, TransactionQuery};
+use crate::timers::TransactionEvidence;
+
+const MAX_MARKS: usize = 8;
+
+pub(crate) async fn find(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<TransactionFound>, Problem> {
+    let TransactionQuery { topic, marks, key_hash, born_ms } = call.query()?;
+    let marks: Vec<_> = marks.split(' ').take(MAX_MARKS + 1).map(str::to_owned).collect();
+    if marks.len() > MAX_MARKS {
+        return Err(Problem::of("marks", format!("has more than {MAX_MARKS} entries")));
+    }
+    let timers = &api.timers;
+    // Before the search: a commit that starts later asks the peer, and finds it busy in turn.
+    timers.commits.record_check_back(key_hash);
+    if timers.commits.is_being_held(&marks) {
+        return Err(undecided("it is holding the message at the moment"));
+    }
+    if let Some(cause) = timers.store.poisoned() {
+        return Err(undecided(&cause));
+    }
+    // A gap in the history can only cause a duplicate.
+    let (evidence, _) = timers.find_transaction(topic.as_bytes(), &marks).await?;
+    let held = match (evidence, &api.status.journal) {
+        (Some(TransactionEvidence::Record(record)), Some(journal)) => {
+            // The peer rolls the half message back, which may be the only replicated copy.
+            journal.confirm_pending(&record).await.map_err(|cause| undecided(&cause))?;
+            true
+        }
+        (Some(_), _) => true,
+        (None, _) => timers.has_withdrawn_transaction(topic.as_bytes(), &marks, born_ms).await?,
+    };
+    Ok(Json(TransactionFound { held }))
+}
+
+fn undecided(cause: &str) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
+}

@@ -1,0 +1,192 @@
+//! Decides whether a commit repeats one that this proxy or a peer has completed. Holding its
+//! message again would undo a cancel.
+
+use std::future::ready;
+
+use super::set_aside::set_aside_at_ms;
+use super::{Commit, CommitError, Holding, is_check_back, real_topic};
+use crate::api::client::Request;
+use crate::api::messages::{KeyQuery, Messages};
+use crate::api::path;
+use crate::api::transactions::{TransactionFound, TransactionQuery};
+use crate::intercept::transaction_marks::TransactionMarks;
+use crate::peers::FanOut;
+use crate::remoting::broker_message::BrokerMessage;
+use crate::remoting::properties::name;
+use crate::session::local_requests::LocalRequests;
+use crate::store::LookupError;
+use crate::timers::{PendingCommits, TransactionEvidence, text};
+
+/// How long a commit waits for an operator to restore a history file. It only prevents a duplicate.
+const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
+/// The born time comes from the producer's clock.
+const CLOCK_TOLERANCE_MS: i64 = 600_000;
+
+impl LocalRequests {
+    /// Where an earlier commit of the transaction has held the message.
+    pub(super) async fn find_earlier(
+        &self,
+        half: &BrokerMessage,
+        marks: &TransactionMarks,
+        commit: &Commit,
+    ) -> Result<Option<Holding>, CommitError> {
+        let broker = &commit.admission.broker.name;
+        let is_first = !is_check_back(&commit.request) && !commit.is_resumed;
+        let commits = &self.parts.timers.commits;
+        if !is_first {
+            commits.record_check_back(key_hash(half));
+        }
+        // A check-back may overtake the first commit.
+        let may_be_repeated =
+            commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half));
+        // Before the store, into which a takeover moves the journal's messages.
+        if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
+            let found = journal.has_transaction(broker, real_topic(half), &marks.searched);
+            if found.await.map_err(CommitError::Retry)? {
+                return Ok(Some(Holding::Elsewhere));
+            }
+        }
+        let unconfirmed = &self.commits.unconfirmed;
+        let found = self.find_held(half, marks, is_first).await;
+        if let Some(holding) = found.map_err(CommitError::retry)? {
+            marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
+            return Ok(Some(holding));
+        }
+        if marks.searched.iter().any(|mark| unconfirmed.contains_key(mark)) {
+            return Err(CommitError::retry("the disk has not confirmed the write yet"));
+        }
+        if !may_be_repeated {
+            return Ok(None);
+        }
+        match Box::pin(self.is_withdrawn_or_at_peer(half, broker)).await {
+            Ok(is_found) => Ok(is_found.then_some(Holding::Elsewhere)),
+            Err(cause) => self.wait_or_set_aside(half, commit, cause).await.map(Some),
+        }
+    }
+
+    /// For a message that may have been cancelled.
+    async fn wait_or_set_aside(
+        &self,
+        half: &BrokerMessage,
+        commit: &Commit,
+        cause: String,
+    ) -> Result<Holding, CommitError> {
+        let now_ms = self.now_ms();
+        if now_ms < set_aside_at_ms(half, *commit.undecided_since_ms.get_or_init(|| now_ms)) {
+            return Err(CommitError::Retry(cause));
+        }
+        let broker = &commit.admission.broker.name;
+        let saved = self.commits.set_aside.save(half, broker, &self.parts.policy).await;
+        let unsaved = |err| CommitError::Retry(format!("{cause}; cannot set it aside: {err}"));
+        let file = saved.map_err(unsaved)?;
+        tracing::error!(
+            file = %file.display(),
+            cause,
+            "a committed message is set aside; unless it was cancelled or delivered, restore it \
+             with send --from FILE, and then delete the file"
+        );
+        Ok(Holding::Elsewhere)
+    }
+
+    /// Searches the records and the history. A gap in the history does not delay a first commit.
+    async fn find_held(
+        &self,
+        half: &BrokerMessage,
+        marks: &TransactionMarks,
+        is_first: bool,
+    ) -> Result<Option<Holding>, LookupError> {
+        let found = self.parts.timers.find_transaction(real_topic(half), &marks.searched).await?;
+        let gap = match found {
+            (Some(TransactionEvidence::Record(it)), _) => return Ok(Some(Holding::Here(Some(it)))),
+            (Some(TransactionEvidence::Other), _) => return Ok(Some(Holding::Here(None))),
+            (None, gap) => gap,
+        };
+        let earliest_ms = half.born_ms.min(half.stored_ms).saturating_sub(CLOCK_TOLERANCE_MS);
+        let Some(gap) = gap.filter(|gap| !is_first && gap.until_ms >= earliest_ms) else {
+            return Ok(None);
+        };
+        if self.now_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
+            return Err(LookupError::Io(gap.cause));
+        }
+        tracing::error!(
+            topic = %real_topic(half).escape_ascii(),
+            half.born_ms,
+            "completing a commit although its message may have been delivered: {}",
+            gap.cause
+        );
+        Ok(None)
+    }
+
+    /// Whether this proxy has cancelled or transferred the message, or a peer has held it.
+    async fn is_withdrawn_or_at_peer(
+        &self,
+        half: &BrokerMessage,
+        broker: &str,
+    ) -> Result<bool, String> {
+        // A cancel record has only the mark that a check-back searches for.
+        let marks = TransactionMarks::of(half, broker, true).searched;
+        let topic = real_topic(half);
+        let local = self.parts.timers.has_withdrawn_transaction(topic, &marks, half.born_ms).await;
+        if local == Ok(true) {
+            return Ok(true);
+        }
+        let mut peers = self.parts.peers.fan_out().for_messages();
+        if peers.has_peers() {
+            let query = TransactionQuery {
+                topic: text(topic),
+                marks: marks.join(" "),
+                key_hash: key_hash(half),
+                born_ms: half.born_ms,
+            };
+            if ask_peers(&mut peers, &query).await? {
+                return Ok(true);
+            }
+        }
+        local.map_err(|err| err.to_string())
+    }
+}
+
+fn key_hash(half: &BrokerMessage) -> u64 {
+    PendingCommits::hash_of(half.properties().get(name::UNIQ_KEY).unwrap_or_default())
+}
+
+/// Fails unless a peer has held the message, or all have responded.
+async fn ask_peers(peers: &mut FanOut, query: &TransactionQuery) -> Result<bool, String> {
+    let request = Request::get(path::TRANSACTIONS).query(query);
+    let responses = peers.gather(&request, ready(Ok(TransactionFound::default()))).await;
+    let has_older_peer = responses.errors.iter().any(|(_, problem)| problem.is_not_found());
+    let merged = responses.merge().map_err(|problem| problem.detail)?;
+    if merged.body.held || has_older_peer && ask_older_peers(peers, query).await? {
+        return Ok(true);
+    }
+    check_complete(&merged.unanswered, &merged.problems).map(|()| false)
+}
+
+/// Releases 89519ed and 0cd96f6 find a mark like any key, in their records and their history.
+async fn ask_older_peers(peers: &mut FanOut, query: &TransactionQuery) -> Result<bool, String> {
+    for mark in query.marks.split(' ') {
+        let topic = Some(query.topic.clone());
+        let query = KeyQuery { topic, key: mark.to_owned(), ..KeyQuery::default() };
+        let request = Request::get(path::TIMERS).query(&query);
+        let responses = peers.gather(&request, ready(Ok(Messages::default()))).await;
+        let merged = responses.merge().map_err(|problem| problem.detail)?;
+        if !merged.body.messages.is_empty() {
+            return Ok(true);
+        }
+        check_complete(&merged.unanswered, &merged.problems)?;
+    }
+    Ok(false)
+}
+
+fn check_complete(unanswered: &[String], problems: &[String]) -> Result<(), String> {
+    let silent = unanswered.iter().map(|peer| format!("no response from {peer}"));
+    let missing: Vec<_> = silent.chain(problems.iter().cloned()).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "another proxy may have held or cancelled the message: {}; start that proxy, or remove it \
+         from the peers if it is gone",
+        missing.join("; ")
+    ))
+}

@@ -1,0 +1,83 @@
+//! Saves the message of a commit that stays undecided, before its broker deletes the half message.
+//! It may have been cancelled, so only an operator can send it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::clock::EpochMs;
+use crate::config::Policy;
+use crate::disk::access;
+use crate::intercept::half_message::committed_message;
+use crate::intercept::hold::record;
+use crate::remoting::broker_message::BrokerMessage;
+use crate::store::{Held, TimerId};
+use crate::timers::write_backup;
+
+/// Brokers keep a half message for 72 hours by default, and for 48 with the sample configuration.
+const MAX_HALF_AGE_MS: i64 = 24 * 3_600_000;
+/// After a long outage, the peers need time to start too.
+const MIN_WAIT_MS: i64 = 600_000;
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// When a commit stops waiting. A broker stores the half message again when it checks back.
+pub(super) fn set_aside_at_ms(half: &BrokerMessage, undecided_since_ms: EpochMs) -> EpochMs {
+    let expiry_ms = half.stored_ms.saturating_add(MAX_HALF_AGE_MS);
+    expiry_ms.max(undecided_since_ms.saturating_add(MIN_WAIT_MS))
+}
+
+pub(super) struct SetAsideCommits {
+    dir: PathBuf,
+    files: Gauge,
+}
+
+impl SetAsideCommits {
+    pub(super) fn new(data_dir: &Path, files: Gauge) -> Self {
+        Self { dir: data_dir.join("undecided-commits"), files }
+    }
+
+    /// Writes a file for `send --from`. Saving the same half message again replaces it.
+    pub(super) async fn save(
+        &self,
+        half: &BrokerMessage,
+        broker: &str,
+        policy: &Policy,
+    ) -> io::Result<PathBuf> {
+        // Before the earliest due time, so that a message that is overdue by now is converted too.
+        let accepted_ms = half.born_ms.min(half.stored_ms);
+        let message = committed_message(half, accepted_ms, policy)
+            .or_else(|| committed_message(half, 0, policy))
+            .ok_or_else(|| io::Error::other("the half message has no valid delay"))?;
+        let hold = record(&message.send, broker, message.due_ms, accepted_ms, String::new(), false);
+        let held = Held { id: TimerId(0), hold };
+        let path = self.dir.join(format!("{}-{}.jsonl", half.stored_ms, half.log_offset));
+        let target = path.clone();
+        spawn_blocking(move || write_backup(&target, None, [Ok(Some(held))].into_iter())).await??;
+        self.count().await;
+        Ok(path)
+    }
+
+    /// Follows the operator's deletions. Never returns.
+    pub(super) async fn keep_counted(&self) -> anyhow::Result<()> {
+        loop {
+            self.count().await;
+            sleep(COUNT_INTERVAL).await;
+        }
+    }
+
+    /// After an error, the gauge keeps its value.
+    async fn count(&self) {
+        let dir = self.dir.clone();
+        let count = move || match access::read_dir(&dir) {
+            Ok(entries) => i64::try_from(entries.count()).ok(),
+            Err(err) => (err.kind() == io::ErrorKind::NotFound).then_some(0),
+        };
+        if let Ok(Some(files)) = spawn_blocking(count).await {
+            self.files.set(files);
+        }
+    }
+}

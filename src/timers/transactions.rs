@@ -1,0 +1,70 @@
+//! Finds out whether this proxy has held the message of a transaction, by its marks.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::TimerService;
+use crate::clock::EpochMs;
+use crate::store::{Found, HistoryQuery, LookupError};
+
+/// How long a search waits for the store to recover and open its key index.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
+    or corrupt; run verify and restore them";
+
+/// What shows that a transaction has been held.
+pub(crate) enum TransactionEvidence {
+    /// The message may be pending.
+    Record(Box<Found>),
+    /// A history entry, a cancel record, or too many records to read.
+    Other,
+}
+
+/// A gap in the history, which may have had the message.
+pub(crate) struct TransactionGap {
+    pub(crate) until_ms: EpochMs,
+    pub(crate) cause: String,
+}
+
+impl TimerService {
+    /// Searches the records, and then the history.
+    pub(crate) async fn find_transaction(
+        &self,
+        topic: &[u8],
+        marks: &[String],
+    ) -> Result<(Option<TransactionEvidence>, Option<TransactionGap>), LookupError> {
+        let names: Vec<_> = marks.iter().map(String::as_bytes).collect();
+        self.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
+        match self.store.find_all_intact(Some(topic), &names, &[], names.len()).await {
+            Ok(mut records) => {
+                if let Some((_, record)) = records.pop() {
+                    return Ok((Some(TransactionEvidence::Record(record.into())), None));
+                }
+            }
+            Err(LookupError::TooMany) => return Ok((Some(TransactionEvidence::Other), None)),
+            Err(err) => return Err(err),
+        }
+        let query =
+            names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
+        let found = self.store.search_history(query, 1).await?;
+        if !found.records.is_empty() {
+            return Ok((Some(TransactionEvidence::Other), None));
+        }
+        let gap =
+            found.gap.map(|it| TransactionGap { until_ms: it.until_ms, cause: it.to_string() });
+        Ok((None, gap))
+    }
+
+    /// Whether its message was cancelled or transferred. `marks` are those of a check-back.
+    pub(crate) async fn has_withdrawn_transaction(
+        &self,
+        topic: &[u8],
+        marks: &[String],
+        born_ms: EpochMs,
+    ) -> Result<bool, LookupError> {
+        let found = self.store.has_withdrawn_transaction(topic, marks, born_ms).await?;
+        found.ok_or_else(|| LookupError::Io(CANCEL_FILES_LOST.to_owned()))
+    }
+}
