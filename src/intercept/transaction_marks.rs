@@ -10,7 +10,7 @@
 //! the broker's name.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
@@ -61,6 +61,11 @@ impl TransactionMarks {
         let legacy = |kind| Mark::LegacyTransaction(kind, &text).to_string();
         searched.extend(['a', 'f'].map(legacy));
         Self { written, searched }
+    }
+
+    /// The same for a transaction's first commit and its check-backs.
+    pub(crate) fn identity(&self) -> u64 {
+        self.written.last().map_or(0, |anywhere| xxh3_64(anywhere.as_bytes()))
     }
 
     /// The producer's keys followed by the marks.

@@ -52,8 +52,7 @@ pub(crate) struct PendingCommit(Arc<PendingCommits>, Arc<[u64]>);
 impl PendingCommits {
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
     pub(crate) fn record_half_message(&self, unique_key: &[u8], keys: &[u8]) {
-        let all_keys = keys.split(|byte| *byte == b' ').chain([unique_key]);
-        let keys: Arc<[_]> = all_keys.map(xxh3_64).collect();
+        let keys = key_hashes(unique_key, keys);
         let mut state = self.lock();
         state.key_count += keys.len();
         let unchecked_until = Some(Instant::now() + EARLIEST_CHECK_BACK);
@@ -72,6 +71,15 @@ impl PendingCommits {
         let hash = xxh3_64(unique_key);
         let keys = self.lock().half_messages.peek(&hash).map(|half| Arc::clone(&half.keys));
         self.register(keys.unwrap_or_else(|| [hash].into()))
+    }
+
+    /// Like [`Self::begin`], for a half message that has been fetched from its broker.
+    pub(crate) fn begin_with_keys(
+        self: &Arc<Self>,
+        unique_key: &[u8],
+        keys: &[u8],
+    ) -> PendingCommit {
+        self.register(key_hashes(unique_key, keys))
     }
 
     /// The hash that identifies a half message in the next two methods, also between proxies.
@@ -133,6 +141,10 @@ impl PendingCommits {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
+}
+
+fn key_hashes(unique_key: &[u8], keys: &[u8]) -> Arc<[u64]> {
+    keys.split(|byte| *byte == b' ').chain([unique_key]).map(xxh3_64).collect()
 }
 
 impl PendingCommit {

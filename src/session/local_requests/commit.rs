@@ -127,6 +127,10 @@ struct Commit {
     open_since: Option<Instant>,
     /// When it first could not be decided whether the message has been cancelled.
     undecided_since_ms: OnceLock<EpochMs>,
+    /// The [`TransactionMarks::identity`], once the half message has been fetched.
+    identity: Option<u64>,
+    /// Makes cancels wait that name any key of the fetched half message.
+    all_keys: Option<PendingCommit>,
     /// An earlier run received it, and may have completed it just before a crash.
     is_resumed: bool,
 }
@@ -142,6 +146,8 @@ impl Commit {
             unreplicated: None,
             open_since: None,
             undecided_since_ms: OnceLock::new(),
+            identity: None,
+            all_keys: None,
             is_resumed: false,
         }
     }
@@ -271,6 +277,11 @@ impl LocalRequests {
             // A check-back under the new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
+            if commit.identity.replace(marks.identity()).is_none() {
+                let keys = half.properties().find([name::UNIQ_KEY, name::KEYS]);
+                let [unique_key, keys] = keys.map(Option::unwrap_or_default);
+                commit.all_keys = Some(self.parts.timers.commits.begin_with_keys(unique_key, keys));
+            }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();
             if let Some(Holding::Here(record)) = holding {
@@ -283,19 +294,19 @@ impl LocalRequests {
         } else {
             forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
         }
-        self.resolve(key, request);
+        self.resolve(key, request, commit.identity);
         Ok(())
     }
 
     /// A check-back also ends the retries under a name that the broker may have had before.
-    fn resolve(&self, key: &TransactionKey, request: &Command) {
-        self.commits.open.resolve(key, request);
+    fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
+        self.commits.open.resolve(key, request, identity);
         if !is_check_back(request) {
             return;
         }
         for former in self.parts.broker_names.redirected_to(&key.0) {
             if self.parts.cluster.master(&former).is_none() {
-                self.commits.open.resolve(&(former, key.1.clone()), request);
+                self.commits.open.resolve(&(former, key.1.clone()), request, identity);
             }
         }
     }
@@ -332,7 +343,8 @@ impl LocalRequests {
         }
         // Before the search, so that two proxies that ask each other cannot both go on.
         let _holding = self.parts.timers.commits.begin_hold(&marks.written);
-        if let Some(holding) = self.find_earlier(half, &marks, commit).await? {
+        let may_be_repeated = self.may_be_repeated(half, commit);
+        if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
             return Ok(Some(holding));
         }
         let now_ms = self.now_ms();
@@ -342,9 +354,12 @@ impl LocalRequests {
             }
             known => known.unwrap_or(Cow::Borrowed(&self.parts.policy)),
         };
-        let Some(message) = committed_message(half, now_ms, &policy) else {
-            return Ok(None);
-        };
+        let message = committed_message(half, now_ms, &policy);
+        let is_due_at_broker = message.is_none();
+        // A peer may have it open too, and would not learn of a commit at the broker.
+        let is_shared = may_be_repeated && self.parts.peers.is_enabled();
+        let overdue = || committed_message(half, half.born_ms, &policy).filter(|_| is_shared);
+        let Some(message) = message.or_else(overdue) else { return Ok(None) };
         // Another proxy that gets a check-back would not find an unjournaled message.
         if let Some(journal) = &self.parts.journal
             && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
@@ -352,12 +367,17 @@ impl LocalRequests {
             journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
         }
         match admitted {
-            Ok(it) => self.hold(&message, marks, it.signer, now_ms, admission).await.map(Some),
+            Ok(it) => match self.hold(&message, marks, it.signer, now_ms, admission).await? {
+                Ok(holding) => Ok(Some(holding)),
+                Err(_) if is_due_at_broker => Ok(None),
+                Err(refusal) => Err(CommitError::Retry(refusal)),
+            },
             Err(_) if message.due_ms <= now_ms => Ok(None),
             Err(rejection) => Err(CommitError::Retry(rejection.remark)),
         }
     }
 
+    /// The inner error is a refusal, after which nothing is stored.
     async fn hold(
         &self,
         message: &CommittedMessage,
@@ -365,7 +385,7 @@ impl LocalRequests {
         signer: Signer,
         now_ms: EpochMs,
         admission: &Admission,
-    ) -> Result<Holding, CommitError> {
+    ) -> Result<Result<Holding, String>, CommitError> {
         let CommittedMessage { send, due_ms, kind } = message;
         let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
@@ -380,9 +400,8 @@ impl LocalRequests {
         match parts.store.submit_async(hold).await {
             Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
-                Ok(Holding::Here(
-                    record.map(|hold| Found { lsn: Lsn(id.0), held: Held { id, hold } }.into()),
-                ))
+                let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });
+                Ok(Ok(Holding::Here(record.map(found))))
             }
             Some(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {
@@ -391,7 +410,7 @@ impl LocalRequests {
                 }
                 Err(CommitError::retry(why))
             }
-            Some(Outcome::Refused(why)) => Err(CommitError::retry(why)),
+            Some(Outcome::Refused(why)) => Ok(Err(why.to_string())),
             None => Err(CommitError::retry("shutting down")),
         }
     }

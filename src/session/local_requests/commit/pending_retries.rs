@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::saved_commit::{Progress, SavedCommit};
-use super::{TransactionKey, is_check_back};
+use super::{Commit, TransactionKey, is_check_back};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
 use crate::sync::{Mutex, MutexGuard};
@@ -30,6 +30,8 @@ struct Retry {
     saved: Arc<SavedCommit>,
     /// Cancels of the message wait until it is held.
     pending: Option<PendingCommit>,
+    /// Tells transactions with one key apart. Unknown until the half message has been fetched.
+    identity: Option<u64>,
 }
 
 type Entries = HashMap<TransactionKey, Vec<Retry>>;
@@ -66,6 +68,17 @@ impl OpenCommits {
         }
     }
 
+    /// Whether a retry of this transaction is open, and has come at least as far.
+    pub(super) fn has_retry(
+        &self,
+        key: &TransactionKey,
+        identity: u64,
+        progress: Progress,
+    ) -> bool {
+        let is_same = |it: &Retry| it.identity == Some(identity) && it.saved.progress >= progress;
+        self.lock().get(key).is_some_and(|retries| retries.iter().any(is_same))
+    }
+
     /// `None` if too many are open.
     pub(super) fn insert(
         self: &Arc<Self>,
@@ -73,11 +86,12 @@ impl OpenCommits {
         request: &Command,
         saved: SavedCommit,
         pending: Option<PendingCommit>,
+        identity: Option<u64>,
     ) -> Option<OpenCommit> {
         let cost = u32::try_from(saved.saved_len().max(MIN_COST_BYTES)).ok()?;
         let _permit = Arc::clone(&self.capacity).try_acquire_many_owned(cost).ok()?;
         let entry = Arc::new(offset_of(request));
-        let retry = Retry { token: Arc::clone(&entry), saved: Arc::new(saved), pending };
+        let retry = Retry { token: Arc::clone(&entry), saved: Arc::new(saved), pending, identity };
         self.push(&mut self.lock(), key, retry);
         let registry = Arc::clone(self);
         Some(OpenCommit { registry, key: key.clone(), entry, is_suspended: false, _permit })
@@ -129,9 +143,10 @@ impl OpenCommits {
 
     /// Stops the retries of the transaction that `request` has completed. A message object that is
     /// sent twice makes two transactions with one key and different offsets.
-    pub(super) fn resolve(&self, key: &TransactionKey, request: &Command) {
+    pub(super) fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
+        let differ = |a: Option<u64>, b| a.zip(b).is_some_and(|(a, b)| a != b);
         let is_other =
-            |entry: &RetryToken| entry.zip(offset_of(request)).is_some_and(|(a, b)| a != b);
+            |it: &Retry| differ(*it.token, offset_of(request)) || differ(it.identity, identity);
         self.retain(&mut self.lock(), key, is_other);
     }
 
@@ -140,10 +155,10 @@ impl OpenCommits {
         &self,
         all: &mut Entries,
         key: &TransactionKey,
-        keep: impl Fn(&RetryToken) -> bool,
+        keep: impl Fn(&Retry) -> bool,
     ) -> Vec<Retry> {
         let Some(entries) = all.get_mut(key) else { return Vec::new() };
-        let removed: Vec<_> = entries.extract_if(.., |retry| !keep(&retry.token)).collect();
+        let removed: Vec<_> = entries.extract_if(.., |retry| !keep(retry)).collect();
         if entries.is_empty() {
             all.remove(key);
             self.gauge.dec();
@@ -160,12 +175,14 @@ impl OpenCommits {
 }
 
 impl OpenCommit {
-    /// With `is_held`, cancels no longer wait for this commit.
-    pub(super) fn record_progress(&self, progress: Progress, is_held: bool) {
+    /// Takes over what an attempt has found out. Once it is held, cancels no longer wait.
+    pub(super) fn record_progress(&self, commit: &mut Commit) {
+        let progress = commit.progress();
         let mut all = self.registry.lock();
         let mut retries = all.get_mut(&self.key).into_iter().flatten();
         let Some(retry) = retries.find(|it| Arc::ptr_eq(&it.token, &self.entry)) else { return };
-        retry.pending.take_if(|_| is_held);
+        retry.identity = commit.identity;
+        retry.pending = commit.all_keys.take().or(retry.pending.take()).filter(|_| !commit.is_held);
         if retry.saved.progress != progress {
             Arc::make_mut(&mut retry.saved).progress = progress;
             self.registry.record_change();
@@ -188,7 +205,7 @@ impl OpenCommit {
     }
 
     fn remove_from(&self, all: &mut Entries) -> Vec<Retry> {
-        self.registry.retain(all, &self.key, |entry| !Arc::ptr_eq(entry, &self.entry))
+        self.registry.retain(all, &self.key, |retry| !Arc::ptr_eq(&retry.token, &self.entry))
     }
 
     /// Whether another request has completed the transaction.
@@ -221,9 +238,10 @@ mod tests {
         };
         let (all, key) = (Arc::new(OpenCommits::new(Gauge::default())), ("a".into(), "A1".into()));
         let open = [("1", "false"), ("2", "false"), ("3", "true")].map(|(offset, check_back)| {
-            all.insert(&key, &request(offset, check_back), SavedCommit::default(), None).unwrap()
+            all.insert(&key, &request(offset, check_back), SavedCommit::default(), None, None)
+                .unwrap()
         });
-        all.resolve(&key, &request("1", "false"));
+        all.resolve(&key, &request("1", "false"), None);
         assert_eq!(open.each_ref().map(OpenCommit::is_resolved), [true, false, true]);
         assert_eq!(all.gauge.get(), 1);
         drop(open);

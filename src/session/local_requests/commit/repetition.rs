@@ -22,23 +22,32 @@ const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 /// The born time comes from the producer's clock.
 const CLOCK_TOLERANCE_MS: i64 = 600_000;
 
+impl Commit {
+    /// Whether it is the producer's own commit, and no earlier run has had it.
+    fn is_first(&self) -> bool {
+        !is_check_back(&self.request) && !self.is_resumed
+    }
+}
+
 impl LocalRequests {
+    /// A check-back may also overtake the first commit.
+    pub(super) fn may_be_repeated(&self, half: &BrokerMessage, commit: &Commit) -> bool {
+        let commits = &self.parts.timers.commits;
+        if !commit.is_first() {
+            commits.record_check_back(key_hash(half));
+        }
+        commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half))
+    }
+
     /// Where an earlier commit of the transaction has held the message.
     pub(super) async fn find_earlier(
         &self,
         half: &BrokerMessage,
         marks: &TransactionMarks,
         commit: &Commit,
+        may_be_repeated: bool,
     ) -> Result<Option<Holding>, CommitError> {
         let broker = &commit.admission.broker.name;
-        let is_first = !is_check_back(&commit.request) && !commit.is_resumed;
-        let commits = &self.parts.timers.commits;
-        if !is_first {
-            commits.record_check_back(key_hash(half));
-        }
-        // A check-back may overtake the first commit.
-        let may_be_repeated =
-            commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half));
         // Before the store, into which a takeover moves the journal's messages.
         if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
             let found = journal.has_transaction(broker, real_topic(half), &marks.searched);
@@ -47,7 +56,7 @@ impl LocalRequests {
             }
         }
         let unconfirmed = &self.commits.unconfirmed;
-        let found = self.find_held(half, marks, is_first).await;
+        let found = self.find_held(half, marks, commit.is_first()).await;
         if let Some(holding) = found.map_err(CommitError::retry)? {
             marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
@@ -179,14 +188,10 @@ async fn ask_older_peers(peers: &mut FanOut, query: &TransactionQuery) -> Result
 }
 
 fn check_complete(unanswered: &[String], problems: &[String]) -> Result<(), String> {
-    let silent = unanswered.iter().map(|peer| format!("no response from {peer}"));
-    let missing: Vec<_> = silent.chain(problems.iter().cloned()).collect();
+    let silent = |peer| format!("no response from {peer}: start it, or remove it if it is gone");
+    let missing: Vec<_> = unanswered.iter().map(silent).chain(problems.iter().cloned()).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "another proxy may have held or cancelled the message: {}; start that proxy, or remove it \
-         from the peers if it is gone",
-        missing.join("; ")
-    ))
+    Err(format!("another proxy may have held or cancelled the message: {}", missing.join("; ")))
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::pending_retries::OpenCommit;
 use super::saved_commit::SavedCommit;
-use super::{Commit, CommitError, Commits};
+use super::{Commit, CommitError, Commits, is_check_back};
 use crate::admission::Admission;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::{LocalRequests, RESPONSE_TIMEOUT};
@@ -67,6 +67,12 @@ impl LocalRequests {
         mut commit: Commit,
         pending: PendingCommit,
     ) {
+        let is_open = |it| self.commits.open.has_retry(&commit.key, it, commit.progress());
+        // A broker checks back many times.
+        if is_check_back(&commit.request) && commit.identity.is_some_and(is_open) {
+            return;
+        }
+        let pending = commit.all_keys.take().unwrap_or(pending);
         let saved = SavedCommit::of(&commit, &pending);
         // A copy, so that the frame's memory is released.
         match saved.request() {
@@ -74,7 +80,13 @@ impl LocalRequests {
             _ => return self.log_abandoned(&commit.key, "the request is too large to keep"),
         }
         let pending = (!commit.is_held).then_some(pending);
-        match self.commits.open.insert(&commit.key, &commit.request, saved, pending) {
+        match self.commits.open.insert(
+            &commit.key,
+            &commit.request,
+            saved,
+            pending,
+            commit.identity,
+        ) {
             Some(open) => drop(self.commits.retries.spawn(Arc::clone(self).retry(commit, open))),
             None => self.log_abandoned(&commit.key, "too many commits are open"),
         }
@@ -108,7 +120,7 @@ impl LocalRequests {
             match result {
                 Ok(()) => return,
                 Err(CommitError::Retry(cause)) if started.elapsed() < RETRY_PERIOD => {
-                    open.record_progress(commit.progress(), commit.is_held);
+                    open.record_progress(&mut commit);
                     self.log_incomplete(&commit, &cause);
                 }
                 Err(CommitError::Retry(cause) | CommitError::Final { remark: cause, .. }) => {
