@@ -84,7 +84,7 @@ impl App {
                     .synchronize(Arc::clone(&shared.overrides), guard.clone())
                     .map(Ok),
             );
-            self.final_steps.peers = Some(Arc::clone(&peers));
+            self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         Ok(AdminServices { timers, importer, evacuation, status, peers, audit })

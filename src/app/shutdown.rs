@@ -10,7 +10,8 @@ use crate::dispatch::attempt_bound::AttemptBound;
 use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
-use crate::transfer::EvacuatorHandle;
+use crate::timers::TimerService;
+use crate::transfer::{EvacuatorHandle, send_cancels_to_peer};
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
@@ -20,7 +21,7 @@ pub(super) struct FinalSteps {
     pub(super) attempts: Option<Arc<AttemptBound>>,
     /// Hands off the messages that were accepted after an evacuation.
     pub(super) evacuation: Option<EvacuatorHandle>,
-    pub(super) peers: Option<Arc<Peers>>,
+    pub(super) peers: Option<(Arc<Peers>, Arc<TimerService>)>,
     pub(super) journal: Option<Arc<Journal>>,
 }
 
@@ -40,6 +41,7 @@ impl App {
         if let Some(attempts) = &self.final_steps.attempts {
             attempts.close().await;
         }
+        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty().await;
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
         }
@@ -47,10 +49,32 @@ impl App {
         self.store.close().await;
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
-        let is_empty = is_intact && self.store.is_known_empty() && open_commits == 0;
-        if let Some(peers) = self.final_steps.peers.filter(|_| is_empty) {
+        let may_leave = is_intact && self.store.is_known_empty() && has_passed_cancels;
+        if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
             peers.leave().await;
         }
+    }
+
+    /// Returns whether the store is empty, and the peers no longer need its cancel records.
+    async fn pass_cancels_if_empty(&self) -> bool {
+        let Some((peers, timers)) = &self.final_steps.peers else { return false };
+        let pass = async {
+            // Queued completions still count as pending.
+            self.store.sync().await?;
+            let is_empty = self.store.is_known_empty();
+            if is_empty {
+                send_cancels_to_peer(timers, peers).await?;
+            }
+            anyhow::Ok(is_empty)
+        };
+        let result = timeout(self.grace / 2, pass).await.map_err(anyhow::Error::new).flatten();
+        result.unwrap_or_else(|err| {
+            tracing::warn!(
+                "cannot pass the cancel records to a peer, so the peers keep expecting this \
+                 proxy; if it does not return, run peers --remove there: {err:#}"
+            );
+            false
+        })
     }
 
     /// Waits until all sessions and all of [`App::drain_tasks`] have finished.

@@ -5,7 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::TransferError;
-use super::target::TargetClient;
+use super::target::{EvacuationTarget, TargetClient};
+use crate::peers::Peers;
 use crate::store::CancelRecord;
 use crate::timers::TimerService;
 
@@ -38,6 +39,39 @@ pub(super) async fn send(
         cursor = next_ms;
     }
     Ok(None)
+}
+
+/// Before a proxy leaves its peers: gives one of them its cancel records, if it has any. Imports and
+/// check-backs could no longer ask for them.
+pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> anyhow::Result<()> {
+    if !has_cancels(timers).await? {
+        return Ok(());
+    }
+    let mut result = Ok(());
+    for (store, member) in peers.members.all() {
+        let to = EvacuationTarget { name: member.name, token: None };
+        result = match TargetClient::connect(peers, &to, Some(&store)).await {
+            Ok(target) => send(timers, &target).await.map(drop),
+            Err(err) => Err(err),
+        };
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+async fn has_cancels(timers: &TimerService) -> anyhow::Result<bool> {
+    timers.store.sync().await?;
+    let mut cursor = Some(timers.now_ms());
+    while let Some(from_ms) = cursor {
+        let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
+        if records.iter().any(|record| record.as_cancel().is_some() || record.is_transaction()) {
+            return Ok(true);
+        }
+        cursor = next_ms;
+    }
+    Ok(false)
 }
 
 /// Reads the body of one request.

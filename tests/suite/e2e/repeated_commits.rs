@@ -6,6 +6,8 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::harness::{Proxy, TestClock, create_data_dir, namesrv_for, until};
+use super::peers::until_peers_respond;
+use super::timer_api::outcomes;
 use super::transactions::{
     BORN_MS, COMMIT, ROLLBACK, broker, commit, decisions, end_request, half,
 };
@@ -208,20 +210,84 @@ async fn a_prompt_commit_does_not_restore_what_an_early_check_back_has_held_at_a
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_that_leaves_gives_its_cancelled_transactions_to_a_peer() {
+    let (broker, _halves) = broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let addresses = ["127.31.7.7:9878", "127.31.7.8:9878"];
+    let mut proxies = start_peers(&namesrv, addresses).await;
+    let first = proxies.remove(0);
+    let mut client = first.client().await;
+    client.call(half("TIMER_DELAY_SEC\u{1}60", "x"), 1).await;
+    commit(&mut client, 0, false).await;
+    let cancelled = until_peers_respond(&first, "DELETE", "/api/v1/timers/A1", "").await;
+    assert_eq!(outcomes(&cancelled), ["never"]);
+    drop(client);
+    first.stop().await;
+
+    proxies.push(start_peer(&namesrv, addresses[0], addresses).await);
+    commit(&mut proxies[1].client().await, 0, true).await;
+    until("both rollbacks", || decisions(&broker) == [ROLLBACK; 2]).await;
+    for proxy in proxies {
+        assert_eq!(proxy.metrics.store_accepted.get(), 0);
+        proxy.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_backs_that_wait_for_a_peer_are_one_open_commit_and_one_message() {
+    let (broker, halves) = broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let addresses = ["127.31.7.9:9878", "127.31.7.10:9878"];
+    let first = start_peer(&namesrv, addresses[0], addresses).await;
+    // It is overdue by the time that it is decided.
+    let properties = format!(
+        "UNIQ_KEY\u{1}A1\u{2}KEYS\u{1}order-1\u{2}PGROUP\u{1}group\u{2}__STARTDELIVERTIME\u{1}{}",
+        BORN_MS + 500
+    );
+    let mut client = first.client().await;
+    for number in 0..3 {
+        halves.lock().unwrap().push((properties.clone(), b"x".into()));
+        assert_eq!(commit(&mut client, number, true).await.header.code, 2);
+    }
+    let (_, problem) = first.http("DELETE", "/api/v1/timers?topic=Orders&key=order-1", "").await;
+    assert!(problem.contains("is being committed"), "{problem}");
+    drop(client);
+    let dir = first.dir();
+    first.stop().await;
+    let saved = std::fs::read_to_string(dir.path().join("data/open-commits.json")).unwrap();
+    assert_eq!(saved.matches("key_hashes").count(), 1, "{saved}");
+
+    let proxies = start_peers(&namesrv, addresses).await;
+    for proxy in &proxies {
+        commit(&mut proxy.client().await, 2, true).await;
+    }
+    until("both decisions", || decisions(&broker).len() == 2).await;
+    assert_eq!(decisions(&broker), [ROLLBACK; 2]);
+    assert_eq!(proxies.iter().map(|it| it.metrics.store_accepted.get()).sum::<u64>(), 1);
+    for proxy in proxies {
+        proxy.stop().await;
+    }
+}
+
 /// The admin addresses must be ones that no other test uses.
 async fn start_peers(namesrv: &ScriptedPeer, addresses: [&str; 2]) -> Vec<Proxy> {
     let mut proxies = Vec::new();
     for address in addresses {
-        let dir = Arc::new(tempfile::tempdir().unwrap());
-        let clock = TestClock::new();
-        clock.set(BORN_MS);
-        let mut proxy = Proxy::with_settings(dir, vec![namesrv.address()], clock, |it| {
-            it.config.admin = address.parse().unwrap();
-            it.peers = addresses.map(str::to_owned).into();
-        })
-        .await;
-        proxy.ready().await;
-        proxies.push(proxy);
+        proxies.push(start_peer(namesrv, address, addresses).await);
     }
     proxies
+}
+
+async fn start_peer(namesrv: &ScriptedPeer, address: &str, peers: [&str; 2]) -> Proxy {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let clock = TestClock::new();
+    clock.set(BORN_MS + 1_000);
+    let mut proxy = Proxy::with_settings(dir, vec![namesrv.address()], clock, |it| {
+        it.config.admin = address.parse().unwrap();
+        it.peers = peers.map(str::to_owned).into();
+    })
+    .await;
+    proxy.ready().await;
+    proxy
 }
