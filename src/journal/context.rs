@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::connection::Connection;
 use super::keys::Keyring;
-use super::owner_state::ProcessRecord;
+use super::owner_state::{OwnerFiles, ProcessRecord};
 use crate::clock::Clock;
 use crate::config::journal::JournalSettings;
 use crate::dispatch::override_store::OverrideStore;
@@ -36,6 +36,7 @@ pub(super) struct JournalContext {
     pub(super) parts: JournalParts,
     pub(super) settings: JournalSettings,
     pub(super) data_dir: PathBuf,
+    pub(super) owner_files: OwnerFiles,
     pub(super) keys: Keyring,
     pub(super) process: ProcessRecord,
     /// Set once deliveries have ended, so that the queues can be released.

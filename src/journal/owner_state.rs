@@ -2,21 +2,50 @@
 //!
 //! The file is written before the first message is appended. It is removed once the directory has
 //! none of the queue's messages. While it exists, they are delivered only with a lease.
+//!
+//! Each process must save the file before it gets a lease. So that it can after a restart on a full
+//! disk, `journal/owned.reserve` sets space aside.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::header::EntryHeader;
 use super::view::LastEntry;
 use crate::disk::Disk;
+use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
+use crate::sync::Mutex;
 
 /// The last entry is by one of the latest processes, unless none of them reached the broker.
 const MAX_PROCESSES: usize = 64;
+/// Enough for about 30 saves, even if another program takes all the space that they release.
+const RESERVE_BYTES: u64 = 8 << 20;
+/// More than a file with [`MAX_PROCESSES`] needs.
+const FILE_BYTES: u64 = 32 << 10;
+
+/// Whether a save may use the reserve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// The worker cannot continue without it.
+    Required,
+    /// After a failure, a restart merely reads more entries.
+    Optional,
+}
+
+/// Writes the files of all queues. Clones share the reserve.
+#[derive(Clone)]
+pub(super) struct OwnerFiles {
+    disk: Disk,
+    dir: PathBuf,
+    /// Locked during a required save, so that no refill takes the space that it has released.
+    reserve: Arc<Mutex<SpaceReserve>>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,21 +85,6 @@ impl OwnerState {
         Ok(all)
     }
 
-    pub(super) async fn save(self, disk: &Disk, data_dir: &Path) -> io::Result<()> {
-        self.file(disk, data_dir).save(self).await
-    }
-
-    pub(super) async fn remove(&self, disk: &Disk, data_dir: &Path) -> io::Result<()> {
-        self.file(disk, data_dir).remove().await
-    }
-
-    /// A broker's name may contain any character, so the file name has its hash.
-    fn file(&self, disk: &Disk, data_dir: &Path) -> StateFile<Self> {
-        let broker = xxh3_64(self.broker.as_bytes());
-        let path = dir_of(data_dir).join(format!("{}-{broker:016x}.json", self.journal));
-        StateFile::new(disk.clone(), path, Policy::Required)
-    }
-
     pub(super) fn owner(&self) -> u64 {
         self.last.header.owner
     }
@@ -95,6 +109,42 @@ impl OwnerState {
             self.processes.drain(..self.processes.len().saturating_sub(MAX_PROCESSES - 1));
             self.processes.push(process.clone());
         }
+    }
+}
+
+impl OwnerFiles {
+    pub(super) fn new(disk: Disk, data_dir: &Path) -> Self {
+        let dir = dir_of(data_dir);
+        let reserve = SpaceReserve::new(disk.clone(), dir.with_extension("reserve"), RESERVE_BYTES);
+        Self { disk, dir, reserve: Arc::new(Mutex::new(reserve)) }
+    }
+
+    pub(super) async fn save(&self, state: OwnerState, urgency: Urgency) -> io::Result<()> {
+        let file = self.file(&state);
+        let reserve = Arc::clone(&self.reserve);
+        spawn_blocking(move || {
+            let write = || file.save_blocking(&state);
+            match urgency {
+                Urgency::Required => reserve.lock().write_with(FILE_BYTES, write)?,
+                Urgency::Optional => write()?,
+            }
+            if let Err(err) = reserve.lock().refill() {
+                tracing::debug!(%err, "cannot set space aside for journal/owned");
+            }
+            Ok(())
+        })
+        .await?
+    }
+
+    pub(super) async fn remove(&self, state: &OwnerState) -> io::Result<()> {
+        self.file(state).remove().await
+    }
+
+    /// A broker's name may contain any character, so the file name has its hash.
+    fn file(&self, state: &OwnerState) -> StateFile<OwnerState> {
+        let broker = xxh3_64(state.broker.as_bytes());
+        let path = self.dir.join(format!("{}-{broker:016x}.json", state.journal));
+        StateFile::new(self.disk.clone(), path, Policy::Required)
     }
 }
 

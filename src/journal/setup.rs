@@ -12,7 +12,7 @@ use rand::Rng;
 use super::context::{JournalContext, JournalParts};
 use super::keys::Keyring;
 use super::outbox::Mode;
-use super::owner_state::{self, OwnerState, ProcessRecord, lock_identity};
+use super::owner_state::{self, OwnerFiles, OwnerState, ProcessRecord, lock_identity};
 use super::queue::Queues;
 use super::service::Journal;
 use super::supervisor::Supervisor;
@@ -89,9 +89,15 @@ impl JournalSetup {
         }
         let process =
             ProcessRecord { id: new_rng().random(), log_end: None, lock: lock_identity(data_dir) };
-        let (data_dir, is_closing) = (data_dir.to_owned(), AtomicBool::new(false));
-        let context =
-            Arc::new(JournalContext { parts, settings, data_dir, keys, process, is_closing });
+        let context = Arc::new(JournalContext {
+            owner_files: OwnerFiles::new(parts.timers.store.disk().clone(), data_dir),
+            parts,
+            settings,
+            data_dir: data_dir.to_owned(),
+            keys,
+            process,
+            is_closing: AtomicBool::new(false),
+        });
         prepare_directory(&context).context("cannot prepare journal/ in the data directory")?;
         let states = read_states(&context.data_dir)?;
         for state in &states {
@@ -130,11 +136,15 @@ fn read_states(data_dir: &Path) -> anyhow::Result<Vec<OwnerState>> {
 }
 
 fn prepare_directory(context: &JournalContext) -> std::io::Result<()> {
-    match std::fs::remove_dir_all(context.copies_dir()) {
-        Err(err) if err.kind() != ErrorKind::NotFound => return Err(err),
-        _ => {}
-    }
+    // It is emptied and not replaced, because a full disk has no room for a new directory.
     std::fs::create_dir_all(context.copies_dir())?;
+    for entry in std::fs::read_dir(context.copies_dir())? {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true => std::fs::remove_dir_all(entry.path())?,
+            false => std::fs::remove_file(entry.path())?,
+        }
+    }
     std::fs::create_dir_all(owner_state::dir_of(&context.data_dir))?;
     context.store().disk().sync_dir(&context.data_dir.join("journal"))?;
     context.store().disk().sync_dir(&context.data_dir)

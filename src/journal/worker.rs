@@ -34,7 +34,7 @@ use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::Base;
 use super::outbox::Mode;
-use super::owner_state::OwnerState;
+use super::owner_state::{OwnerState, Urgency};
 use super::queue::{Location, Queue, Queues, Report};
 use super::view::QueueView;
 use crate::api::journal::{Replication, Role};
@@ -124,7 +124,7 @@ impl Worker {
         if let Some(state) = &mut self.state {
             state.processes.iter_mut().for_each(|it| it.log_end = it.log_end.or(Some(log_end)));
             // An error recurs, and is reported, before the first append.
-            drop(self.save().await);
+            self.save_if_possible().await;
         }
         while !self.is_done() {
             let Err(err) = self.run_connection().await else { continue };
@@ -239,7 +239,7 @@ impl Worker {
         self.finish_saving().await;
         if let Some(state) = &self.state {
             self.context.store().sync().await?;
-            let removed = state.remove(self.context.store().disk(), &self.context.data_dir).await;
+            let removed = self.context.owner_files.remove(state).await;
             removed.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
@@ -250,7 +250,7 @@ impl Worker {
     }
 
     /// Saves the state, after the completions that it implies.
-    fn save_task(&self) -> impl Future<Output = anyhow::Result<()>> + use<> {
+    fn save_task(&self, urgency: Urgency) -> impl Future<Output = anyhow::Result<()>> + use<> {
         let (context, mut state) = (Arc::clone(&self.context), self.state.clone());
         if let Some((state, last)) = state.as_mut().zip(self.view.last.clone()) {
             state.last = last;
@@ -258,14 +258,19 @@ impl Worker {
         async move {
             let Some(state) = state else { return Ok(()) };
             context.store().sync().await?;
-            let saved = state.save(context.store().disk(), &context.data_dir).await;
+            let saved = context.owner_files.save(state, urgency).await;
             saved.context("cannot write to journal/owned")
         }
     }
 
     async fn save(&mut self) -> anyhow::Result<()> {
         self.finish_saving().await;
-        self.save_task().await
+        self.save_task(Urgency::Required).await
+    }
+
+    async fn save_if_possible(&mut self) {
+        self.finish_saving().await;
+        drop(self.save_task(Urgency::Optional).await);
     }
 
     /// Returns false if the previous save is still running. After a failure, a restart merely reads
@@ -273,7 +278,7 @@ impl Worker {
     fn save_in_background(&mut self) -> bool {
         let is_idle = self.saving.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle {
-            let task = self.save_task();
+            let task = self.save_task(Urgency::Optional);
             self.saving = Some(tokio::spawn(async move { drop(task.await) }));
         }
         is_idle

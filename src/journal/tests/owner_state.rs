@@ -6,13 +6,19 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::disk::Disk;
-use crate::journal::owner_state::{OwnerState, ProcessRecord, dir_of, lock_identity};
+use crate::journal::owner_state::{
+    OwnerFiles, OwnerState, ProcessRecord, Urgency, dir_of, lock_identity,
+};
 use crate::journal::view::LastEntry;
 
 fn data_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir_of(dir.path())).unwrap();
     dir
+}
+
+fn files(dir: &TempDir) -> OwnerFiles {
+    OwnerFiles::new(Disk::default(), dir.path())
 }
 
 fn process(id: u64, log_end: Option<u64>) -> ProcessRecord {
@@ -43,7 +49,7 @@ async fn the_sample_file_is_read_and_removed() {
     let dir = data_dir();
     fs::write(dir_of(dir.path()).join("a-ac005878a351cf19.json"), sample_text()).unwrap();
     assert_eq!(OwnerState::read_all(dir.path()).unwrap(), [state()]);
-    state().remove(&Disk::default(), dir.path()).await.unwrap();
+    files(&dir).remove(&state()).await.unwrap();
     assert_eq!(OwnerState::read_all(dir.path()).unwrap(), []);
 }
 
@@ -62,12 +68,12 @@ async fn each_queue_has_one_file() {
     for needs_reset in [false, true] {
         for state in &mut all {
             state.needs_reset = needs_reset;
-            state.clone().save(&Disk::default(), dir.path()).await.unwrap();
+            files(&dir).save(state.clone(), Urgency::Required).await.unwrap();
         }
         assert_eq!(read(), all);
     }
     for _attempt in 0..2 {
-        all[0].remove(&Disk::default(), dir.path()).await.unwrap();
+        files(&dir).remove(&all[0]).await.unwrap();
         assert_eq!(read(), all[1..]);
     }
 }

@@ -335,7 +335,7 @@ impl Worker {
             // If no other proxy claims the queue, this one resumes after the takeover timeout.
             self.must_wait = true;
             // This fails if the store has failed, and a restart then reads more entries.
-            drop(self.save().await);
+            self.save_if_possible().await;
         }
         Ok(false)
     }

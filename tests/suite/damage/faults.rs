@@ -39,6 +39,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("handoffs/outgoing.json", Essential),
     ("history/N.hist", Essential),
     ("history/N.names", Derived),
+    ("journal/owned.reserve", Derived),
     ("journal/owned/a-N.json", Essential),
     ("keys/CURRENT", Derived),
     ("keys/IDENTITY", Derived),

@@ -2,17 +2,24 @@
 //! the proxy recovers without a restart.
 
 use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use rocketmq_timer_proxy::clock::SystemClock;
 use rocketmq_timer_proxy::config::Config;
 use rocketmq_timer_proxy::store::{Depth, survey};
 
+use super::binary::settings;
 use super::cluster_binding::until_ready_reports;
-use super::harness::{Proxy, START, TestClock, cluster_body, until};
+use super::harness::{Proxy, START, TestClock, cluster_body, create_data_dir, until};
+use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
+use crate::compat::http::Admin;
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
+use crate::support::process::ProxyProcess;
 use crate::support::tmpfs::Tmpfs;
-use crate::support::with_timeout;
+use crate::support::{TEST_TIMEOUT, with_timeout};
 
 const MINUTE: i64 = 60_000;
 const DAY: i64 = 24 * 60 * MINUTE;
@@ -152,4 +159,54 @@ async fn not_ready_when_free_space_is_low_at_startup() {
     assert_eq!(client.call(send_v2("Orders", 0, "", "plain"), 2).await.header.code, 0);
     drop(client);
     proxy.stop().await;
+}
+
+/// Takes all free space, as another program would.
+fn fill(data: &Path) {
+    let mut filler = std::fs::File::options().create(true).append(true).open(data.join("filler"));
+    while filler.as_mut().unwrap().write_all(&[1; 64 << 10]).is_ok() {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
+    let cluster = Cluster::start(false, SystemClock::new()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings(&cluster.name_server, dir.path()).flags(&["--journal", "--name=a"]);
+    let data = settings.data_dir.clone();
+    std::fs::create_dir(&data).unwrap();
+    let _tmpfs = Tmpfs::mount(&data, 64);
+    create_data_dir(&data, 2, 1 << 20);
+    let mut proxy = ProxyProcess::start(settings);
+    let admin = Admin::at(&proxy.admin);
+    admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
+    let mut producer = cluster.producer(&proxy.namesrv).await;
+    for name in ["due-0", "due-1", "due-2", "cancelled-0", "cancelled-1", "cancelled-2"] {
+        let properties = format!("UNIQ_KEY\u{1}{name}\u{2}TIMER_DELAY_SEC\u{1}3600\u{2}");
+        producer.call(send_v2(TOPIC, QUEUE, &properties, name)).await;
+    }
+    drop(producer);
+
+    for (round, is_crash) in [false, true, true].into_iter().enumerate() {
+        fill(&data);
+        if is_crash {
+            proxy.kill();
+        } else {
+            proxy.terminate();
+            assert!(proxy.exit_within(TEST_TIMEOUT).success());
+        }
+        fill(&data);
+        proxy.spawn();
+        proxy.await_ready();
+        admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
+        fill(&data);
+        admin.ok(&format!("DELETE /api/v1/timers/cancelled-{round}")).await;
+        admin.ok(&format!(r#"PATCH /api/v1/timers/due-{round} {{"due": "now"}}"#)).await;
+        admin.wait_for(&format!("GET /api/v1/timers/due-{round}"), r#""state":"delivered""#).await;
+    }
+    admin.wait_for("GET /metrics", "store_pending 0\n").await;
+    let stored = cluster.state().stored.clone();
+    let mut bodies: Vec<_> = stored.iter().map(|it| String::from_utf8_lossy(&it.body)).collect();
+    // A crash may repeat a delivery.
+    bodies.dedup();
+    assert_eq!(bodies, ["due-0", "due-1", "due-2"]);
 }
