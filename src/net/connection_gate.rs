@@ -37,6 +37,7 @@ impl ClientPort {
 
 pub(crate) struct ConnectionGate {
     port: ClientPort,
+    max_connections: usize,
     connections: Arc<Semaphore>,
     descriptors: DescriptorBudget,
     over_limit: ByWhy,
@@ -58,9 +59,11 @@ impl ConnectionGate {
         metrics: &Metrics,
         clock: Arc<dyn Clock>,
     ) -> Self {
+        let max_connections = max_connections.min(Semaphore::MAX_PERMITS);
         Self {
             port,
-            connections: Arc::new(Semaphore::new(max_connections.min(Semaphore::MAX_PERMITS))),
+            max_connections,
+            connections: Arc::new(Semaphore::new(max_connections)),
             descriptors,
             over_limit: metrics.session_over_limit.clone(),
             clock,
@@ -71,7 +74,7 @@ impl ConnectionGate {
     /// `None` if the connection must be closed. That is counted and logged.
     pub(crate) fn admit(&self, peer: SocketAddr) -> Option<ConnectionPermit> {
         let connection = Arc::clone(&self.connections).try_acquire_owned().ok();
-        let permit = connection.and_then(|_connection| {
+        let permit = connection.filter(|_| self.is_within_share()).and_then(|_connection| {
             let descriptors = self.descriptors.take(self.port.cost())?;
             Some(ConnectionPermit { _connection, descriptors })
         });
@@ -79,6 +82,15 @@ impl ConnectionGate {
             self.report_rejection(peer);
         }
         permit
+    }
+
+    /// Counts the connection that is being admitted.
+    fn is_within_share(&self) -> bool {
+        let open = self.max_connections - self.connections.available_permits();
+        match self.port {
+            ClientPort::NameServer => open <= self.descriptors.name_server_connections(),
+            ClientPort::Broker => true,
+        }
     }
 
     fn report_rejection(&self, peer: SocketAddr) {

@@ -15,6 +15,9 @@ use crate::sync::Mutex;
 pub(crate) struct Shares {
     /// Client connections are accepted while they use no more descriptors than this.
     pub(crate) clients: u64,
+    /// The part of `clients` that the name server port may take. Clients connect there first, so
+    /// many that start together would otherwise leave nothing for their broker connections.
+    pub(crate) name_server_connections: usize,
     /// Above this, the newest client connections are closed. At least `clients`.
     pub(crate) clients_at_most: u64,
     pub(crate) admin_connections: usize,
@@ -23,7 +26,12 @@ pub(crate) struct Shares {
 impl Default for Shares {
     /// For listeners that a library user starts, which have only their `max_connections`.
     fn default() -> Self {
-        Self { clients: u64::MAX, clients_at_most: u64::MAX, admin_connections: 1_024 }
+        Self {
+            clients: u64::MAX,
+            name_server_connections: usize::MAX,
+            clients_at_most: u64::MAX,
+            admin_connections: 1_024,
+        }
     }
 }
 
@@ -72,6 +80,10 @@ impl DescriptorBudget {
 
     pub(crate) fn admin_connections(&self) -> usize {
         self.0.lock().shares.admin_connections
+    }
+
+    pub(super) fn name_server_connections(&self) -> usize {
+        self.0.lock().shares.name_server_connections
     }
 
     /// Takes `cost` descriptors from the clients' share. `None` if it has fewer left.

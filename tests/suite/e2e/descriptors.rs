@@ -254,6 +254,23 @@ async fn excess_clients_are_rejected_and_the_store_keeps_working() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_that_start_together_leave_descriptors_for_broker_connections() {
+    let fixture = Fixture::start(768, |_, _| ()).await;
+    let promised = fixture.promised();
+    let mut sockets = Vec::new();
+    for (port, request) in fixture.ports.into_iter().zip(requests()) {
+        // The producer has one connection to each port.
+        let mut served = 1;
+        for _ in 0..4 * promised {
+            let Ok(mut socket) = TcpStream::connect(port).await else { continue };
+            served += u64::from(responds(&mut socket, request.clone()).await.unwrap());
+            sockets.push(socket);
+        }
+        assert_eq!(served, promised, "request code {}", request.header.code);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_admin_port_with_tls_shares_a_small_limit() {
     let with_tls = |settings: &mut Settings, dir: &Path| {
         let files = TestCa::new(dir, "ca").issue("localhost");
