@@ -64,6 +64,12 @@ pub(crate) enum TransferError {
          is upgraded. If it is gone for good, repeat with --ignore-peers"
     )]
     PeersUnchecked(String),
+    /// The request has had no effect.
+    #[error(
+        "cannot tell whether these messages were cancelled before a handoff: {0}. Repair that and \
+         retry, or repeat with --again to hold them anyway"
+    )]
+    ReceiptsUnchecked(String),
     #[error("the export is incomplete, and has only the messages that could be read: {0}")]
     PartialExport(String),
     #[error(

@@ -125,9 +125,9 @@ impl HandoffFiles {
         self.write(OUTGOING, outgoing).await
     }
 
-    pub(super) async fn read_receipt(&self, source: u64) -> io::Result<HandoffReceipt> {
+    pub(super) async fn read_receipt(&self, source: u64) -> io::Result<Option<HandoffReceipt>> {
         let file = self.file(&receipt_name(source));
-        Ok(spawn_blocking(move || file.load()).await??.unwrap_or_default())
+        Ok(spawn_blocking(move || file.load()).await??)
     }
 
     pub(super) async fn write_receipt(
@@ -139,11 +139,13 @@ impl HandoffFiles {
     }
 
     /// The ids of the source stores that have a receipt here.
-    pub(super) fn sources(&self) -> Vec<u64> {
+    pub(super) async fn sources(&self) -> io::Result<Vec<u64>> {
         let source = |path: &PathBuf| {
             u64::from_str_radix(path.file_stem()?.to_str()?.strip_prefix("from-")?, 16).ok()
         };
-        state_file::list(&self.dir).unwrap_or_default().iter().filter_map(source).collect()
+        let dir = self.dir.clone();
+        let paths = spawn_blocking(move || state_file::list(&dir)).await??;
+        Ok(paths.iter().filter_map(source).collect())
     }
 
     async fn write<T>(&self, name: &str, contents: T) -> io::Result<()>

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::TransferError;
@@ -29,6 +29,7 @@ use crate::util::background::run_in_background;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
+const RECOVERY_INTERVAL_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// How far the clock of a handoff's source may be ahead.
 const CLOCK_MARGIN_MS: i64 = 300_000;
 pub(super) const MAX_LINES: usize = 200_000;
@@ -44,6 +45,8 @@ pub(crate) struct Importer {
     observe_mode: bool,
     /// Serializes imports, so that duplicate detection sees the earlier ones.
     permit: Semaphore,
+    /// The result of the latest attempt of [`Self::recover`].
+    recovery: watch::Sender<Option<Result<(), String>>>,
 }
 
 /// A message without an outcome yet, and the position of its line.
@@ -68,37 +71,60 @@ impl Importer {
             journal,
             observe_mode,
             permit: Semaphore::new(1),
+            recovery: watch::Sender::new(None),
         }
     }
 
-    /// Settles the receipts that a crash interrupted, while their records still exist.
+    /// Settles the receipts that a crash interrupted, while their records still exist, and records
+    /// the cancels that receipts of an earlier release lack. Retries until it succeeds.
     pub(crate) async fn recover(self: Arc<Self>) {
         self.timers.store.wait_recovered().await;
-        for source in self.files.sources() {
-            let settle = async || {
-                let _permit = self.permit.acquire().await;
-                let receipt = self.settled_receipt(source).await?;
-                if !receipt.has_cancels {
-                    self.timers.store.add_cancels(vec![self.missing_cancels()]).await?;
-                    let receipt = HandoffReceipt { has_cancels: true, ..receipt };
-                    self.files.write_receipt(source, receipt).await?;
+        loop {
+            match self.recover_receipts().await {
+                Ok(()) => return drop(self.recovery.send_replace(Some(Ok(())))),
+                Err(TransferError::Lookup(LookupError::NotReady | LookupError::Busy)) => {
+                    sleep(RECOVERY_INTERVAL).await;
                 }
-                Ok::<_, TransferError>(())
-            };
-            // Other errors are reported to the source when it retries.
-            while let Err(TransferError::Lookup(LookupError::NotReady | LookupError::Busy)) =
-                settle().await
-            {
-                sleep(RECOVERY_INTERVAL).await;
+                Err(err) => {
+                    if self.recovery.send_replace(Some(Err(err.to_string()))).is_none() {
+                        tracing::error!(%err, "imports are rejected until this succeeds");
+                    }
+                    sleep(RECOVERY_INTERVAL_AFTER_ERROR).await;
+                }
             }
         }
     }
 
+    /// One failure does not hold up the other receipts.
+    async fn recover_receipts(&self) -> Result<(), TransferError> {
+        let mut result = Ok(());
+        for source in self.files.sources().await? {
+            result = result.and(self.recover_receipt(source).await);
+        }
+        result
+    }
+
+    async fn recover_receipt(&self, source: u64) -> Result<(), TransferError> {
+        let _permit = self.permit.acquire().await;
+        self.settled_receipt(source).await.map(drop)
+    }
+
+    /// Fails unless the store knows which cancels it lacks. Only then does a missing cancel record
+    /// prove anything.
+    pub(crate) async fn await_recovery(&self) -> Result<(), TransferError> {
+        let mut attempts = self.recovery.subscribe();
+        let latest = timeout(STORE_TIMEOUT, attempts.wait_for(Option::is_some)).await;
+        let result = latest.ok().and_then(Result::ok).and_then(|it| it.clone());
+        result.ok_or(LookupError::NotReady)?.map_err(TransferError::ReceiptsUnchecked)
+    }
+
     /// One result for each line that is not blank. Completes even if the caller gives up.
+    /// `lacks_cancels`: the sender is a proxy of a release without cancel records.
     pub(crate) async fn import(
         self: Arc<Self>,
         body: Bytes,
         source: ImportSource,
+        lacks_cancels: bool,
         mut peers: PeerCheck,
     ) -> Result<Vec<ImportResult>, TransferError> {
         if self.observe_mode {
@@ -114,6 +140,9 @@ impl Importer {
         if memchr::memchr_iter(b'\n', &body).count() > MAX_LINES {
             return Err(TransferError::Conflict("one request may have at most 200000 lines"));
         }
+        if source == (ImportSource::File { again: false }) {
+            self.await_recovery().await?;
+        }
         let timers = Arc::clone(&self.timers);
         let (mut results, mut lines) =
             run_in_background(move || parse(&body, source, &timers)).await?;
@@ -127,6 +156,9 @@ impl Importer {
             let brokers = self.journaled_brokers(&lines, &destinations)?;
             if let Some(journal) = self.journal.as_ref().filter(|_| !lines.is_empty()) {
                 journal.await_recovery().await.map_err(TransferError::JournalUnavailable)?;
+            }
+            if lacks_cancels {
+                self.add_cancels(vec![self.missing_cancels()]).await?;
             }
             match source {
                 ImportSource::Handoff { store, sequence } => {
@@ -152,12 +184,7 @@ impl Importer {
         self.add_cancels(cancel_records::parse(body)?).await
     }
 
-    /// Call it for a handoff from a release without cancel records.
-    pub(crate) async fn record_missing_cancels(&self) -> Result<(), TransferError> {
-        self.add_cancels(vec![self.missing_cancels()]).await
-    }
-
-    /// Such a release may have cancelled any message that was accepted until now.
+    /// A release without cancel records may have cancelled any message accepted until now.
     fn missing_cancels(&self) -> CancelRecord {
         // Rounded up, so that the pages of an evacuation give the same record.
         let steps = self.timers.now_ms() / CLOCK_MARGIN_MS + 2;
@@ -244,9 +271,17 @@ impl Importer {
         Ok(())
     }
 
-    /// A source's receipt, with the messages that an interrupted attempt did write.
+    /// A source's receipt, with the messages that an interrupted attempt did write. If an earlier
+    /// release wrote it, records that the source's cancels are missing.
     async fn settled_receipt(&self, source: u64) -> Result<HandoffReceipt, TransferError> {
-        let mut receipt = self.files.read_receipt(source).await?;
+        let Some(mut receipt) = self.files.read_receipt(source).await? else {
+            return Ok(HandoffReceipt { has_cancels: true, ..HandoffReceipt::default() });
+        };
+        if !receipt.has_cancels {
+            self.timers.store.add_cancels(vec![self.missing_cancels()]).await?;
+            receipt.has_cancels = true;
+            self.files.write_receipt(source, receipt.clone()).await?;
+        }
         let unsettled = std::mem::take(&mut receipt.unsettled);
         if unsettled.is_empty() {
             return Ok(receipt);

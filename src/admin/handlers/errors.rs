@@ -46,6 +46,7 @@ impl From<TransferError> for Problem {
             TransferError::Lookup(err) => return err.into(),
             TransferError::Store(_)
             | TransferError::NotJournaled(_)
+            | TransferError::ReceiptsUnchecked(_)
             | TransferError::PeersUnchecked(_) => StatusCode::SERVICE_UNAVAILABLE,
             TransferError::PartialExport(_) | TransferError::PartialEvacuation(_) => {
                 StatusCode::INTERNAL_SERVER_ERROR

@@ -13,8 +13,8 @@ use super::Api;
 use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
 use crate::api::problem::Problem;
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportChecked,
-    ImportQuery, ResolveQuery,
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    ImportChecked, ImportQuery, ResolveQuery,
 };
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
@@ -79,15 +79,16 @@ pub(crate) async fn import(
         peers: call.peers.for_messages(),
         ignores_missing: again || query.ignore_peers == Some(true),
     };
-    let results = Arc::clone(&api.importer).import(body, source, peers).await?;
-    if text(header::STORE).is_some() && text(header::CANCELS).is_none() {
-        api.importer.record_missing_cancels().await?;
-    }
+    let lacks_cancels = text(header::STORE).is_some() && text(header::CANCELS).is_none();
+    let results = Arc::clone(&api.importer).import(body, source, lacks_cancels, peers).await?;
     Ok(results.iter().map(ToString::to_string).collect())
 }
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
-    let request = parse_body(&body, r#"{"again": false, "messages": []}"#)?;
+    let request: ImportCheck = parse_body(&body, r#"{"again": false, "messages": []}"#)?;
+    if !request.again {
+        api.importer.await_recovery().await?;
+    }
     Ok(Json(transfer::check_import(&api.timers, &request).await?))
 }
 

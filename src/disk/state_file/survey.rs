@@ -47,8 +47,8 @@ impl Consequence {
                  --adopt-store"
             }
             Self::BlocksHandoffs => {
-                "handoffs from that proxy fail until you restore it, or delete it and its .version \
-                 file"
+                "imports, and handoffs from that proxy, fail until you restore it, or delete it \
+                 and its .version file"
             }
             Self::PreventsStart => "the proxy does not start",
         }

@@ -1,8 +1,15 @@
 //! What an import knows about cancels at a message's former owner.
 
-use super::harness::{Proxy, START, TestClock, hold_all};
+use std::fs;
+
+use rocketmq_timer_proxy::clock::{Clock, SystemClock};
+
+use super::binary::settings;
+use super::harness::{Proxy, START, TestClock, create_data_dir, hold_all, namesrv_for};
 use super::timer_api::order;
+use crate::compat::http::Admin;
 use crate::support::peer::ScriptedPeer;
+use crate::support::process::ProxyProcess;
 
 const HOUR: u32 = 3_600_000;
 
@@ -75,7 +82,7 @@ async fn an_evacuation_does_not_drop_a_message_that_was_restored_from_a_backup()
     let confirm = format!("{cancel}&confirm={}", preview["confirm"].as_str().unwrap());
     let (_, result) = first.http_json("DELETE", &confirm, "").await;
     let saved = first.dir().path().join("data").join(result["saved"].as_str().unwrap());
-    let backup = std::fs::read_to_string(saved).unwrap();
+    let backup = fs::read_to_string(saved).unwrap();
     assert_eq!(import(&first, "", &backup).await, ["known"]);
     assert_eq!(import(&second, "", &backup).await, ["held"]);
     let (_, export) = second.get("/api/v1/export").await;
@@ -88,4 +95,36 @@ async fn an_evacuation_does_not_drop_a_message_that_was_restored_from_a_backup()
     second.delivered(1).await;
     first.stop().await;
     second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_waits_until_the_receipt_of_an_earlier_release_can_be_read() {
+    let broker = ScriptedPeer::broker().await;
+    let clock = TestClock::new();
+    clock.set(SystemClock::new().wall_ms());
+    let source = Proxy::for_broker(&broker.address(), clock).await;
+    hold_all(&mut source.client().await, vec![order(0, "close", HOUR)]).await;
+    let (_, file) = source.get("/api/v1/export").await;
+    source.stop().await;
+
+    // That release has evacuated the source to here, after the message was cancelled.
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    create_data_dir(&data, 2, 262_144);
+    let unreadable = data.join("handoffs/from-1.json.version");
+    fs::create_dir_all(&unreadable).unwrap();
+    let receipt = r#"{"format":1,"sequence":1,"outcomes":{},"unsettled":[],"position":0}"#;
+    fs::write(data.join("handoffs/from-1.json"), receipt).unwrap();
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let target = ProxyProcess::start(settings(&namesrv, dir.path()));
+    let admin = Admin::at(&target.admin);
+    admin.ok("GET /ready").await;
+    let import = format!("POST /api/v1/import {file}");
+    let response = admin.poll(&import, |it| !it.body.contains("undecided")).await;
+    assert!(response.status == 503 && response.body.contains("from-1.json"), "{response:?}");
+    let check = admin.call(r#"POST /api/v1/import/check {"again": false, "messages": []}"#).await;
+    assert_eq!(check.status, 503);
+
+    fs::remove_dir(unreadable).unwrap();
+    admin.wait_for(&import, "it may have been cancelled").await;
 }
