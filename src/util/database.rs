@@ -21,12 +21,18 @@ pub(crate) fn limit_log(options: &mut Options) {
     options.set_stats_persist_period_sec(0);
 }
 
+/// Like [`check_room`], but it writes nothing, and so misses a user's quota.
+pub(crate) fn check_free_space(disk: &Disk, existing_dir: &Path) -> io::Result<()> {
+    if disk.free(existing_dir)? < MIN_FREE_BYTES {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "less than 16 MiB are free"));
+    }
+    Ok(())
+}
+
 /// Fails unless a database in `dir`, which need not exist, can be opened or can start a file.
 pub(crate) fn check_room(disk: &Disk, dir: &Path) -> io::Result<()> {
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-    if disk.free(existing)? < MIN_FREE_BYTES {
-        return Err(io::Error::new(io::ErrorKind::StorageFull, "less than 16 MiB are free"));
-    }
+    check_free_space(disk, existing)?;
     // Only an allocation reveals a user's quota.
     let probe = temporary(&existing.join(dir.file_name().unwrap_or_default()));
     disk.unlink(&probe)?;

@@ -25,7 +25,7 @@ use crate::disk::failure::database_error;
 use crate::disk::{Disk, prefetch};
 use crate::store::encoding::u16_at;
 use crate::util::background::lower_database_priority;
-use crate::util::database::{check_room, limit_log};
+use crate::util::database::{check_free_space, check_room, limit_log};
 
 use crate::store::message::Lsn;
 
@@ -144,9 +144,11 @@ impl KeyDatabase {
         Ok(topics)
     }
 
-    /// Writes the batch and clears it. On a full disk, the memtables take what they can.
+    /// Writes the batch and clears it. On a full disk, the memtables take what they can. Beyond a
+    /// quota it fails as full, which moves the index to memory.
     pub(super) fn write(&self, batch: &mut IndexBatch) -> io::Result<()> {
-        if batch.len() >= MIN_INGEST_ENTRIES && self.has_room() {
+        let has_space = |disk: &Disk| check_free_space(disk, &self.dir).is_ok();
+        if batch.len() >= MIN_INGEST_ENTRIES && self.disk.as_ref().is_none_or(has_space) {
             return self.ingest(batch).map_err(database_error);
         }
         let mut write_batch = WriteBatch::default();
@@ -396,6 +398,23 @@ mod tests {
         table.cursor().locate(7, Lsn(0), usize::MAX, &mut locations).unwrap();
         assert_eq!(locations.len(), MIN_INGEST_ENTRIES + 20);
         table.close().unwrap();
+    }
+
+    #[test]
+    fn an_ingest_writes_no_probe_file() {
+        struct NoProbe;
+        impl crate::disk::Fault for NoProbe {
+            fn before(&self, op: crate::disk::DiskOp, path: &Path) -> io::Result<()> {
+                panic!("{op:?} of {}", path.display())
+            }
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Disk::new(Arc::new(NoProbe));
+        let table = KeyDatabase::open_with(dir.path(), &Arc::default(), Some(disk)).unwrap();
+        let mut batch = IndexBatch::default();
+        (0..MIN_INGEST_ENTRIES as u64).for_each(|lsn| batch.add(&entry(HOUR, lsn << 20), &[7]));
+        table.write(&mut batch).unwrap();
+        assert!(!table.db.live_files().unwrap().is_empty());
     }
 
     #[test]

@@ -84,7 +84,8 @@ impl KeyIndexer {
                 next = self.key_index.wait_to_rebuild(Duration::ZERO);
                 continue;
             };
-            source = match Failure::of(&err) {
+            let failure = Failure::of(&err);
+            source = match failure {
                 Failure::Full if fits_memory => Source::Memory,
                 Failure::Full | Failure::Shortage => source,
                 Failure::Sync | Failure::Permanent => {
@@ -92,7 +93,7 @@ impl KeyIndexer {
                     Source::Rebuild
                 }
             };
-            if source == Source::Memory && Failure::of(&err) == Failure::Full {
+            if source == Source::Memory && failure == Failure::Full {
                 next = self.key_index.wait_to_rebuild(Duration::ZERO);
                 if next.is_some() {
                     tracing::warn!(%err, "the disk is full; the key index moves to memory");
