@@ -5,16 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::broker_config::{BrokerConfig, DelayLevels};
 use crate::config::{format_levels, parse_delay_levels};
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::BrokerId;
+
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The contents of `broker-levels.json`.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -78,7 +82,7 @@ impl LevelsInEffect {
         });
     }
 
-    /// Saves every change after this call, for as long as the future is polled.
+    /// Saves every change after this call, for as long as the future is polled. Retries failures.
     pub(super) fn keep_saved(&self) -> impl Future<Output = ()> + use<> {
         let mut changes = self.tables.subscribe();
         let file = self.file.clone();
@@ -88,6 +92,8 @@ impl LevelsInEffect {
                 if let Err(err) = file.save(tables).await {
                     let file = file.path().display();
                     tracing::error!(%file, %err, "cannot save the delay levels that brokers use");
+                    sleep(SAVE_RETRY_INTERVAL).await;
+                    changes.mark_changed();
                 }
             }
         }
