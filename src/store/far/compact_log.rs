@@ -11,7 +11,6 @@ use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::completions::CompletionTracker;
 use crate::store::log::scan::contents_of;
 use crate::store::log::segment::SegmentSeq;
-use crate::store::log::segment_index::SegmentContents;
 use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Home, Lsn};
 
@@ -81,13 +80,16 @@ impl Far {
     fn stragglers(&self, range: CompactionRange) -> io::Result<Vec<UncopiedMessage>> {
         let format = &self.ctx.format;
         let (last, end_offset) = format.locate(range.end);
-        let mut numbers = self.ctx.segments.numbers();
-        numbers.retain(|seq| *seq <= last);
-        let oldest = numbers.first().copied().unwrap_or(last);
+        // The writer removes a segment as soon as its last message completes. These stay readable.
+        let numbers = self.ctx.segments.numbers().into_iter().filter(|seq| *seq <= last);
+        let segments: Vec<_> = numbers.filter_map(|seq| self.ctx.segments.get(seq)).collect();
+        let oldest = segments.first().map_or(last, |segment| segment.seq);
         let mut tracker = CompletionTracker::new(*format, oldest).before(range.upto);
         let mut found = Vec::new();
-        for seq in numbers.into_iter().rev() {
-            let contents = self.contents(seq, (seq == last).then_some(end_offset))?;
+        for segment in segments.into_iter().rev() {
+            let seq = segment.seq;
+            let end = (seq == last).then_some(end_offset);
+            let contents = contents_of(&self.ctx.log_dir, &segment, end, format)?;
             if format.lsn(seq, 0) >= range.upto {
                 tracker.collect(&contents);
                 continue;
@@ -106,12 +108,5 @@ impl Far {
         }
         found.sort_unstable_by_key(UncopiedMessage::lsn);
         Ok(found)
-    }
-
-    /// Reads the contents of a segment. `end` limits the scan of the active segment.
-    fn contents(&self, seq: SegmentSeq, end: Option<u64>) -> io::Result<SegmentContents> {
-        let removed = || io::Error::other("segment was removed during compaction");
-        let segment = self.ctx.segments.get(seq).ok_or_else(removed)?;
-        contents_of(&self.ctx.log_dir, &segment, end, &self.ctx.format)
     }
 }

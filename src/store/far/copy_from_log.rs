@@ -74,12 +74,14 @@ impl Far {
         let mut block = BlockBuilder::with_capacity(usize::try_from(bytes).unwrap_or_default());
         log.read(messages, &mut |message, record| {
             let Some(lane) = self.ctx.lanes.get(message.due.lane) else { return };
+            let seq = log.format.locate(message.lsn()).0;
             match record {
                 Some(record) => {
                     block.add(message.due.due_ms, &lane, record);
-                    let seq = log.format.locate(message.lsn()).0;
                     *stats.by_segment.entry(seq).or_default() += 1;
                 }
+                // The segment is gone, because its last message has completed meanwhile.
+                None if self.ctx.segments.get(seq).is_none() => {}
                 None => stats.unreadable.push(message.lsn()),
             }
         });
