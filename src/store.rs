@@ -26,6 +26,7 @@ mod exports;
 mod far;
 mod free_space;
 mod handle;
+mod hidden_cancels;
 mod hold_outcome;
 mod journaled;
 mod level;

@@ -70,7 +70,7 @@ struct Engine {
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
     at_start: Arc<StateAtStart>,
-    progress: Option<Arc<ProgressFiles>>,
+    progress: Arc<ProgressFiles>,
     /// Held until the last write is done.
     _lock: DirLock,
 }
@@ -83,18 +83,17 @@ impl Store {
         clock: Arc<dyn Clock>,
         metrics: &Metrics,
     ) -> Result<Opening, OpenError> {
-        open(options, clock, metrics, None, false)
+        open(options, clock, metrics, None)
     }
 
-    /// Like [`Store::open`], and reports all changes to `replicator`. It also keeps the files that
-    /// reveal an older copy of the timerlog or of `far/`.
+    /// Like [`Store::open`], and reports all changes to `replicator`.
     pub(crate) fn open_with(
         options: Options,
         clock: Arc<dyn Clock>,
         metrics: &Metrics,
         replicator: Option<Arc<dyn Replicator>>,
     ) -> Result<Opening, OpenError> {
-        open(options, clock, metrics, replicator, true)
+        open(options, clock, metrics, replicator)
     }
 }
 
@@ -112,7 +111,6 @@ fn open(
     clock: Arc<dyn Clock>,
     metrics: &Metrics,
     replicator: Option<Arc<dyn Replicator>>,
-    saves_progress: bool,
 ) -> Result<Opening, OpenError> {
     let (dir, disk) = (options.dir.clone(), Disk::new(Arc::clone(&options.fault)));
     let (lock, format) = lock_and_prepare(&options, &disk)?;
@@ -153,7 +151,7 @@ fn open(
             at_start: Arc::default(),
         };
         let engine = Engine {
-            progress: saves_progress.then(|| Arc::new(ProgressFiles::new(&dir, format, &disk))),
+            progress: Arc::new(ProgressFiles::new(&dir, format, &disk)),
             far,
             options,
             format,
@@ -245,19 +243,18 @@ impl Engine {
     }
 
     fn record_shutdown(&self) {
-        if let Some(progress) = self.progress.as_ref().filter(|_| self.queue.poisoned().is_none()) {
+        if self.queue.poisoned().is_none() {
             let log = self.segments.snapshot();
             // Recovery may go back from a blank segment to the one before.
             let end = if log.end > HEADER_LEN { self.format.lsn(log.seq, log.end) } else { Lsn(0) };
-            progress.record_shutdown(end, &self.far.cancels.all());
+            self.progress.record_shutdown(end, &self.far.cancels.all());
         }
     }
 
     /// Also returns the messages whose completions were lost.
     fn recover(&self) -> Result<(RecoveredStore, Vec<Due>), OpenError> {
-        let saved = self.progress.as_ref().map(|files| files.load()).transpose();
-        let saved = saved.map_err(OpenError::io("cannot read", &self.options.dir))?;
-        let saved = saved.unwrap_or_default();
+        let saved =
+            self.progress.load().map_err(OpenError::io("cannot read", &self.options.dir))?;
         let far_dir = far::dir_of(&self.options.dir);
         let recoverer = Recoverer {
             log_dir: &lock_and_format::dir_of(&self.options.dir),
@@ -267,7 +264,7 @@ impl Engine {
             clock: &*self.clock,
             lanes: &self.lanes,
             was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
-            shutdown_end: saved.log_end,
+            saved: &saved,
         };
         let mut initial = recoverer.recover()?;
         let far = &initial.far;
@@ -376,12 +373,10 @@ impl Engine {
 
     fn far_context(&self, boundaries: Boundaries) -> far::FarContext {
         let keys = Arc::clone(&self.keys);
-        let progress = self.progress.clone();
+        let progress = Arc::clone(&self.progress);
         let on_checkpoint = move |checkpoint: &far::Checkpoint| {
             keys.publish(checkpoint);
-            if let Some(progress) = &progress {
-                progress.record_checkpoint(checkpoint);
-            }
+            progress.record_checkpoint(checkpoint);
         };
         far::FarContext {
             dir: far::dir_of(&self.options.dir),

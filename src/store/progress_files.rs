@@ -5,7 +5,7 @@
 //!   only the log had then.
 //! - `far.json`: a checkpoint generation, saved before segments are deleted on account of it.
 //!
-//! Without them, less is detected, but nothing is lost.
+//! Without them, less is detected and repaired, but nothing is lost.
 
 use std::io;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::Mutex;
 
-/// The newest ones are kept. They take 64 MiB.
+/// The newest ones are kept, and the file says so. They take 64 MiB.
 const MAX_CANCELS: usize = 1 << 20;
 
 pub(super) const OUTDATED_FAR: &str = "the checkpoints are older than far.json says, and the \
@@ -36,6 +36,9 @@ struct ShutdownFile {
     log_end: u64,
     /// In Base64.
     cancels: String,
+    /// It has all cancel records from this position on.
+    #[serde(default)]
+    cancels_from: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -50,6 +53,8 @@ struct FarFile {
 pub(super) struct SavedProgress {
     pub(super) log_end: Lsn,
     pub(super) cancels: Vec<CancelRecord>,
+    /// No record between this position and `log_end` is missing from `cancels`.
+    pub(super) cancels_from: Lsn,
     generation: u64,
 }
 
@@ -80,6 +85,8 @@ struct ProgressState {
     /// Of the previous checkpoint.
     previous: Option<Progress>,
     saved: Option<Progress>,
+    /// Of the latest checkpoint.
+    position: Lsn,
 }
 
 impl ProgressFiles {
@@ -99,14 +106,19 @@ impl ProgressFiles {
         let far = self.far.load()?.filter(|it| it.store == store).unwrap_or_default();
         let cancels = STANDARD.decode(shutdown.cancels).unwrap_or_default();
         let cancels = cancels.chunks_exact(CANCEL_RECORD_LEN).filter_map(CancelRecord::decode);
-        let log_end = Lsn(shutdown.log_end);
-        Ok(SavedProgress { log_end, cancels: cancels.collect(), generation: far.checkpoint })
+        Ok(SavedProgress {
+            log_end: Lsn(shutdown.log_end),
+            cancels: cancels.collect(),
+            cancels_from: Lsn(shutdown.cancels_from),
+            generation: far.checkpoint,
+        })
     }
 
     /// A segment is deleted once two checkpoints have passed it, so the second one is recorded.
     pub(super) fn record_checkpoint(&self, checkpoint: &Checkpoint) {
         let latest = (self.format.locate(checkpoint.position).0, checkpoint.compacted_before);
         let mut progress = self.progress.lock();
+        progress.position = checkpoint.position;
         let previous = progress.previous.replace(latest);
         let file = FarFile { store: self.format.store_id, checkpoint: checkpoint.generation };
         if previous != progress.saved && save(&self.far, &file) {
@@ -120,8 +132,13 @@ impl ProgressFiles {
         for record in &cancels[cancels.len().saturating_sub(MAX_CANCELS)..] {
             record.encode(&mut bytes);
         }
-        let store = self.format.store_id;
-        let file = ShutdownFile { store, log_end: log_end.0, cancels: STANDARD.encode(bytes) };
+        let is_complete = cancels.len() <= MAX_CANCELS;
+        let file = ShutdownFile {
+            store: self.format.store_id,
+            log_end: log_end.0,
+            cancels: STANDARD.encode(bytes),
+            cancels_from: if is_complete { self.progress.lock().position.0 } else { log_end.0 },
+        };
         save(&self.shutdown, &file);
     }
 }

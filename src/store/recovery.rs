@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::corruption::ACTION_SKIPPED;
 use super::error::OpenError;
 use super::far::{self, Checkpoint};
+use super::hidden_cancels::HiddenCancels;
 use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::lock_and_format::Format;
@@ -27,6 +28,7 @@ use super::log::timerlog::{RecoveredLog, SegmentUsage};
 use super::loss::Loss;
 use super::message::{Due, Home, Lsn, Place};
 use super::near::lane_ids::LaneIds;
+use super::progress_files::SavedProgress;
 use crate::clock::Clock;
 use crate::disk::Disk;
 
@@ -64,8 +66,7 @@ pub(super) struct Recoverer<'a> {
     pub(super) lanes: &'a LaneIds,
     /// Whether an earlier startup completed in this directory.
     pub(super) was_used: bool,
-    /// Where the log ended at the last graceful shutdown.
-    pub(super) shutdown_end: Lsn,
+    pub(super) saved: &'a SavedProgress,
 }
 
 /// The state accumulated from the segments read so far.
@@ -76,6 +77,8 @@ struct RecoveryProgress {
     dues: Vec<Due>,
     far: far::RecoveredFar,
     report: Recovery,
+    /// The last segment with records, if it has no index. It has been checked for hidden cancels.
+    last_scanned: Option<SegmentSeq>,
 }
 
 impl Recoverer<'_> {
@@ -89,13 +92,23 @@ impl Recoverer<'_> {
         }
         self.check_stray_files(&seqs, &mut progress)?;
         self.read_checkpoint(&seqs, &mut progress)?;
-        let mut open = self.open_segment(&mut seqs, &mut progress)?;
+        let hidden = HiddenCancels {
+            log_dir: self.log_dir,
+            far_dir: self.far_dir,
+            format: self.format,
+            segments: &seqs.clone(),
+            checkpoint: &progress.far.checkpoint.clone(),
+            saved: self.saved,
+        };
+        let mut open = self.open_segment(&mut seqs, &hidden, &mut progress)?;
+        hidden.check_missing(progress.last_scanned.or(seqs.last().copied()))?;
         let used = !seqs.is_empty() || !open.1.is_empty();
         if let Some(last) = segment::missing_before(used, open.0.seq, &self.format) {
             self.report_missing(&log_path(self.log_dir, last), &mut progress);
         }
-        let known_end = progress.far.checkpoint.position.max(self.shutdown_end);
+        let known_end = hidden.known_end();
         if self.format.lsn(open.0.seq, open.1.end) < known_end {
+            hidden.check_end(self.format.lsn(open.0.seq, open.1.end))?;
             open = self.skip_past(known_end, &open.0, &mut seqs, &mut progress)?;
         }
         let (open, contents) = open;
@@ -105,7 +118,8 @@ impl Recoverer<'_> {
         let mut tracker = CompletionTracker::new(self.format, oldest);
         self.add_pending(&open, &contents, &mut tracker, &mut progress)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
-            let (segment, contents) = self.open_sealed(*seq, &mut progress)?;
+            let hidden = Some(&hidden).filter(|_| Some(*seq) != progress.last_scanned);
+            let (segment, contents) = self.open_sealed(*seq, hidden, &mut progress)?;
             self.add_pending(&segment, &contents, &mut tracker, &mut progress)?;
             segment.rescheduled.store(contents.rescheduled, Ordering::Release);
             progress.segments.insert(Arc::new(segment));
@@ -190,6 +204,7 @@ impl Recoverer<'_> {
     fn open_segment(
         &self,
         seqs: &mut Vec<SegmentSeq>,
+        hidden: &HiddenCancels<'_>,
         progress: &mut RecoveryProgress,
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         let mut blank = None;
@@ -206,6 +221,8 @@ impl Recoverer<'_> {
                 blank = seqs.pop();
                 continue;
             }
+            hidden.check_scan(last, &scanned, true)?;
+            progress.last_scanned = Some(last);
             if scanned.header_error.is_some() {
                 break;
             }
@@ -253,6 +270,7 @@ impl Recoverer<'_> {
     fn open_sealed(
         &self,
         seq: SegmentSeq,
+        hidden: Option<&HiddenCancels<'_>>,
         progress: &mut RecoveryProgress,
     ) -> Result<(Segment, SegmentContents), OpenError> {
         let segment = self.open(seq)?;
@@ -265,6 +283,9 @@ impl Recoverer<'_> {
         }
         tracing::warn!(segment = %segment.path.display(), "rebuilding a missing or corrupt index");
         let mut scanned = self.scan(&segment)?;
+        if let Some(hidden) = hidden {
+            hidden.check_scan(seq, &scanned, false)?;
+        }
         scanned.treat_as_sealed();
         self.report_corruptions(&segment, &scanned, progress);
         scanned.contents.prune(seq, &self.format);

@@ -11,6 +11,7 @@ mod far;
 mod far_corruption;
 mod far_crash;
 mod fault_sweep;
+mod hidden_cancels;
 mod history;
 mod inspect;
 mod keys;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
+use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::lock_and_format::{self, Format};
 use crate::store::log::record::RecordCodec;
@@ -60,10 +61,11 @@ pub fn survey(
         far_dir: far::dir_of(dir),
         format,
         depth,
-        seen_open: false,
+        last_used: None,
         end: Lsn(0),
         checkpoint: Checkpoint::default(),
         completions: HashSet::new(),
+        unindexed: Vec::new(),
         report: InspectReport::default(),
     };
     inspector.read_checkpoint()?;
@@ -74,8 +76,9 @@ pub fn survey(
     }
     inspector.report_gaps(&seqs)?;
     let saved_progress = other_files::inspect_state_files(dir, format, &mut inspector.report);
-    inspector
-        .check_consistency(&seqs, &saved_progress.map_err(OpenError::io("cannot list", dir))?)?;
+    let saved_progress = saved_progress.map_err(OpenError::io("cannot list", dir))?;
+    inspector.check_consistency(&seqs, &saved_progress)?;
+    inspector.check_hidden_cancels(&seqs, &saved_progress)?;
     inspector.report.segments.reverse();
     inspector.inspect_slots(&mut |done| progress(seqs.len() + done, files))?;
     if depth == Depth::Records {
@@ -96,9 +99,11 @@ struct Inspector {
     checkpoint: Checkpoint,
     /// LSNs of completed messages, to be excluded when counting the slot files.
     completions: HashSet<Lsn>,
-    /// Whether the newest nonempty segment has been visited. All older ones are sealed.
-    seen_open: bool,
+    /// The newest nonempty segment, once it has been visited. All older ones are sealed.
+    last_used: Option<SegmentSeq>,
     end: Lsn,
+    /// The scans of segments without an index, without their messages, and whether each is the last.
+    unindexed: Vec<(SegmentSeq, SegmentScan, bool)>,
     report: InspectReport,
 }
 
@@ -124,11 +129,15 @@ impl Inspector {
             index => {
                 let mut scanned = self.read(&segment);
                 scanned.header_error = checked.err();
-                if index.is_none() && scanned.is_blank() && !self.seen_open {
+                if index.is_none() && scanned.is_blank() && self.last_used.is_none() {
                     self.end = self.format.lsn(seq, segment::HEADER_LEN);
                     return;
                 }
-                let is_open = index.is_none() && scanned.header_error.is_none() && !self.seen_open;
+                if index.is_none() {
+                    self.unindexed.push((seq, scanned.damage(), self.last_used.is_none()));
+                }
+                let is_open =
+                    index.is_none() && scanned.header_error.is_none() && self.last_used.is_none();
                 self.set_log_end(seq, is_open.then_some(scanned.contents.end));
                 if is_open {
                     self.report_torn_tail(&path, &scanned);
@@ -170,7 +179,8 @@ impl Inspector {
     /// Sets the end of the log on the first call: `open_end` in the newest nonempty segment, or the
     /// start of the next segment if that one is sealed.
     fn set_log_end(&mut self, seq: SegmentSeq, open_end: Option<u64>) {
-        if !std::mem::replace(&mut self.seen_open, true) {
+        if self.last_used.is_none() {
+            self.last_used = Some(seq);
             self.end = match open_end {
                 Some(end) => self.format.lsn(seq, end),
                 None => self.format.lsn(seq.next(), segment::HEADER_LEN),
@@ -199,7 +209,10 @@ impl Inspector {
     fn read(&mut self, segment: &Segment) -> SegmentScan {
         let len = usize::try_from(self.format.segment_bytes).unwrap_or(usize::MAX);
         let mut read = |buffer: &mut [u8], at| segment.read_at(buffer, at);
-        let (bytes, unreadable) = read_blocks(len, &mut read);
+        let (mut bytes, unreadable) = read_blocks(len, &mut read);
+        if let Ok(metadata) = segment.file.metadata() {
+            bytes.truncate(usize::try_from(metadata.len()).unwrap_or(usize::MAX));
+        }
         for (offset, why) in unreadable {
             self.report_corrupt(segment.path.clone(), offset, READ_BLOCK_BYTES as u64, &why);
         }
@@ -305,6 +318,34 @@ impl Inspector {
         Ok(())
     }
 
+    fn check_hidden_cancels(
+        &mut self,
+        seqs: &[SegmentSeq],
+        saved: &SavedProgress,
+    ) -> Result<(), OpenError> {
+        let hidden = HiddenCancels {
+            log_dir: &self.log_dir,
+            far_dir: &self.far_dir,
+            format: self.format,
+            segments: seqs,
+            checkpoint: &self.checkpoint,
+            saved,
+        };
+        let check = || {
+            hidden.check_missing(self.last_used)?;
+            for (seq, scanned, is_last) in &self.unindexed {
+                hidden.check_scan(*seq, scanned, *is_last)?;
+            }
+            hidden.check_end(self.end)
+        };
+        if let Err(err) = check() {
+            let (file, why) = as_refusal(err)?;
+            self.report_corrupt(file, 0, 0, &why);
+            self.report.refused = true;
+        }
+        Ok(())
+    }
+
     fn inspect_slots(&mut self, progress: &mut dyn FnMut(usize)) -> Result<(), OpenError> {
         let Self { far_dir, format, depth, checkpoint, completions, report, .. } = self;
         let records = *depth == Depth::Records;
@@ -373,7 +414,7 @@ impl Inspector {
             }
         }
         let first = seqs.first().copied().unwrap_or(self.format.first);
-        let last = segment::missing_before(self.seen_open, first, &self.format);
+        let last = segment::missing_before(self.last_used.is_some(), first, &self.format);
         missing.extend(last.map(|seq| log_path(&self.log_dir, seq)));
         missing.sort_unstable();
         missing.dedup();

@@ -264,6 +264,25 @@ pub(crate) fn complete_len(completions: usize, cancels: usize) -> usize {
     HEADER_LEN + 8 + 16 * completions + CANCEL_RECORD_LEN * cancels
 }
 
+/// Whether corrupt `bytes` at `lsn` were one HOLD record, or are too few for a completion. Two
+/// independent fields must show it, so that one corrupt field cannot disguise a RESCHEDULE.
+pub(crate) fn is_harmless_when_corrupt(bytes: &[u8], lsn: Lsn) -> bool {
+    if bytes.len() < complete_len(1, 0) {
+        return true;
+    }
+    let as_hold = Record { kind: RecordKind::Hold, lsn, bytes };
+    let fields_len = as_hold.sections().map(|all| all.iter().map(|it| it.len()).sum::<usize>());
+    let fields_fill =
+        fields_len.map(|len| (HOLD_FIXED_LEN + len).next_multiple_of(ALIGN)) == Some(bytes.len());
+    let has_length = u32_at(bytes, 0).map(|len| len as usize) == Some(bytes.len());
+    let has_kind = bytes.get(17) == Some(&(RecordKind::Hold as u8));
+    let has_own_id = u64_at(bytes, HEADER_LEN) == Some(lsn.0);
+    match fields_fill {
+        true => has_kind || has_own_id,
+        false => has_length && has_kind && has_own_id,
+    }
+}
+
 /// Size of the trailer that a RESCHEDULE record adds to the HOLD layout.
 pub(crate) const RESCHEDULE_TRAILER_LEN: u64 = 16;
 

@@ -6,12 +6,15 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
 
 use super::lock_and_format::Format;
-use super::record::{ALIGN, InvalidRecord, RecordCodec, RecordKind, ReplacedRecord};
+use super::record::{
+    ALIGN, InvalidRecord, RecordCodec, RecordKind, ReplacedRecord, is_harmless_when_corrupt,
+};
 use super::segment::{END_MARKER_LEN, HEADER_LEN, Segment, SegmentSeq};
 use super::segment_index::SegmentContents;
 use crate::store::corruption::Corruption;
@@ -26,6 +29,12 @@ pub(crate) struct SegmentScan {
     pub(crate) contents: SegmentContents,
     /// Corrupt ranges that were skipped.
     pub(crate) corruptions: Vec<Corruption>,
+    /// Those of them that may have had completions or reschedules.
+    pub(crate) unidentified: Vec<Range<u64>>,
+    /// The highest position that a batch reports as synced.
+    pub(crate) synced_end: Lsn,
+    /// Whether the file is short, and ends before the records do.
+    pub(crate) is_cut_off: bool,
     /// Length of the torn tail, up to its last nonzero byte.
     pub(crate) torn: u64,
     /// Why the segment's header or length is invalid. Set by the caller.
@@ -46,13 +55,13 @@ pub(crate) fn scan(
         match codec.check(&bytes[offset..], lsn) {
             Ok(record) => {
                 if let Err(invalid) = add_record(&mut found, record, bytes, offset) {
-                    found.add_corruption(offset, record.len(), invalid);
+                    found.add_corruption(offset, record.bytes(), lsn, invalid);
                 }
                 offset += record.len();
             }
             Err(invalid) => match next_valid(bytes, offset, seq, format, codec) {
                 Some(next) => {
-                    found.add_corruption(offset, next - offset, invalid);
+                    found.add_corruption(offset, &bytes[offset..next], lsn, invalid);
                     offset = next;
                 }
                 None => break,
@@ -62,6 +71,8 @@ pub(crate) fn scan(
     let end = offset.min(bytes.len());
     found.contents.end = end as u64;
     found.torn = torn_len(&bytes[end..], format.lsn(seq, end as u64));
+    let is_short = (bytes.len() as u64) < format.segment_bytes;
+    found.is_cut_off = is_short && (found.torn > 0 || bytes.len() < end + END_MARKER_LEN);
     found
 }
 
@@ -96,9 +107,26 @@ pub(crate) fn contents_of(
 }
 
 impl SegmentScan {
-    fn add_corruption(&mut self, offset: usize, len: usize, invalid: InvalidRecord) {
-        let why = invalid.reason();
-        self.corruptions.push(Corruption { offset: offset as u64, len: len as u64, reason: why });
+    fn add_corruption(&mut self, offset: usize, bytes: &[u8], lsn: Lsn, invalid: InvalidRecord) {
+        let offset = offset as u64;
+        let len = bytes.len() as u64;
+        self.corruptions.push(Corruption { offset, len, reason: invalid.reason() });
+        if !is_harmless_when_corrupt(bytes, lsn) {
+            self.unidentified.push(offset..offset + len);
+        }
+    }
+
+    /// A copy without the messages.
+    pub(crate) fn damage(&self) -> Self {
+        let mut contents = SegmentContents::empty();
+        contents.end = self.contents.end;
+        Self {
+            lane_ids: HashMap::new(),
+            contents,
+            corruptions: self.corruptions.clone(),
+            unidentified: self.unidentified.clone(),
+            ..*self
+        }
     }
 
     /// Describes the skipped data, if there is any.
@@ -144,9 +172,7 @@ fn add_record(
     offset: usize,
 ) -> Result<(), InvalidRecord> {
     match record.kind {
-        RecordKind::Batch => {
-            record.synced_end()?;
-        }
+        RecordKind::Batch => found.synced_end = found.synced_end.max(record.synced_end()?),
         RecordKind::Hold | RecordKind::Reschedule => {
             let held = record.decode_message(bytes)?;
             let next = LaneId(u32_of(found.lane_ids.len()));
@@ -194,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::store::level::Level;
-    use crate::store::message::Hold;
+    use crate::store::message::{Hold, TimerId};
 
     const FORMAT: Format = Format::for_test(5, 8192);
     const SEQ: SegmentSeq = SegmentSeq(1);
@@ -270,6 +296,26 @@ mod tests {
             let corruption = scan.corruptions[0];
             assert_eq!((corruption.offset, corruption.len), (offsets[2] as u64, 176), "at {at}");
             assert_eq!((scan.corruptions.len(), scan.torn), (1, 0));
+            assert_eq!(scan.unidentified, [], "flipped at {at}");
+        }
+    }
+
+    #[test]
+    fn no_corrupt_bit_disguises_a_completion_or_a_reschedule() {
+        let codec = RecordCodec::new(FORMAT.store_id);
+        let lsn = FORMAT.lsn(SEQ, 1_024);
+        let hold = crate::store::tests::hold(1, b"x");
+        // Its id differs from its position in one bit.
+        let replaced = ReplacedRecord { id: TimerId(lsn.0 ^ 8), key: (5, Lsn(lsn.0 ^ 8)) };
+        let mut records = [Vec::new(), Vec::new()];
+        codec.encode_hold(&hold, Some(replaced), Level::Near, lsn, &mut records[0]);
+        codec.encode_complete(&[(Lsn(64), 5)], &[], lsn, &mut records[1]);
+        for record in records {
+            for bit in 0..8 * record.len() {
+                let mut corrupt = record.clone();
+                corrupt[bit / 8] ^= 1 << (bit % 8);
+                assert!(!is_harmless_when_corrupt(&corrupt, lsn), "bit {bit}");
+            }
         }
     }
 

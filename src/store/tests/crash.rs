@@ -268,6 +268,7 @@ fn reports_a_missing_or_truncated_segment() {
     ];
     for (i, (name, corrupt)) in cases.into_iter().enumerate() {
         let copy = snapshot(dir.path());
+        std::fs::copy(dir.path().join("shutdown.json"), copy.path().join("shutdown.json")).unwrap();
         corrupt(&lock_and_format::dir_of(copy.path()).join(name));
         let mut fixture = StoreFixture::open(options(copy.path()));
         // Truncating the active segment also leaves a partial record.

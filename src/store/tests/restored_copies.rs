@@ -185,7 +185,8 @@ fn reports_missing_timerlog_and_far_directories() {
         fs::remove_dir_all(dir.path().join(emptied)).unwrap();
     }
     let fixture = StoreFixture::open(options(dir.path()));
-    assert_eq!((fixture.recovery.pending, fixture.recovery.damaged), (0, 1));
+    // The segment is missing, and the log ends before the last shutdown.
+    assert_eq!((fixture.recovery.pending, fixture.recovery.damaged), (0, 2));
     fixture.close();
 }
 

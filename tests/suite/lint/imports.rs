@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 43] = [
+const STORE: [&str; 44] = [
     "error",
     "message",
     "marks",
@@ -33,6 +33,7 @@ const STORE: [&str; 43] = [
     "replication",
     "writer",
     "progress_files",
+    "hidden_cancels",
     "recovery",
     "lost_completions",
     "check",

@@ -1,0 +1,189 @@
+//! Decides whether damage to the timerlog may hide a cancel or a reschedule that no other file has.
+//! Any earlier message may then be cancelled, so the store opens only with an operator's consent.
+//!
+//! Recovery asks before it changes a damaged file, so that a second start finds the same damage.
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::error::OpenError;
+use super::far::Checkpoint;
+use super::log::lock_and_format::Format;
+use super::log::scan::SegmentScan;
+use super::log::segment::{self, HEADER_LEN, SegmentSeq, log_path};
+use super::log::segment_index::SegmentContents;
+use super::message::Lsn;
+use super::progress_files::SavedProgress;
+use crate::disk::access;
+
+/// Followed by a log position in hexadecimal. The file accepts all damage before that position.
+const CONSENT_PREFIX: &str = "accept-damage-";
+
+pub(super) struct HiddenCancels<'a> {
+    pub(super) log_dir: &'a Path,
+    pub(super) far_dir: &'a Path,
+    pub(super) format: Format,
+    /// The segments that exist, sorted.
+    pub(super) segments: &'a [SegmentSeq],
+    pub(super) checkpoint: &'a Checkpoint,
+    pub(super) saved: &'a SavedProgress,
+}
+
+impl HiddenCancels<'_> {
+    /// Checks the segments that are missing. `last_used` is the last one that has a record.
+    pub(super) fn check_missing(&self, last_used: Option<SegmentSeq>) -> Result<(), OpenError> {
+        let seqs = self.segments;
+        let stray = segment::stray_files(self.log_dir, seqs);
+        let orphans = stray.map_err(OpenError::io("cannot list", self.log_dir))?.orphans;
+        let orphans = orphans.iter().filter_map(|index| index.file_stem()?.to_str()?.parse().ok());
+        let mut gaps: Vec<_> = orphans.map(|seq| SegmentSeq(seq)..SegmentSeq(seq).next()).collect();
+        gaps.extend(seqs.iter().zip(seqs.iter().skip(1)).map(|(seq, next)| seq.next()..*next));
+        let first = seqs.first().copied().unwrap_or(self.format.first);
+        let before_blank = segment::missing_before(last_used.is_some(), first, &self.format);
+        gaps.extend(before_blank.map(|seq| seq..seq.next()));
+        gaps.retain(|gap| !gap.is_empty() && !self.is_known_harmless(gap));
+        // The newest first, because consent to it includes the others.
+        gaps.sort_unstable_by_key(|gap| Reverse(gap.end));
+        for gap in gaps {
+            let path = log_path(self.log_dir, gap.start);
+            let start = self.format.lsn(gap.start, 0);
+            if last_used < Some(gap.start) {
+                self.check_lost_end(&path, start)?;
+            } else {
+                self.check(&path, start..self.format.lsn(gap.end, 0))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether it is one segment, whose index shows that it has neither cancels nor reschedules.
+    fn is_known_harmless(&self, gap: &Range<SegmentSeq>) -> bool {
+        let is_harmless = |index: SegmentContents| {
+            let is_recorded =
+                self.format.lsn(gap.start, 0) >= self.checkpoint.cancels.recorded_from;
+            !index.rescheduled
+                && !index.has_cancels
+                && (is_recorded || index.completions.is_empty())
+        };
+        gap.start.next() == gap.end
+            && SegmentContents::read(self.log_dir, gap.start, &self.format).is_some_and(is_harmless)
+    }
+
+    /// Checks a segment that has no index. `is_last`: no later one has a record.
+    pub(super) fn check_scan(
+        &self,
+        seq: SegmentSeq,
+        scanned: &SegmentScan,
+        is_last: bool,
+    ) -> Result<(), OpenError> {
+        let path = log_path(self.log_dir, seq);
+        let lsn = |offset| self.format.lsn(seq, offset);
+        let end = lsn(scanned.contents.end);
+        if scanned.is_cut_off && is_last {
+            self.check_lost_end(&path, end)?;
+        } else if !is_last && (scanned.is_cut_off || scanned.torn > 0) {
+            self.check(&path, end..self.format.lsn(seq.next(), 0))?;
+        }
+        // A power failure can leave holes in a write that was not synced, and so not confirmed.
+        let synced = scanned.synced_end.max(self.known_end());
+        for offsets in scanned.unidentified.iter().rev() {
+            if !is_last || lsn(offsets.start) < synced {
+                self.check(&path, lsn(offsets.start)..lsn(offsets.end))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a log whose last record ends at `end`.
+    pub(super) fn check_end(&self, end: Lsn) -> Result<(), OpenError> {
+        if end < self.known_end() { self.check_lost_end(self.log_dir, end) } else { Ok(()) }
+    }
+
+    /// How far the log has certainly been written and synced.
+    pub(super) fn known_end(&self) -> Lsn {
+        self.checkpoint.position.max(self.saved.log_end)
+    }
+
+    /// Only a graceful shutdown tells where the log ended.
+    fn check_lost_end(&self, path: &Path, end: Lsn) -> Result<(), OpenError> {
+        let known_end = self.known_end().max(end);
+        let next_segment = self.format.lsn(self.format.locate(known_end).0.next(), 0);
+        let was_graceful = self.saved.log_end == known_end;
+        self.check(path, end..if was_graceful { known_end } else { next_segment })
+    }
+
+    fn check(&self, path: &Path, range: Range<Lsn>) -> Result<(), OpenError> {
+        let first_record = self.segments.first().map(|seq| self.format.lsn(*seq, HEADER_LEN));
+        let has_earlier_messages = first_record.is_some_and(|lsn| lsn < range.start)
+            || !self.checkpoint.files.is_empty()
+            || !self.checkpoint.set_aside.is_empty();
+        if range.is_empty() || !has_earlier_messages {
+            return Ok(());
+        }
+        if self.is_recorded_elsewhere(&range)? || self.has_consent(range.end)? {
+            return Ok(());
+        }
+        let consent = consent_path(self.log_dir, range.end);
+        let cause = format!(
+            "its damaged part may have cancelled or rescheduled messages, and no other file says \
+             which. Restore the directory from a current copy or, with a journal, start on an \
+             empty one. To start anyway, create the file {}: those messages then arrive at their \
+             former times",
+            consent.display()
+        );
+        Err(OpenError::io(CANNOT_TRUST, path)(io::Error::other(cause)))
+    }
+
+    /// Whether the cancel files and `shutdown.json` have every cancel record in the range.
+    fn is_recorded_elsewhere(&self, range: &Range<Lsn>) -> Result<bool, OpenError> {
+        let Checkpoint { position, cancels, .. } = self.checkpoint;
+        let has_rest = self.saved.cancels_from <= *position;
+        let recorded_until = if has_rest { self.known_end() } else { *position };
+        if range.start < cancels.recorded_from || range.end > recorded_until {
+            return Ok(false);
+        }
+        Ok(range.start >= *position || self.has_intact_cancel_files()?)
+    }
+
+    fn has_intact_cancel_files(&self) -> Result<bool, OpenError> {
+        for file in &self.checkpoint.cancels.files {
+            let read = file.read(self.far_dir, &self.format, &mut |_| {});
+            if !read.map_err(OpenError::io("cannot read", self.far_dir))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn has_consent(&self, end: Lsn) -> Result<bool, OpenError> {
+        let find = || {
+            for entry in access::read_dir(self.log_dir)? {
+                let name = entry?.file_name();
+                let digits = name.to_str().and_then(|name| name.strip_prefix(CONSENT_PREFIX));
+                let position = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
+                if position.is_some_and(|position| position >= end.0) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        find().map_err(OpenError::io("cannot list", self.log_dir))
+    }
+}
+
+/// Marks the errors of this module, because the public error type cannot grow.
+const CANNOT_TRUST: &str = "cannot trust";
+
+/// The file and the cause, if the error is a refusal by [`HiddenCancels`].
+pub(super) fn as_refusal(err: OpenError) -> Result<(PathBuf, String), OpenError> {
+    match err {
+        OpenError::Io { what: CANNOT_TRUST, path, source } => Ok((path, source.to_string())),
+        other => Err(other),
+    }
+}
+
+fn consent_path(log_dir: &Path, end: Lsn) -> PathBuf {
+    log_dir.join(format!("{CONSENT_PREFIX}{:x}", end.0))
+}
