@@ -19,6 +19,9 @@ use crate::clock::EpochMs;
 /// How far a producer's clock may be ahead, or the proxy's may have been set back.
 const CLOCK_MARGIN_MS: i64 = 3_600_000;
 
+/// After the proxy's clock has been corrected, how far a producer's may be ahead of it.
+const PRODUCER_CLOCK_MARGIN_MS: i64 = 60_000;
+
 /// The result of a search by key.
 #[derive(Debug, Default)]
 pub(crate) struct CancelMatches {
@@ -91,7 +94,11 @@ impl Store {
                 move |record: &CancelRecord| record.is_transaction() && keys.contains(&record.key);
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
             let (records, horizon) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
-            let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
+            let written_ms = born_ms.saturating_sub(PRODUCER_CLOCK_MARGIN_MS);
+            let cancels = &self.shared.finder.key_index.latest()?.cancels;
+            // A clock that was set back may be wrong, so this does not apply to short-lived records.
+            let is_unexpired = window_ms == longest_ms && cancels.is_unexpired_since(written_ms);
+            let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
             if !records.is_empty() || lost_until_ms <= earliest_ms.saturating_add(window_ms) {
                 return Ok(Some(!records.is_empty()));
             }

@@ -12,7 +12,7 @@ use crate::store::{Found, HistoryQuery, LookupError};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
-    or corrupt; run verify and restore them";
+    or corrupt, or expired while the clock was ahead; run verify and restore them";
 
 /// What shows that a transaction has been held.
 pub(crate) enum TransactionEvidence {

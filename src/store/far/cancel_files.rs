@@ -58,11 +58,13 @@ pub(crate) struct CancelHorizon {
     pub(crate) own_ms: EpochMs,
     /// For messages that another store has accepted.
     pub(crate) imported_ms: EpochMs,
+    /// The part of `own_ms` that is due to missing or corrupt files, not to expiry.
+    pub(crate) damaged_ms: EpochMs,
 }
 
 impl Default for CancelHorizon {
     fn default() -> Self {
-        Self { own_ms: EpochMs::MIN, imported_ms: EpochMs::MIN }
+        Self { own_ms: EpochMs::MIN, imported_ms: EpochMs::MIN, damaged_ms: EpochMs::MIN }
     }
 }
 
@@ -82,6 +84,9 @@ pub(in super::super) struct CancelFiles {
     pub(in super::super) files: Vec<CancelFile>,
     /// What has been lost by expiry.
     pub(super) horizon: CancelHorizon,
+    /// The earliest time that the clock has shown since a file last expired, in epoch seconds, or 0.
+    /// Records written later are not lost, even if a clock that was ahead has moved the horizon.
+    pub(super) expired_before_s: u32,
     /// An earlier release wrote the log before this position, without cancel records.
     pub(in super::super) recorded_from: Lsn,
 }
@@ -170,7 +175,16 @@ impl CancelFiles {
         for file in &expired {
             self.horizon.lose(file);
         }
+        let now_s = u32::try_from((now_ms / 1_000).max(0) + 1).unwrap_or(u32::MAX);
+        if !expired.is_empty() || now_s < self.expired_before_s {
+            self.expired_before_s = now_s;
+        }
         expired.iter().map(|file| file.number).collect()
+    }
+
+    /// Whether no record that was written at this time or later has expired.
+    pub(in super::super) fn is_unexpired_since(&self, written_ms: EpochMs) -> bool {
+        self.expired_before_s > 0 && written_ms >= i64::from(self.expired_before_s) * 1_000
     }
 
     /// Visits the records of the files whose slots overlap `due_ms`, and the `recent` ones. The
@@ -195,6 +209,7 @@ impl CancelFiles {
         for file in self.files.iter().filter(overlaps) {
             if !file.read(far_dir, format, &mut visit)? {
                 horizon.lose(file);
+                horizon.damaged_ms = horizon.damaged_ms.max(file.slot.end_ms());
             }
         }
         recent.iter().for_each(visit);

@@ -7,7 +7,7 @@
 //! 24 u64 generation │ 32 u64 position (LSN) │ 40 u32 next file number │ 44 u32 file count
 //! 48 u32 retained count │ 52 u32 set-aside count │ 56 u64 compacted before (LSN)
 //! 64 u64 cancels recorded from (LSN) │ 72 i64 own, 80 i64 imported cancel horizon
-//! 88 u32 cancel file count │ 92 u32 zero
+//! 88 u32 cancel file count │ 92 u32 epoch second before which the expired records were written
 //! 96 files, then those set aside, 64 bytes each:
 //!      i64 slot start │ u64 bytes │ u64 messages │ u64 bytes split off │ u32 number │ u32 level
 //!      │ u32 sealed │ u32 generation of its completions + 1 │ u64 first LSN │ u64 last LSN
@@ -187,7 +187,8 @@ impl Checkpoint {
     }
 
     fn encode(&self, format: &Format) -> Vec<u8> {
-        let CancelFiles { files: cancel_files, horizon, recorded_from } = &self.cancels;
+        let CancelFiles { files: cancel_files, horizon, expired_before_s, recorded_from } =
+            &self.cancels;
         let mut out = KIND.encode_header(format.store_id);
         out.put_u64s([self.generation, self.position.0]);
         out.put_u32s([self.next_number]);
@@ -195,7 +196,7 @@ impl Checkpoint {
         out.put_u64s([self.compacted_before.0, recorded_from.0]);
         out.put_i64(horizon.own_ms);
         out.put_i64(horizon.imported_ms);
-        out.put_u32s([u32_of(cancel_files.len()), 0]);
+        out.put_u32s([u32_of(cancel_files.len()), *expired_before_s]);
         for file in self.files.iter().chain(&self.set_aside) {
             let completions = file.completions.map_or(0, |generation| generation.saturating_add(1));
             out.put_i64(file.slot.start_ms);
@@ -234,12 +235,14 @@ impl Checkpoint {
         let mut cancels = CancelFiles {
             files: cancel_files.collect::<Option<_>>()?,
             horizon: CancelHorizon::default(),
+            expired_before_s: 0,
             recorded_from: Lsn(u64::MAX),
         };
         if !is_v1 {
             cancels.recorded_from = Lsn(u64_at(header, 64)?);
             cancels.horizon.own_ms = i64_at(header, 72)?;
             cancels.horizon.imported_ms = i64_at(header, 80)?;
+            cancels.expired_before_s = u32_at(header, 92)?;
         }
         let retained = entries(48, 8)?.map(|lsn| u64_at(lsn, 0).map(Lsn)).collect::<Option<_>>()?;
         rest.is_empty().then_some(Self {
@@ -315,7 +318,8 @@ mod tests {
         file.include(Lsn(16));
         let cancels = CancelFiles {
             files: vec![CancelFile { number: 5, slot, len: 92, has_imports: true }],
-            horizon: CancelHorizon { own_ms: 2, imported_ms: 1 },
+            horizon: CancelHorizon { own_ms: 2, imported_ms: 1, ..CancelHorizon::default() },
+            expired_before_s: 3,
             recorded_from: Lsn(8),
         };
         let (position, compacted_before, retained) = (Lsn(99), Lsn(64), vec![Lsn(8), Lsn(80)]);

@@ -293,3 +293,25 @@ fn a_listing_fails_rather_than_show_cancelled_messages() {
     assert!(losses[0].to_string().contains("0000000001.ends"), "{losses:?}");
     fixture.close();
 }
+
+#[test]
+fn a_clock_that_was_ahead_leaves_only_earlier_transactions_undecided() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(hold(NOW + 10 * DAY, b"x")).unwrap();
+    cancel(&mut fixture, &mut Vec::new(), id);
+    let decide = |born_ms| {
+        let marks = ["mark".to_owned()];
+        block_on(fixture.store.has_withdrawn_transaction(b"Orders", &marks, born_ms)).unwrap()
+    };
+    roll_checkpoint(&fixture);
+    fixture.clock.set_wall(NOW + 30 * DAY);
+    roll_checkpoint(&fixture);
+    roll_checkpoint(&fixture);
+    fixture.clock.set_wall(NOW + HOUR);
+    roll_checkpoint(&fixture);
+    roll_checkpoint(&fixture);
+    fixture.clock.set_wall(NOW + 2 * HOUR);
+    assert_eq!([NOW, NOW + 2 * HOUR].map(decide), [None, Some(false)]);
+    fixture.close();
+}
