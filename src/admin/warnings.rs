@@ -16,7 +16,7 @@ const KEY_INDEX_FAILED: &str = "the key index has failed and is being rebuilt (t
 const OPEN_COMMITS: &str =
     "some transaction commits have not completed and are being retried: the log has the cause";
 const SET_ASIDE_COMMITS: &str = "undecided-commits/ has committed messages that may have been \
-    cancelled: restore the others with send --from FILE, then delete the files";
+    cancelled: restore each with send --from FILE, or delete its file";
 
 const IN_DOUBT: &str = "an evacuation was interrupted, and its messages are not delivered until the target responds: \
                         see the handoff command";

@@ -9,6 +9,7 @@ use lru::LruCache;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::clock::EpochMs;
 use crate::sync::{Mutex, MutexGuard};
 
 /// After this long, a peer may have handled a check-back while this proxy was unreachable. No broker
@@ -36,6 +37,8 @@ struct State {
 
 struct HalfMessage {
     keys: Arc<[u64]>,
+    /// Tells it from an earlier send of the same message object.
+    born_ms: Option<EpochMs>,
     /// Until then, its commit is certainly the first.
     unchecked_until: Option<Instant>,
 }
@@ -51,12 +54,17 @@ pub(crate) struct PendingCommit(Arc<PendingCommits>, Arc<[u64]>);
 
 impl PendingCommits {
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
-    pub(crate) fn record_half_message(&self, unique_key: &[u8], keys: &[u8]) {
+    pub(crate) fn record_half_message(
+        &self,
+        unique_key: &[u8],
+        keys: &[u8],
+        born_ms: Option<EpochMs>,
+    ) {
         let keys = key_hashes(unique_key, keys);
         let mut state = self.lock();
         state.key_count += keys.len();
         let unchecked_until = Some(Instant::now() + EARLIEST_CHECK_BACK);
-        let half = HalfMessage { keys, unchecked_until };
+        let half = HalfMessage { keys, born_ms, unchecked_until };
         let replaced = state.half_messages.put(xxh3_64(unique_key), half);
         state.key_count -= replaced.map_or(0, |half| half.keys.len());
         while let Some(oldest) = state.half_messages.peek_lru().map(|(_, half)| half.keys.len())
@@ -95,9 +103,10 @@ impl PendingCommits {
     }
 
     /// Whether this proxy has just relayed the half message, and no check-back has come.
-    pub(crate) fn is_before_check_back(&self, key_hash: u64) -> bool {
+    pub(crate) fn is_before_check_back(&self, key_hash: u64, born_ms: EpochMs) -> bool {
         let state = self.lock();
-        let until = state.half_messages.peek(&key_hash).and_then(|half| half.unchecked_until);
+        let half = state.half_messages.peek(&key_hash).filter(|it| it.born_ms == Some(born_ms));
+        let until = half.and_then(|half| half.unchecked_until);
         until.is_some_and(|until| Instant::now() < until)
     }
 
@@ -173,19 +182,21 @@ mod tests {
     async fn only_a_recent_half_message_of_this_proxy_precedes_every_check_back() {
         let commits = PendingCommits::default();
         let hashes = [b"A1", b"A2", b"A3"].map(|key| PendingCommits::hash_of(key));
-        commits.record_half_message(b"A1", b"");
-        commits.record_half_message(b"A2", b"");
+        commits.record_half_message(b"A1", b"", Some(5));
+        commits.record_half_message(b"A2", b"", Some(5));
         commits.record_check_back(hashes[1]);
-        assert_eq!(hashes.map(|it| commits.is_before_check_back(it)), [true, false, false]);
+        assert_eq!(hashes.map(|it| commits.is_before_check_back(it, 5)), [true, false, false]);
+        assert!(!commits.is_before_check_back(hashes[0], 4));
         tokio::time::advance(EARLIEST_CHECK_BACK).await;
-        assert!(!commits.is_before_check_back(hashes[0]));
+        assert!(!commits.is_before_check_back(hashes[0], 5));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_keys_of_a_half_message_are_known_until_enough_others_follow() {
         let commits = Arc::new(PendingCommits::default());
-        let record = |number: usize| commits.record_half_message(&number.to_le_bytes(), b"other");
-        commits.record_half_message(b"A1", b"order-1");
+        let record =
+            |number: usize| commits.record_half_message(&number.to_le_bytes(), b"other", None);
+        commits.record_half_message(b"A1", b"order-1", None);
         (1..MAX_KEYS / 2).for_each(record);
         let commit = commits.begin(b"A1");
         record(0);

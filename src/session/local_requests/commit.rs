@@ -55,7 +55,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::remoting::send::Send;
+use crate::remoting::send::{Send, SendField};
 use crate::store::{Found, Held, Hold, Lsn, Outcome};
 use crate::timers::PendingCommit;
 
@@ -188,11 +188,11 @@ impl LocalRequests {
     pub(crate) fn note_delayed_half(&self, send: &Command) {
         let Some(send) = Send::of(&send.header) else { return };
         self.commits.open.expect_commits();
-        let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
-        self.parts
-            .timers
-            .commits
-            .record_half_message(unique_key.unwrap_or_default(), keys.unwrap_or_default());
+        let keys = send.properties().find([name::UNIQ_KEY, name::KEYS]);
+        let [unique_key, keys] = keys.map(Option::unwrap_or_default);
+        let born = send.field(SendField::BornTimestamp);
+        let born_ms = born.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
+        self.parts.timers.commits.record_half_message(unique_key, keys, born_ms);
     }
 
     /// Call it before the connection's next request is read, which may be a cancel.

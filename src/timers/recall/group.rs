@@ -24,6 +24,10 @@ use crate::timers::{TimerError, TimerService};
 /// What remains for the local messages if a peer has used up the time.
 const MIN_LOCAL_TIME: Duration = Duration::from_millis(500);
 
+const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this unique key and \
+    due time, and a peer of an earlier release may have cancelled its own; look them up, and cancel \
+    by id with the HTTP API";
+
 impl TimerService {
     /// Cancels the recalled message at whichever proxies hold it or its copies.
     pub(crate) async fn recall_everywhere(
@@ -84,10 +88,11 @@ impl TimerService {
     ) -> Result<Merged<Recalled>, Problem> {
         let mut candidates = std::mem::take(&mut first.body.selected);
         let changed = first.body.results.messages.clone();
+        let cause = if changed.is_empty() { AMBIGUOUS } else { AMBIGUOUS_WITH_OLDER_PEER };
         candidates.extend(self.candidates_at_older_peers(recall, peers, changed).await);
         let chosen = match decide(candidates) {
             Decision::Ambiguous => {
-                let body = Recalled::new(undecided(AMBIGUOUS), RecallOutcome::Unknown);
+                let body = Recalled::new(undecided(cause), RecallOutcome::Unknown);
                 return Ok(Merged { body, ..first });
             }
             Decision::NoMatch => Box::default(),

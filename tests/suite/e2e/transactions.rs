@@ -87,7 +87,9 @@ pub(super) async fn broker() -> (ScriptedPeer, HalfMessages) {
 pub(super) fn half(delay: &str, body: &'static str) -> Command {
     let properties =
         format!("TRAN_MSG\u{1}true\u{2}UNIQ_KEY\u{1}A1\u{2}PGROUP\u{1}group\u{2}{delay}");
-    send_v2("Orders", 0, &properties, body)
+    let mut send = send_v2("Orders", 0, &properties, body);
+    send.header.ext.set("g".into(), BORN_MS.to_string().into());
+    send
 }
 
 /// The END_TRANSACTION request for half message `number`.

@@ -36,7 +36,7 @@ impl LocalRequests {
         if !commit.is_first() {
             commits.record_check_back(key_hash(half));
         }
-        commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half))
+        commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half), half.born_ms)
     }
 
     /// Where an earlier commit of the transaction has held the message.
@@ -91,8 +91,8 @@ impl LocalRequests {
         tracing::error!(
             file = %file.display(),
             cause,
-            "a committed message is set aside; unless it was cancelled or delivered, restore it \
-             with send --from FILE, and then delete the file"
+            "a committed message is set aside; look its key up when all proxies are back, and \
+             then restore it with send --from FILE, or delete the file"
         );
         Ok(Holding::Elsewhere)
     }

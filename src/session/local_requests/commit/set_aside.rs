@@ -1,6 +1,7 @@
 //! Saves the message of a commit that stays undecided, before its broker deletes the half message.
 //! It may have been cancelled, so only an operator can send it.
 
+use std::fs::DirEntry;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -73,7 +74,12 @@ impl SetAsideCommits {
     async fn count(&self) {
         let dir = self.dir.clone();
         let count = move || match access::read_dir(&dir) {
-            Ok(entries) => i64::try_from(entries.count()).ok(),
+            // `send --from` renames the files that it has sent.
+            Ok(entries) => {
+                let is_unsent =
+                    |it: &DirEntry| it.path().extension().is_some_and(|it| it == "jsonl");
+                i64::try_from(entries.flatten().filter(is_unsent).count()).ok()
+            }
             Err(err) => (err.kind() == io::ErrorKind::NotFound).then_some(0),
         };
         if let Ok(Some(files)) = spawn_blocking(count).await {
