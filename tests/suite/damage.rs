@@ -2,10 +2,13 @@
 //!
 //! The proxy must repair the damage, raise the alert, or refuse to start and name the remedy. A
 //! cancelled message must not return, none may be due early or vanish silently, and `verify` must
-//! agree. `ROCKETMQ_TIMER_PROXY_TEST_BINARY` names another binary to test.
+//! agree. Then the clock passes all due times, and the right messages must arrive.
+//! `ROCKETMQ_TIMER_PROXY_TEST_BINARY` names another binary to test.
 
+mod delivery;
 mod faults;
 mod history;
+mod journal_compaction;
 mod populate;
 mod run;
 
@@ -15,7 +18,7 @@ use std::path::{Path, PathBuf};
 use futures_util::{StreamExt, stream};
 use rocketmq_timer_proxy::clock::SystemClock;
 
-use self::faults::{Case, Fault, KINDS, cases_of, copy_dir, kind_of};
+use self::faults::{BACKUP_KINDS, Case, Fault, KINDS, cases_of, copy_dir, kind_of};
 use self::populate::{Populated, State};
 use self::run::{Observed, Run, Verdict, verify};
 use crate::compat::cluster::Cluster;
@@ -37,10 +40,24 @@ async fn check(populated: &Populated, intact: &Observed, case: &Case) -> Vec<Str
     copy_dir(&populated.latest(), &data);
     case.apply(&data, &populated.older());
     let verdict = verify(&data).await;
-    let mut problems = match Run::start(&populated.cluster, dir.path(), populated.flags).await {
-        Ok(run) => check_running(&run.observe(&populated.messages).await, intact, case, verdict),
-        Err(log) => check_refusal(&log, verdict),
+    let namesrv = match &*case.kind {
+        "nameservers.json" => populated.address_server.url.clone(),
+        _ => populated.cluster.name_server.address(),
     };
+    populated.restore_journals();
+    let mut problems = Vec::new();
+    match Run::start_with(&namesrv, dir.path(), populated.flags).await {
+        Ok(run) => {
+            let seen = run.observe(&populated.messages).await;
+            problems.extend(check_running(&seen, intact, case, verdict));
+            problems.extend(check_import(&run, populated, case).await);
+            drop(run);
+            if other_binary().is_none() {
+                problems.extend(delivery::check(populated, Some(case), &seen).await);
+            }
+        }
+        Err(log) => problems.extend(check_refusal(&log, verdict)),
+    }
     if case.kind == "cluster.json" {
         problems.extend(check_other_cluster(populated, case).await);
     }
@@ -93,6 +110,25 @@ fn check_running(seen: &Observed, intact: &Observed, case: &Case, verdict: Verdi
     problems
 }
 
+/// Some files are read only by an import, which must then notice the damage.
+async fn check_import(run: &Run, populated: &Populated, case: &Case) -> Option<String> {
+    let data = &run.process.settings.data_dir;
+    let (file, expected) = match (&*case.kind, case.fault) {
+        ("far/N.tombstones", Fault::Truncate | Fault::Flip(_)) => {
+            let backups = populated.latest().join("cancelled");
+            (backups.join(&faults::files_in(&backups)[0]), ".tombstones is corrupt")
+        }
+        (kind, Fault::Truncate) if BACKUP_KINDS.contains(&kind) => {
+            (data.join(&case.path), "refused")
+        }
+        _ => return None,
+    };
+    let request =
+        format!("POST /api/v1/import?again=true {}", std::fs::read_to_string(file).unwrap());
+    let response = run.admin.poll(&request, |it| it.body.contains(expected)).await;
+    (!response.body.contains(expected)).then(|| format!("an import gives {response:?}"))
+}
+
 /// The proxy must not adopt another cluster unless it is told to.
 async fn check_other_cluster(populated: &Populated, case: &Case) -> Option<String> {
     let dir = tempfile::tempdir().unwrap();
@@ -118,6 +154,9 @@ async fn sweep(populated: &Populated, cases: &[Case], concurrency: usize) {
     assert_eq!(intact.messages, populated.messages);
     assert!(!intact.has_alert, "{}", run.log());
     drop(run);
+    if other_binary().is_none() {
+        assert_eq!(delivery::check(populated, None, &intact).await, [""; 0]);
+    }
 
     let delivered = populated.cluster.state().stored.len();
     let checks = stream::iter(cases).map(|case| check(populated, &intact, case));
@@ -135,6 +174,31 @@ fn assert_kinds(dir: &Path, is_expected: impl Fn(&str) -> bool) {
     assert_eq!(Vec::from_iter(found.difference(&known)), [""; 0], "add them to KINDS");
     let missing: Vec<_> = known.difference(&found).filter(|kind| is_expected(kind)).collect();
     assert!(missing.is_empty() || other_binary().is_some(), "not populated: {missing:?}");
+}
+
+/// The sweeps assert that their directories have each of these kinds.
+#[test]
+fn every_documented_kind_of_file_is_swept() {
+    let design = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/design/store.md");
+    let design = std::fs::read_to_string(design).unwrap();
+    let (_, rest) = design.split_once("## Files\n\n").unwrap();
+    let list = rest.lines().map_while(|line| line.strip_prefix("    "));
+    let names: Vec<_> =
+        list.flat_map(|line| line.split("  ").next().unwrap().split(", ")).collect();
+    assert!(names.len() > 30, "{names:?}");
+    let swept =
+        KINDS.iter().map(|(kind, _)| *kind).filter(|it| !faults::OPTIONAL_KINDS.contains(it));
+    let is_swept = |name: &str| {
+        let kind = kind_of(Path::new(&name.replace("<ms>", "1")));
+        swept.clone().any(|it| match name {
+            _ if name.ends_with('/') => it.starts_with(name),
+            // The second name in `far/checkpoint.0, .1`.
+            ".1" => it == "far/checkpoint.N",
+            _ => it == kind,
+        })
+    };
+    let missing: Vec<_> = names.into_iter().filter(|name| !is_swept(name)).collect();
+    assert_eq!(missing, [""; 0], "add them to KINDS, and to the populated directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,7 +16,7 @@ use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde::{Deserialize, Serialize};
 
-use self::journal_queues::JournalQueues;
+pub(crate) use self::journal_queues::JournalQueues;
 use crate::support::bytes;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
@@ -56,11 +56,18 @@ pub(crate) struct BrokerState {
     /// `commitOrRollback` of each end-transaction request.
     pub(crate) transaction_ends: Vec<String>,
     pub(crate) journals: JournalQueues,
+    /// Requests for a half message get code 2, so commits stay open.
+    pub(crate) hides_half_messages: bool,
+    /// The data version of the configuration, and the level table that replaces the default.
+    levels: Option<(u32, &'static str)>,
 }
 
 pub(crate) struct Cluster {
     pub(crate) name_server: ScriptedPeer,
     pub(crate) broker: ScriptedPeer,
+    /// The name server's responses to 105 and 106.
+    pub(crate) route: String,
+    pub(crate) brokers: String,
     state: Arc<Mutex<BrokerState>>,
     has_acl: bool,
 }
@@ -74,7 +81,7 @@ impl Cluster {
             let reply = match authenticate(seen) {
                 Err(reason) if has_acl => Reply::code(1)
                     .remark(&format!("org.apache.rocketmq.acl.common.AclException: {reason}")),
-                _ if seen.code() == 26 => Reply::body(format!("aclEnable={has_acl}\n{CONFIG}")),
+                _ if seen.code() == 26 => shared.lock().unwrap().config(has_acl),
                 _ => shared.lock().unwrap().handle(seen, clock.wall_ms()),
             };
             let mut response = reply.to(&seen.request);
@@ -91,11 +98,17 @@ impl Cluster {
         let members = r#""clusterAddrTable":{"Shop":["broker-a"]}"#;
         let cluster = format!(r#"{{"brokerAddrTable":{{"broker-a":{data}}},{members}}}"#);
         let name_server = ScriptedPeer::name_server(&route, &cluster).await;
-        Self { name_server, broker, state, has_acl }
+        Self { name_server, broker, route, brokers: cluster, state, has_acl }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, BrokerState> {
         self.state.lock().unwrap()
+    }
+
+    /// Makes the proxy read another level table. A new `version` shows that the broker uses it.
+    pub(crate) fn report_levels(&self, version: u32, levels: &'static str) {
+        self.state().levels = Some((version, levels));
+        self.broker.close_all();
     }
 
     /// Connects to the broker through the proxy with this name server address.
@@ -139,16 +152,26 @@ impl Producer {
 
     /// Commits the half message at this queue offset.
     pub(crate) async fn commit(&mut self, half: usize, unique_key: &str, is_check_back: bool) {
-        let ext = [
-            ("producerGroup", "group"),
-            ("tranStateTableOffset", &half.to_string()),
-            ("commitLogOffset", &log_offset(half).to_string()),
-            ("commitOrRollback", "8"),
-            ("fromTransactionCheck", &is_check_back.to_string()),
-            ("msgId", unique_key),
-        ];
-        self.call(Command::request(37, &ext, Bytes::new())).await;
+        self.call(commit_request(half, unique_key, is_check_back)).await;
     }
+
+    /// Commits once, while the broker hides its half messages.
+    pub(crate) async fn leave_commit_open(&mut self, half: usize, unique_key: &str) {
+        let response = self.client.call(commit_request(half, unique_key, false), 1).await;
+        assert_eq!(response.header.code, 2, "{response:?}");
+    }
+}
+
+fn commit_request(half: usize, unique_key: &str, is_check_back: bool) -> Command {
+    let ext = [
+        ("producerGroup", "group"),
+        ("tranStateTableOffset", &half.to_string()),
+        ("commitLogOffset", &log_offset(half).to_string()),
+        ("commitOrRollback", "8"),
+        ("fromTransactionCheck", &is_check_back.to_string()),
+        ("msgId", unique_key),
+    ];
+    Command::request(37, &ext, Bytes::new())
 }
 
 impl BrokerState {
@@ -162,12 +185,22 @@ impl BrokerState {
         self.half_messages.len() - 1
     }
 
+    fn config(&self, has_acl: bool) -> Reply {
+        let Some((version, levels)) = self.levels else {
+            return Reply::body(format!("aclEnable={has_acl}\n{CONFIG}"));
+        };
+        let (others, _) = CONFIG.split_once("messageDelayLevel").unwrap();
+        Reply::body(format!("aclEnable={has_acl}\n{others}messageDelayLevel={levels}\n"))
+            .with("version", &format!(r#"{{"counter":{version},"timestamp":1}}"#))
+    }
+
     fn handle(&mut self, seen: &ReceivedRequest, now_ms: EpochMs) -> Reply {
         if let Some(reply) = self.journals.handle(seen) {
             return reply;
         }
         match seen.code() {
             310 | 320 => self.store(seen, now_ms),
+            33 if self.hides_half_messages => Reply::code(2),
             33 => (0..self.half_messages.len())
                 .find(|half| log_offset(*half).to_string() == seen.ext("offset"))
                 .map_or(Reply::code(1), |half| Reply::body(self.half_messages[half].encode(half))),

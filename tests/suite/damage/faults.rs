@@ -25,6 +25,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("broker-levels.json", Essential),
     ("broker-stores.json", Derived),
     ("brokers.json", Derived),
+    ("cancelled/*", Derived),
     ("cluster.json", Essential),
     ("endpoints.json", Derived),
     ("far.json", Derived),
@@ -33,14 +34,18 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("far/N.ends", Essential),
     ("far/N.idx", Derived),
     ("far/N.slot", Essential),
+    ("far/N.tombstones", Derived),
     ("far/checkpoint.N", Derived),
     ("handoffs/activity.json", Essential),
     ("handoffs/from-N.json", Essential),
     ("handoffs/outgoing.json", Essential),
     ("history/N.hist", Essential),
     ("history/N.names", Derived),
+    ("journal/copies/*", Derived),
     ("journal/owned.reserve", Derived),
     ("journal/owned/a-N.json", Essential),
+    ("journal/set-aside/*", Derived),
+    ("keys.foreign-N", Derived),
     ("keys/CURRENT", Derived),
     ("keys/IDENTITY", Derived),
     ("keys/LOCK", Derived),
@@ -62,20 +67,16 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("timerlog/N.idx", Derived),
     // A spare segment has no facts. The messages of the others are checked.
     ("timerlog/N.log", Derived),
+    ("undecided-commits/*", Derived),
     ("*.version", Derived),
 ];
 
-/// They need other settings of the cluster, or depend on timing.
-pub(super) const OPTIONAL_KINDS: [&str; 8] = [
-    "broker-levels.json",
-    "keys/N.sst",
-    "keys/starts",
-    "nameservers.json",
-    "new-topics.json",
-    "open-commits.json",
-    "open-commits.reserve",
-    "order-topics.json",
-];
+/// They depend on timing.
+pub(super) const OPTIONAL_KINDS: [&str; 2] = ["keys/N.sst", "keys/starts"];
+
+/// Only an operator reads these, with `import` or `send --from`.
+pub(super) const BACKUP_KINDS: [&str; 3] =
+    ["cancelled/*", "journal/set-aside/*", "undecided-commits/*"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -90,8 +91,8 @@ pub(super) enum Fault {
 pub(super) struct Case {
     pub(super) kind: String,
     /// Relative to the data directory.
-    path: PathBuf,
-    fault: Fault,
+    pub(super) path: PathBuf,
+    pub(super) fault: Fault,
 }
 
 impl fmt::Display for Case {
@@ -159,6 +160,10 @@ pub(super) fn kind_of(file: &Path) -> String {
     if name.ends_with(".version") {
         return "*.version".to_owned();
     }
+    let has_file = |kind: &str| kind.strip_suffix('*').is_some_and(|dir| name.starts_with(dir));
+    if let Some((kind, _)) = KINDS.iter().find(|(kind, _)| has_file(kind)) {
+        return kind.to_string();
+    }
     let is_number = |word: &str| {
         word.bytes().all(|it| it.is_ascii_digit())
             || (word.len() > 8 && word.bytes().all(|it| it.is_ascii_hexdigit()))
@@ -177,6 +182,7 @@ pub(super) fn cases_of(latest: &Path, older: &Path) -> Vec<Case> {
     let has_older = |file: &Path| {
         fs::read(older.join(file)).is_ok_and(|bytes| bytes != fs::read(latest.join(file)).unwrap())
     };
+    let len_of = |file: &Path| latest.join(file).metadata().unwrap().len();
     let mut by_kind = BTreeMap::<_, Vec<_>>::new();
     for file in files_in(latest) {
         by_kind.entry(kind_of(&file)).or_default().push(file);
@@ -184,7 +190,8 @@ pub(super) fn cases_of(latest: &Path, older: &Path) -> Vec<Case> {
     let mut cases = Vec::new();
     for (kind, mut files) in by_kind {
         if !["timerlog/N.log", "far/checkpoint.N"].contains(&&*kind) {
-            files = Vec::from_iter(files.into_iter().max_by_key(|file| has_older(file)));
+            let rank = |file: &PathBuf| (has_older(file), len_of(file) > 0);
+            files = Vec::from_iter(files.into_iter().max_by_key(rank));
         }
         for path in files {
             let bytes = fs::read(latest.join(&path)).unwrap();

@@ -1,5 +1,7 @@
 //! Has the proxy write a data directory, and keeps an older copy of it.
 
+mod side_files;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,16 +14,19 @@ use tempfile::TempDir;
 use super::faults::copy_dir;
 use super::other_binary;
 use super::run::Run;
-use crate::compat::cluster::{Cluster, QUEUE, TOPIC};
+use crate::compat::cluster::{Cluster, JournalQueues, QUEUE, TOPIC};
+use crate::e2e::address_server::AddressServer;
 use crate::e2e::harness::{Proxy, TestClock, until};
 use crate::support::client::send_v2;
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
-const DAY: i64 = 24 * HOUR;
+pub(super) const DAY: i64 = 24 * HOUR;
 /// Still before the near boundary, which is at least five minutes ahead.
 const NEAR: i64 = 5 * MINUTE - 1_000;
 const SEGMENT_BYTES: usize = 32 << 10;
+/// The message of a commit that stays open until the broker shows its half messages.
+pub(super) const OPEN_COMMIT: &str = "committed-last";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum State {
@@ -36,7 +41,12 @@ pub(super) enum State {
 
 pub(super) struct Populated {
     pub(super) cluster: Cluster,
+    pub(super) address_server: AddressServer,
     pub(super) messages: BTreeMap<String, State>,
+    /// The due time of [`OPEN_COMMIT`].
+    pub(super) commit_due_ms: Option<EpochMs>,
+    /// The broker's journals when the directory was complete.
+    pub(super) journals: JournalQueues,
     pub(super) flags: &'static [&'static str],
     pub(super) dir: Arc<TempDir>,
 }
@@ -53,7 +63,7 @@ pub(super) fn message(topic: &str, name: &str, due_ms: EpochMs, bytes: usize) ->
 }
 
 /// Small segments make the log short to copy and to read.
-fn create_store(dir: &Path, id: u64) {
+pub(super) fn create_store(dir: &Path, id: u64) {
     let format = format!(
         r#"{{"format":2,"store":"{id:016x}","segment_bytes":{SEGMENT_BYTES},"first_segment":{}}}"#,
         id << 10
@@ -75,20 +85,34 @@ impl Populated {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         create_store(dir.path(), 0x1234_5678);
         let cluster = Cluster::start(false, SystemClock::new()).await;
-        Self { cluster, messages: BTreeMap::new(), flags, dir }
+        let address_server = AddressServer::start(&cluster.name_server.address()).await;
+        Self {
+            cluster,
+            address_server,
+            messages: BTreeMap::new(),
+            commit_due_ms: None,
+            journals: JournalQueues::default(),
+            flags,
+            dir,
+        }
     }
 
     pub(super) async fn with_journal() -> Self {
-        let mut this = Self::empty(&["--journal", "--name=a"]).await;
+        let mut this = Self::empty(&["--journal", "--name=a", "--journal-lease=1s"]).await;
         for name in ["first", "second"] {
             let run = this.start(this.flags).await;
             run.admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
             this.hold(&run, name, DAY).await;
+            this.hold(&run, &format!("cancelled-{name}"), DAY).await;
+            this.cancel(&run, &format!("cancelled-{name}")).await;
             run.stop().await;
             if name == "first" {
                 copy_dir(&this.latest(), &this.older());
             }
         }
+        this.write_journal_side_files().await;
+        let journals = this.cluster.state().journals.clone();
+        this.journals = journals;
         this
     }
 
@@ -106,12 +130,23 @@ impl Populated {
             let peer = Run::start(&this.cluster, peer_dir.path(), &[]).await.unwrap();
             this.write_far_levels(round, &peer).await;
             peer.stop().await;
+            if other_binary().is_none() {
+                this.write_side_files(round).await;
+            }
             if round == "first" {
                 copy_dir(&this.latest(), &this.older());
             }
         }
         this.write_log().await;
+        if other_binary().is_none() {
+            this.write_rare_files();
+        }
         this
+    }
+
+    /// Removes the entries that a copy of the directory has written.
+    pub(super) fn restore_journals(&self) {
+        self.cluster.state().journals = self.journals.clone();
     }
 
     pub(super) async fn start(&self, flags: &[&str]) -> Run {
@@ -183,13 +218,14 @@ impl Populated {
         self.messages.insert(name, State::Pending { due_ms });
     }
 
-    /// Leaves the sequence number of a handoff.
-    async fn transfer_message(&self, peer: &Run) {
+    /// Leaves the sequence number of a handoff. The message returns with the next one.
+    async fn transfer_message(&mut self, peer: &Run) {
         let run = self.start(&[]).await;
         let due_ms = now_ms() + 90 * DAY;
         run.producer(&self.cluster).await.call(message(TOPIC, "sent", due_ms, 10)).await;
         run.admin.ok(&format!("POST /api/v1/evacuate?to={}", peer.process.admin)).await;
         run.stop().await;
+        self.messages.insert("sent".to_owned(), State::Pending { due_ms });
     }
 
     /// Leaves a sealed and an open segment, with changes before and after the last checkpoint.
@@ -215,6 +251,9 @@ impl Populated {
             self.cancel(&run, &format!("far-cancelled-late-{round}")).await;
             self.reschedule(&run, &format!("near-rescheduled-{round}"), DAY).await;
             self.cancel(&run, &format!("near-cancelled-{round}")).await;
+        }
+        if other_binary().is_none() {
+            self.leave_commit_open(&run, OPEN_COMMIT).await;
         }
         run.stop().await;
     }

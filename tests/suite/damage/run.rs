@@ -56,7 +56,15 @@ impl Run {
         dir: &Path,
         flags: &[&str],
     ) -> Result<Self, String> {
-        let mut settings = Settings::new(binary(), cluster.name_server.address(), dir).flags(flags);
+        Self::start_with(&cluster.name_server.address(), dir, flags).await
+    }
+
+    pub(super) async fn start_with(
+        namesrv: &str,
+        dir: &Path,
+        flags: &[&str],
+    ) -> Result<Self, String> {
+        let mut settings = Settings::new(binary(), namesrv, dir).flags(flags);
         settings.flags.push("--scrub-rate=1GiB".to_owned());
         let process = spawn_blocking(|| ProxyProcess::try_start(settings)).await.unwrap()?;
         Ok(Self { admin: Admin::at(&process.admin), process })

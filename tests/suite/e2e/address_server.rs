@@ -16,8 +16,8 @@ use super::timer_api::order;
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::with_timeout;
 
-struct AddressServer {
-    url: String,
+pub(crate) struct AddressServer {
+    pub(crate) url: String,
     /// The whole response. If it is empty, the server stays silent.
     response: Arc<Mutex<String>>,
     /// The header lines of all requests.
@@ -26,7 +26,7 @@ struct AddressServer {
 }
 
 impl AddressServer {
-    async fn start(list: &str) -> Self {
+    pub(crate) async fn start(list: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let response = Arc::<Mutex<String>>::default();
@@ -38,7 +38,7 @@ impl AddressServer {
         server
     }
 
-    fn list(&self, body: &str) {
+    pub(crate) fn list(&self, body: &str) {
         self.respond("200 OK", body);
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::CommitLogRecord;
 use crate::support::peer::{ReceivedRequest, Reply};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct JournalQueues(BTreeMap<String, Vec<Bytes>>);
 
 impl JournalQueues {
