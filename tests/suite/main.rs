@@ -18,6 +18,7 @@ mod inspect;
 mod lint;
 mod namesrv;
 mod session;
+mod state_faults;
 mod support_checks;
 mod transfer;
 mod upstream;

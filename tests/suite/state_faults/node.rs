@@ -1,0 +1,108 @@
+//! A proxy process with its own directory, whose file operations can fail.
+
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+use tokio::task::spawn_blocking;
+
+use super::injector::{Fault, Injector};
+use crate::compat::cluster::{Cluster, Producer, QUEUE, TOPIC};
+use crate::compat::http::Admin;
+use crate::e2e::harness::until;
+use crate::support::client::send_v2;
+use crate::support::process::{ProxyProcess, Settings};
+use crate::support::variable;
+
+const SEGMENT_BYTES: u64 = 32 << 10;
+
+pub(super) struct Node {
+    process: Option<ProxyProcess>,
+    pub(super) settings: Settings,
+    pub(super) injector: Injector,
+    _dir: TempDir,
+}
+
+impl Node {
+    /// Does not start the process.
+    pub(super) fn new(cluster: &Cluster, selected: &str, fault: Fault) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let binary: PathBuf = variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
+        let mut settings = Settings::new(binary, cluster.name_server.address(), dir.path());
+        let id = rand::random::<u32>();
+        let first = u64::from(id) << 10;
+        let format =
+            format!(r#"{{"format":2,"store":"{id:016x}","segment_bytes":{SEGMENT_BYTES},"#,)
+                + &format!(r#""first_segment":{first}}}"#);
+        std::fs::create_dir(&settings.data_dir).unwrap();
+        std::fs::write(settings.data_dir.join("FORMAT"), format).unwrap();
+        let injector = Injector::install(&mut settings, selected, fault);
+        Self { process: None, settings, injector, _dir: dir }
+    }
+
+    /// Kills the previous process. Returns the log if the new one exits.
+    async fn try_start(&mut self) -> Result<(), String> {
+        self.process = None;
+        let settings = self.settings.clone();
+        let started = spawn_blocking(|| ProxyProcess::try_start(settings)).await.unwrap();
+        self.process = Some(started?);
+        Ok(())
+    }
+
+    /// Kills the previous process.
+    pub(super) async fn start(&mut self) {
+        self.try_start().await.unwrap();
+    }
+
+    /// A read error fails a start. Then the fault ends, and the next start must succeed.
+    pub(super) async fn start_with_fault(&mut self) {
+        self.injector.begin();
+        if let Err(log) = self.try_start().await {
+            assert!(log.lines().last().unwrap().contains("os error"), "{log}");
+            self.injector.end();
+            self.start().await;
+        }
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.process.as_ref().unwrap().admin
+    }
+
+    pub(super) fn admin(&self) -> Admin {
+        Admin::at(&self.address())
+    }
+
+    pub(super) async fn producer(&self, cluster: &Cluster) -> Producer {
+        cluster.producer(&self.process.as_ref().unwrap().namesrv).await
+    }
+
+    /// Holds messages with these unique keys for a day.
+    pub(super) async fn hold(&self, cluster: &Cluster, names: &[&str]) {
+        let mut producer = self.producer(cluster).await;
+        for name in names {
+            let properties = format!("UNIQ_KEY\u{1}{name}\u{2}TIMER_DELAY_SEC\u{1}86400\u{2}");
+            producer.call(send_v2(TOPIC, QUEUE, &properties, "body")).await;
+        }
+    }
+
+    pub(super) async fn expect_state(&self, name: &str, state: &str) {
+        let request = format!("GET /api/v1/timers/{name}");
+        self.admin().wait_for(&request, &format!(r#""state":"{state}""#)).await;
+    }
+
+    pub(super) async fn expect_pending(&self, count: usize) {
+        self.admin().wait_for("GET /metrics", &format!("store_pending {count}\n")).await;
+    }
+
+    pub(super) fn file_has(&self, name: &str, text: &str) -> bool {
+        std::fs::read_to_string(self.settings.data_dir.join(name)).is_ok_and(|it| it.contains(text))
+    }
+
+    /// For a file that is saved in the background: lets the fault affect its save, and expects the
+    /// save to be repeated.
+    pub(super) async fn outlast_fault(&self, name: &str, text: &str) {
+        let version = format!("{name}.version");
+        let is_saved = || self.file_has(name, text);
+        self.injector.end_after_failure(|| is_saved() && self.file_has(&version, "")).await;
+        until("the save", is_saved).await;
+    }
+}
