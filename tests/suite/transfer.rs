@@ -1,5 +1,6 @@
 //! Exports, lists and evacuations of the binary: with damaged files, reschedules and large pages.
 
+mod compaction;
 mod damage;
 mod page_size;
 mod reschedules;

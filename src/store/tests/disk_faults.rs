@@ -378,3 +378,40 @@ fn completions_survive_checkpoints_failing_on_a_full_disk() {
     assert_eq!((fixture.store.pending(), fixture.wait_due(1)[0].lsn.0), (41, pending.0));
     fixture.close();
 }
+
+#[test]
+fn a_failed_store_loads_its_slot_files_on_time_without_writing() {
+    let dir = tempfile::tempdir().unwrap();
+    let fault = FaultSwitch::failing(DiskOp::Sync, EIO);
+    let mut fixture = StoreFixture::open(Options { fault: fault.clone(), ..options(dir.path()) });
+    let mut due_times = vec![NOW + 30 * MINUTE, NOW + 2 * DAY, NOW + 20 * DAY];
+    for due_ms in &due_times {
+        fixture.hold(hold(*due_ms, b"in a slot file")).unwrap();
+    }
+    fixture.flush_to_slots(0);
+    // This one is only in the timerlog.
+    due_times.push(NOW + 21 * DAY);
+    fixture.hold(hold(NOW + 21 * DAY, b"not copied")).unwrap();
+    fault.set(true);
+    fixture.hold(hold(NOW + 99 * DAY, b"unconfirmed")).unwrap_err();
+    wait_until("the failure", || fixture.store.poisoned().is_some());
+    let far_files = || {
+        let entries = std::fs::read_dir(dir.path().join("far")).unwrap().flatten();
+        entries.map(|it| it.file_name()).collect::<std::collections::BTreeSet<_>>()
+    };
+    let before = far_files();
+    for due_ms in due_times {
+        fixture.clock.set_wall(due_ms - 1);
+        assert_eq!(fixture.poll_due(), []);
+        fixture.clock.set_wall(due_ms);
+        let mut dues = Vec::new();
+        wait_until("the message", || {
+            dues.extend(fixture.poll_due());
+            !dues.is_empty()
+        });
+        let read = fixture.read(dues).into_iter().map(|(_, held)| held.unwrap().hold.due_ms);
+        assert_eq!(read.collect::<Vec<_>>(), [due_ms]);
+    }
+    assert_eq!(far_files(), before);
+    fixture.close();
+}
