@@ -7,6 +7,7 @@
 #
 # `tests/soak.sh cancels` runs only the cancels, with one proxy, a pair and a journal side by side.
 # `tests/soak.sh clients` holds 10,000 clients under the documented open file limit, or as many as the hard limit allows.
+# `tests/soak.sh memory` checks the documented memory formula with skewed workloads.
 set -euo pipefail
 shopt -s extglob
 
@@ -29,8 +30,13 @@ soak_clients() {
     cargo test --locked --test suite holds_the_documented_number_of_clients -- --ignored --nocapture
 }
 
+soak_memory() {
+    say "Checking the memory formula of the capacity guide"
+    cargo test --locked --test suite skewed_workloads_fit_the_documented_memory -- --ignored --nocapture
+}
+
 main() {
-    [[ $* == @(|cancels|clients) ]] || fail "usage: tests/soak.sh [cancels|clients]"
+    [[ $* == @(|cancels|clients|memory) ]] || fail "usage: tests/soak.sh [cancels|clients|memory]"
     prepare_cache
     install_needed
     claim_target
@@ -42,8 +48,9 @@ main() {
         say "OK"
         return
     fi
-    soak_clients
-    if [[ $* == clients ]]; then
+    [[ $* == memory ]] || soak_clients
+    [[ $* == clients ]] || soak_memory
+    if [[ -n $* ]]; then
         say "OK"
         return
     fi
@@ -57,6 +64,8 @@ main() {
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=2000 cargo test --locked --lib many_crashes -- --nocapture
     say "Failing two disk operations in a row"
     ROCKETMQ_TIMER_PROXY_TEST_FAULT_LENGTH=2 cargo test --locked --lib fault_sweep
+    say "Failing each operation on a state file with each error"
+    ROCKETMQ_TIMER_PROXY_TEST_ALL_FAULTS=true cargo test --locked --test suite state_faults::
     say "Killing a proxy 200 times under load"
     ROCKETMQ_TIMER_PROXY_TEST_KILLS=200 cargo test --locked --test crash random_kills -- --nocapture
     say "Running all pairs of features against stock brokers"

@@ -1,7 +1,7 @@
 //! End-to-end tests of an in-process proxy, with raw-frame clients, scripted name servers and
 //! brokers, and a clock that the test controls.
 
-mod address_server;
+pub(crate) mod address_server;
 mod admin_tools;
 mod admission;
 mod backups;
@@ -22,6 +22,7 @@ mod header_encodings;
 mod health_metrics;
 mod listeners;
 mod malformed_input;
+mod memory;
 mod open_commits;
 mod ordered;
 mod other_broker_names;

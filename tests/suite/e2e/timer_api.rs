@@ -3,6 +3,7 @@
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::{Value, json};
 
+use super::address_server::until_json;
 use super::harness::{Proxy, START, TestClock, hold_all, until};
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, ScriptedPeer, without_acl};
@@ -347,4 +348,23 @@ async fn cli_finds_cancels_and_reschedules() {
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{text}");
     assert!(text.starts_with(&format!("error: no response from {closed}")), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_the_history_retention_a_record_shows_only_that_its_message_has_ended() {
+    let broker = ScriptedPeer::broker().await;
+    let clock = TestClock::new();
+    let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    hold_all(&mut proxy.client().await, vec![order(1, "close", 1_000)]).await;
+    clock.advance(1_000);
+    proxy.delivered(1).await;
+    proxy.pending(0).await;
+    let lookup = "/api/v1/timers?topic=Orders&key=order-1";
+    // The harness keeps the history for a minute.
+    for (step_ms, state) in [(59_000, "delivered"), (2_000, "ended")] {
+        clock.advance(step_ms);
+        let found = until_json(&proxy, lookup, |it| it["messages"].is_array()).await;
+        assert_eq!(states(&found), [state]);
+    }
+    proxy.stop().await;
 }
