@@ -189,7 +189,7 @@ fn every_documented_kind_of_file_is_swept() {
     let swept =
         KINDS.iter().map(|(kind, _)| *kind).filter(|it| !faults::OPTIONAL_KINDS.contains(it));
     let is_swept = |name: &str| {
-        let kind = kind_of(Path::new(&name.replace("<ms>", "1")));
+        let kind = kind_of(Path::new(&name.replace("<ms>", "1").replace("LSN", "1")));
         swept.clone().any(|it| match name {
             _ if name.ends_with('/') => it.starts_with(name),
             // The second name in `far/checkpoint.0, .1`.

@@ -67,6 +67,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("timerlog/N.idx", Derived),
     // A spare segment has no facts. The messages of the others are checked.
     ("timerlog/N.log", Derived),
+    ("timerlog/accept-damage-N", Derived),
     ("undecided-commits/*", Derived),
     ("*.version", Derived),
 ];

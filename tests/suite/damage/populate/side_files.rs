@@ -77,12 +77,14 @@ impl Populated {
         due_ms
     }
 
-    /// These take an earlier release, a day or an operator's mistake, so the test writes them.
+    /// These take an earlier release, a day or an operator's action, so the test writes them.
     pub(super) fn write_rare_files(&self) {
         let data = self.latest();
         // The same function writes the files of both directories.
         copy_dir(&data.join("cancelled"), &data.join("undecided-commits"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
+        // It is about no position of this log.
+        fs::write(data.join("timerlog/accept-damage-1"), "").unwrap();
         let mut tombstones = 7_u64.to_le_bytes().to_vec();
         tombstones.extend(crc32fast::hash(&tombstones).to_le_bytes());
         fs::write(data.join("far/9000000000000.tombstones"), tombstones).unwrap();
