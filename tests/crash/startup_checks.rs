@@ -149,7 +149,7 @@ async fn day_old_backup_is_delivered_with_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let broker = ScriptedPeer::broker().await;
     let namesrv = name_server(&broker.address()).await;
-    let settings = settings(namesrv.address(), dir.path());
+    let mut settings = settings(namesrv.address(), dir.path());
     let yesterday = SystemClock::new().wall_ms() - 86_400_000;
     let mut options = Options::new(settings.data_dir.clone(), Flush::Sync, 1 << 20);
     options.segment_bytes = 1 << 20;
@@ -164,6 +164,8 @@ async fn day_old_backup_is_delivered_with_a_warning() {
     outcome.await.unwrap().unwrap();
     opening.store.close().await;
 
+    // No proxy has bound the directory to a cluster.
+    settings.flags.push("--adopt-store".to_owned());
     let proxy = ProxyProcess::start(settings);
     let received = broker.until_requests(320, 1).await;
     assert_eq!(received[0].bodies(), ["of yesterday"]);
