@@ -63,6 +63,7 @@ use crate::timers::PendingCommit;
 const COMMIT: u64 = 8;
 const ROLLBACK: u64 = 12;
 const MAX_IN_FLIGHT: usize = 20_000;
+const MAX_SEARCHES: usize = 8;
 /// After this long, a commit is held even if the journal cannot be written.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -79,6 +80,8 @@ pub(super) struct Commits {
     unconfirmed: DashMap<String, PendingCommit>,
     set_aside: SetAsideCommits,
     in_flight: Semaphore,
+    /// For commits that may be repetitions. Each reads cancel files here and at every peer.
+    searches: Semaphore,
 }
 
 impl Commits {
@@ -92,6 +95,7 @@ impl Commits {
             unconfirmed: DashMap::new(),
             set_aside: SetAsideCommits::new(data_dir, metrics.transactions_set_aside.clone()),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
+            searches: Semaphore::new(MAX_SEARCHES),
         }
     }
 }
@@ -341,12 +345,14 @@ impl LocalRequests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
+        let search = self.search_permit(half, commit).await?;
         // Before the search, so that two proxies that ask each other cannot both go on.
         let _holding = self.parts.timers.commits.begin_hold(&marks.written);
         let may_be_repeated = self.may_be_repeated(half, commit);
         if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
             return Ok(Some(holding));
         }
+        drop(search);
         let now_ms = self.now_ms();
         let policy = match admission.policy(&self.parts.policy) {
             Err(unknown) if has_level(half.properties()) => {

@@ -2,6 +2,10 @@
 //! message again would undo a cancel.
 
 use std::future::ready;
+use std::time::Duration;
+
+use tokio::sync::SemaphorePermit;
+use tokio::time::timeout;
 
 use super::set_aside::set_aside_at_ms;
 use super::{Commit, CommitError, Holding, is_check_back, real_topic};
@@ -17,6 +21,7 @@ use crate::session::local_requests::LocalRequests;
 use crate::store::LookupError;
 use crate::timers::{PendingCommits, TransactionEvidence, text};
 
+const SEARCH_WAIT: Duration = Duration::from_millis(500);
 /// How long a commit waits for an operator to restore a history file. It only prevents a duplicate.
 const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 /// The born time comes from the producer's clock.
@@ -37,6 +42,21 @@ impl LocalRequests {
             commits.record_check_back(key_hash(half));
         }
         commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half), half.born_ms)
+    }
+
+    /// Limits the searches, so that the peers respond in time to a backlog of commits too. The wait
+    /// is brief, because the transaction is locked meanwhile.
+    pub(super) async fn search_permit(
+        &self,
+        half: &BrokerMessage,
+        commit: &Commit,
+    ) -> Result<Option<SemaphorePermit<'_>>, CommitError> {
+        if !self.may_be_repeated(half, commit) {
+            return Ok(None);
+        }
+        let permit = timeout(SEARCH_WAIT, self.commits.searches.acquire()).await;
+        // The semaphore is never closed.
+        permit.map(Result::ok).map_err(|_| CommitError::retry("many late commits are waiting"))
     }
 
     /// Where an earlier commit of the transaction has held the message.
