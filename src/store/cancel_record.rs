@@ -30,6 +30,8 @@ const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
 const ANY_LANE: u32 = 0;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
+/// Stands for any transaction, in a record that says that theirs may be lost.
+const ANY_TRANSACTION: MessageKey = MessageKey { hash: 1, ..NO_KEY };
 const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,6 +141,15 @@ impl CancelRecord {
         let until_ms = now_ms.saturating_add(shortest_ms);
         let has_copy = self.is_transaction() && until_ms < self.latest_due_ms;
         has_copy.then_some(Self { latest_due_ms: until_ms, ..self }).into_iter().chain([self])
+    }
+
+    /// Stands for the lost records of transactions that would have been kept until this time.
+    pub(super) fn lost_transactions(until_ms: EpochMs) -> Self {
+        Self { key: ANY_TRANSACTION, ..Self::without_key(until_ms, CancelCause::Transaction) }
+    }
+
+    pub(super) fn is_lost_transactions(&self) -> bool {
+        self.key == ANY_TRANSACTION
     }
 
     pub(crate) fn is_transaction(&self) -> bool {

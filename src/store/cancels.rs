@@ -87,20 +87,26 @@ impl Store {
         // The earliest withdrawal whose record must still exist.
         let earliest_ms = born_ms.min(now_ms).saturating_sub(CLOCK_MARGIN_MS);
         let earliest_ms = earliest_ms.max(now_ms.saturating_sub(longest_ms));
+        let written_ms = born_ms.saturating_sub(PRODUCER_CLOCK_MARGIN_MS);
         for window_ms in CHECK_BACK_WINDOWS_MS {
             let keys: Vec<_> =
                 marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
-            let is_wanted =
-                move |record: &CancelRecord| record.is_transaction() && keys.contains(&record.key);
+            let is_wanted = move |it: &CancelRecord| {
+                it.is_transaction() && (keys.contains(&it.key) || it.is_lost_transactions())
+            };
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
             let (records, horizon) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
-            let written_ms = born_ms.saturating_sub(PRODUCER_CLOCK_MARGIN_MS);
+            if !records.iter().all(CancelRecord::is_lost_transactions) {
+                return Ok(Some(true));
+            }
+            let needed_until_ms = written_ms.saturating_add(window_ms);
+            let is_lost_earlier = records.iter().any(|it| it.latest_due_ms >= needed_until_ms);
             let cancels = &self.shared.finder.key_index.latest()?.cancels;
             // A clock that was set back may be wrong, so this does not apply to short-lived records.
             let is_unexpired = window_ms == longest_ms && cancels.is_unexpired_since(written_ms);
             let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
-            if !records.is_empty() || lost_until_ms <= earliest_ms.saturating_add(window_ms) {
-                return Ok(Some(!records.is_empty()));
+            if !is_lost_earlier && lost_until_ms <= earliest_ms.saturating_add(window_ms) {
+                return Ok(Some(false));
             }
         }
         Ok(None)
@@ -108,7 +114,7 @@ impl Store {
 
     /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current
     /// time. `broker` selects one broker field. A [`CancelRecord::forgotten`] stands for those that
-    /// are lost. Also returns where the next page starts.
+    /// are lost, and another record for lost transactions. Also returns where the next page starts.
     pub(crate) async fn list_cancels(
         &self,
         broker: Option<&str>,
@@ -127,6 +133,11 @@ impl Store {
         records.dedup_by_key(|record| record.key);
         let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
         records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));
+        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        let latest_ms = self.shared.history.now_ms().saturating_add(longest_ms);
+        if horizon.damaged_ms > from_ms && from_ms <= latest_ms {
+            records.push(CancelRecord::lost_transactions(horizon.damaged_ms.min(latest_ms)));
+        }
         Ok((records, next_ms))
     }
 

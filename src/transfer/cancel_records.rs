@@ -24,7 +24,7 @@ pub(super) async fn send(
     let mut cursor = Some(now_ms);
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        let has_cancels = records.iter().any(|record| record.as_cancel().is_some());
+        let has_cancels = records.iter().any(is_cancel);
         unsent.extend(records);
         for chunk in unsent.chunks(MAX_RECORDS_PER_REQUEST) {
             let lines: String =
@@ -50,12 +50,13 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
     let mut result = Ok(());
     for (store, member) in peers.members.all() {
         let to = EvacuationTarget { name: member.name, token: None };
-        result = match TargetClient::connect(peers, &to, Some(&store)).await {
-            Ok(target) => send(timers, &target).await.map(drop),
-            Err(err) => Err(err),
-        };
-        if result.is_ok() {
-            break;
+        let sent =
+            async { send(timers, &TargetClient::connect(peers, &to, Some(&store)).await?).await };
+        match sent.await {
+            Ok(None) => return Ok(()),
+            // Its release neither keeps the records, nor would it ask for them.
+            Ok(Some(_)) => {}
+            Err(err) => result = Err(err),
         }
     }
     result
@@ -66,12 +67,16 @@ async fn has_cancels(timers: &TimerService) -> anyhow::Result<bool> {
     let mut cursor = Some(timers.now_ms());
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        if records.iter().any(|record| record.as_cancel().is_some() || record.is_transaction()) {
+        if records.iter().any(is_cancel) {
             return Ok(true);
         }
         cursor = next_ms;
     }
     Ok(false)
+}
+
+fn is_cancel(record: &CancelRecord) -> bool {
+    record.as_cancel().is_some() || record.is_transaction()
 }
 
 /// Reads the body of one request.

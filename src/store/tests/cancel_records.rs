@@ -315,3 +315,31 @@ fn a_clock_that_was_ahead_leaves_only_earlier_transactions_undecided() {
     assert_eq!([NOW, NOW + 2 * HOUR].map(decide), [None, Some(false)]);
     fixture.close();
 }
+
+#[test]
+fn a_new_owner_learns_that_the_records_of_transactions_are_lost() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut source = StoreFixture::open(options(dirs[0].path()));
+    let id = source.hold(Hold { keys: "\u{1}tab".into(), ..hold(NOW + MINUTE, b"x") }).unwrap();
+    cancel(&mut source, &mut Vec::new(), id);
+    roll_checkpoint(&source);
+    for path in far_files(dirs[0].path(), "cancels") {
+        fs::remove_file(path).unwrap();
+    }
+    let target = StoreFixture::start(options(dirs[1].path()), ManualClock::new(NOW + MINUTE));
+    let mut cursor = Some(source.clock.wall_ms());
+    while let Some(from_ms) = cursor {
+        let (records, next_ms) = block_on(source.store.list_cancels(None, from_ms)).unwrap();
+        let imported = records.iter().map(|it| CancelRecord::import(&it.export()).unwrap());
+        block_on(target.store.add_cancels(imported.collect())).unwrap();
+        cursor = next_ms;
+    }
+    target.clock.set_wall(NOW + 10 * MINUTE);
+    let decide = |born_ms| {
+        let marks = ["\u{1}tab".to_owned()];
+        block_on(target.store.has_withdrawn_transaction(b"Orders", &marks, born_ms)).unwrap()
+    };
+    assert_eq!([NOW, NOW + 10 * MINUTE].map(decide), [None, Some(false)]);
+    source.close();
+    target.close();
+}
