@@ -49,10 +49,11 @@ impl HiddenCancels<'_> {
         for gap in gaps {
             let path = log_path(self.log_dir, gap.start);
             let start = self.format.lsn(gap.start, 0);
-            if last_used < Some(gap.start) {
+            let end = self.format.lsn(gap.end, 0);
+            if last_used < Some(gap.start) && self.checkpoint.position < end {
                 self.check_lost_end(&path, start)?;
             } else {
-                self.check(&path, start..self.format.lsn(gap.end, 0))?;
+                self.check(&path, start..end)?;
             }
         }
         Ok(())

@@ -183,7 +183,8 @@ impl Inspector {
             self.last_used = Some(seq);
             self.end = match open_end {
                 Some(end) => self.format.lsn(seq, end),
-                None => self.format.lsn(seq.next(), segment::HEADER_LEN),
+                // A blank segment after it may have a higher number.
+                None => self.format.lsn(seq.next(), segment::HEADER_LEN).max(self.end),
             };
         }
     }

@@ -57,7 +57,8 @@ pub(crate) fn index_path(log_dir: &Path, seq: SegmentSeq) -> PathBuf {
     log_dir.join(format!("{:012}.idx", seq.0))
 }
 
-/// Lists the segments in a directory, oldest first.
+/// Lists the segments in a directory, oldest first. Only the newest can be partially created, so
+/// any other that has neither a record nor an index counts as missing.
 pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
     let mut found = Vec::new();
     for entry in access::read_dir(log_dir)? {
@@ -66,6 +67,12 @@ pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
         found.extend(seq.map(SegmentSeq));
     }
     found.sort_unstable();
+    let newest = found.last().copied();
+    let is_emptied = |seq| {
+        let is_empty = log_path(log_dir, seq).metadata().is_ok_and(|it| it.len() <= HEADER_LEN);
+        is_empty && Some(seq) != newest && !index_path(log_dir, seq).exists()
+    };
+    found.retain(|seq| !is_emptied(*seq));
     Ok(found)
 }
 

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use super::crash::snapshot;
+use super::far::wait_until;
 use super::withdraw::{cancel, change};
 use super::*;
 use crate::store::check::inspect::{Depth, survey};
@@ -133,4 +134,25 @@ fn a_second_lost_file_needs_consent() {
         }
     }
     assert_eq!(scene.assert_needs_consent(), 4);
+}
+
+/// A crash image whose second segment has a cancel, and is followed by a preallocated one.
+fn with_cancel_in_second_segment() -> Scene {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let ids = [(); 2].map(|()| fixture.hold(hold(DUE_MS, &[7; 10_000])).unwrap());
+    cancel(&mut fixture, &mut Vec::new(), ids[0]);
+    wait_until("a third segment", || files(dir.path(), ".log").len() == 3);
+    wait_until("the index", || files(dir.path(), ".idx").len() == 1);
+    let crashed = snapshot(dir.path());
+    fixture.close();
+    Scene { dir: crashed, hold: 0, cancel: 0, reschedule: 0 }
+}
+
+#[test]
+fn an_emptied_segment_is_not_taken_for_a_preallocated_one() {
+    let scene = with_cancel_in_second_segment();
+    let second = &files(scene.dir.path(), ".log")[1];
+    fs::write(scene.segment().with_file_name(second), "").unwrap();
+    assert_eq!(scene.assert_needs_consent(), 1);
 }
