@@ -1,8 +1,9 @@
 //! The graceful shutdown sequence: client sessions first, then dispatch, the journal and the store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::App;
 use crate::admin::readiness::Latch;
@@ -12,6 +13,9 @@ use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
 use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, send_cancels_to_peer};
+
+/// The time for passing the cancel records on, if clients have used up the grace period.
+const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
@@ -32,7 +36,8 @@ impl App {
         self.stop.enter(Stage::LameDuck);
         tokio::time::sleep(self.lame_duck).await;
         self.stop.enter(Stage::Draining);
-        if timeout(self.grace, self.drain()).await.is_err() {
+        let deadline = Instant::now() + self.grace;
+        if timeout_at(deadline, self.drain()).await.is_err() {
             tracing::warn!(grace = ?self.grace, "grace period expired; aborting open requests");
         }
         self.stop.enter(Stage::Cut);
@@ -41,11 +46,12 @@ impl App {
         if let Some(attempts) = &self.final_steps.attempts {
             attempts.close().await;
         }
-        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty().await;
+        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
         }
-        tracing::info!(pending = self.store.pending(), "stopped; pending messages remain on disk");
+        let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
+        tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
@@ -56,8 +62,10 @@ impl App {
     }
 
     /// Returns whether the store is empty, and the peers no longer need its cancel records.
-    async fn pass_cancels_if_empty(&self) -> bool {
-        let Some((peers, timers)) = &self.final_steps.peers else { return false };
+    async fn pass_cancels_if_empty(&self, deadline: Instant) -> bool {
+        let is_recovered = self.readiness.has(Latch::Recovered);
+        let peers = self.final_steps.peers.as_ref().filter(|_| is_recovered);
+        let Some((peers, timers)) = peers else { return false };
         let pass = async {
             // Queued completions still count as pending.
             self.store.sync().await?;
@@ -67,7 +75,10 @@ impl App {
             }
             anyhow::Ok(is_empty)
         };
-        let result = timeout(self.grace / 2, pass).await.map_err(anyhow::Error::new).flatten();
+        let result = timeout_at(deadline.max(Instant::now() + MIN_LEAVE_TIME), pass)
+            .await
+            .map_err(anyhow::Error::new)
+            .flatten();
         result.unwrap_or_else(|err| {
             tracing::warn!(
                 "cannot pass the cancel records to a peer, so the peers keep expecting this \

@@ -101,7 +101,8 @@ impl ConnectionGate {
                 %peer,
                 port,
                 unlogged,
-                "client rejected: too many connections; raise ulimit -n or add a proxy"
+                "client rejected: too many connections; add a proxy, or below 10,000 clients raise \
+                 ulimit -n"
             );
         }
     }
