@@ -168,7 +168,7 @@ impl App {
         let (namesrv, admin) = (namesrv.await?, admin.await?);
         let metrics = Metrics::new();
         let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
-        let (Opening { store, due, recovered }, attempts, is_new) =
+        let (Opening { store, due, recovered }, attempts) =
             data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
         let readiness = Readiness::new();
@@ -178,7 +178,7 @@ impl App {
         let nameservers =
             discovery::name_servers(config, listen, &credentials, &metrics, disk, &mut tasks)
                 .await?;
-        let cluster = discovery::track_cluster(config, &nameservers, &store, is_new, &readiness)?;
+        let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness)?;
         let (broker_pool, brokers) =
             open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
         let (services, evacuator) = SharedServices::open(

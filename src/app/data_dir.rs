@@ -18,19 +18,17 @@ use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{OpenError, Opening, Options, Store};
 
-/// Also returns whether the directory had no timerlog, and so has no messages.
 pub(super) fn open_store(
     config: &Config,
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
     journal: Option<&JournalSetup>,
-) -> anyhow::Result<(Opening, Arc<AttemptBound>, bool)> {
+) -> anyhow::Result<(Opening, Arc<AttemptBound>)> {
     let mut options = Options::new(config.data_dir.clone(), config.flush, config.near_memory);
     options.min_free = config.min_free;
     options.history = config.history;
     options.scrub_rate = config.scrub_rate;
     let is_new = !config.data_dir.join("FORMAT").exists();
-    let is_empty = matches!(config.data_dir.join("timerlog").try_exists(), Ok(false));
     let lead_ms = last_write_lead_ms(&config.data_dir);
     let replicator = journal.map(JournalSetup::replicator);
     let opening = Store::open_with(options, Arc::clone(clock), metrics, replicator)
@@ -39,7 +37,7 @@ pub(super) fn open_store(
     report_damaged_state_files(&config.data_dir, metrics)?;
     let store = opening.store.clone();
     let attempts = AttemptBound::load(&config.data_dir, lead_ms, store, Arc::clone(clock))?;
-    Ok((opening, Arc::new(attempts), is_empty))
+    Ok((opening, Arc::new(attempts)))
 }
 
 /// Raises the alert for all of them, whether their owners repair them or read them only later.

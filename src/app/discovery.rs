@@ -40,12 +40,11 @@ pub(super) async fn name_servers(
     Ok(nameservers)
 }
 
-/// Starts tracking the name servers' brokers. `is_new`: the store has no messages to recover.
+/// Starts tracking the name servers' brokers.
 pub(super) fn track_cluster(
     config: &Config,
     nameservers: &NameServers,
     store: &Store,
-    is_new: bool,
     readiness: &Readiness,
 ) -> Result<Cluster, LoadError> {
     let settings =
@@ -53,7 +52,6 @@ pub(super) fn track_cluster(
     let disk = store.disk();
     let store = store.clone();
     let readiness = readiness.clone();
-    let has_pending =
-        move || (is_new || readiness.has(Latch::Recovered)).then(|| store.pending() > 0);
+    let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
     Cluster::start_with_store(disk, nameservers.clone(), settings, Arc::new(has_pending))
 }

@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
-    /// rebound to any cluster it finds. One that may have messages must name their cluster.
+    /// rebound to any cluster it finds.
     pub(crate) fn start_with_store(
         disk: &Disk,
         nameservers: NameServers,
@@ -106,10 +106,7 @@ impl Cluster {
     ) -> Result<Self, LoadError> {
         let files = settings.files(disk);
         let table = files.load_table()?;
-        let mut binding = files.load_binding(&table)?;
-        if binding == ClusterBinding::default() && has_messages() != Some(false) {
-            binding = ClusterBinding::lost();
-        }
+        let binding = files.load_binding(&table)?;
         Ok(Self::start_from(table, binding, files, nameservers, settings, has_messages))
     }
 
@@ -345,16 +342,7 @@ impl ClusterPoller {
         }
     }
 
-    /// A store without messages needs no binding, even while no name server lists a cluster.
-    fn drop_lost_binding_if_empty(&mut self) {
-        if self.published.binding.borrow().is_lost() && (self.has_messages)() == Some(false) {
-            self.published.binding.send_replace(ClusterBinding::default());
-            self.logged_binding = ClusterBinding::default();
-        }
-    }
-
     async fn poll(&mut self) {
-        self.drop_lost_binding_if_empty();
         let requested = Instant::now();
         let result = match self.nameservers.read(cluster_request()).await {
             Ok((server, response)) => parse_brokers(response).map(|brokers| (server, brokers)),
