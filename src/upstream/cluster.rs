@@ -353,8 +353,6 @@ impl ClusterPoller {
             let lost_masters = !has_master(brokers) && has_master(&self.published.table.borrow());
             self.published.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
             self.update_binding(server, brokers);
-            // Before any broker is published, so that no held message lacks a saved binding.
-            self.save().await;
         }
         self.published.reachable.send_replace(result.is_ok());
         match result {
