@@ -73,6 +73,8 @@ pub(super) struct Report {
     pub(super) ruled_out: Vec<Location>,
     /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
+    /// This process has owned the queue, so its directory is not an outdated copy.
+    pub(super) has_been_owned: bool,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
     pub(super) former_names: FormerNames,

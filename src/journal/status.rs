@@ -124,12 +124,16 @@ impl Journal {
         let mut scope = JournalScope { name, ..JournalScope::default() };
         let mut partial = BTreeSet::new();
         for queue in self.relevant_queues() {
-            let (role, is_unused) = {
+            let (role, is_unused, has_been_owned) = {
                 let report = queue.report.lock();
-                (report.role, report.is_unused)
+                (report.role, report.is_unused, report.has_been_owned)
             };
             let has_copies = queue.copies.load().is_some();
-            let is_in_store = !has_copies && matches!(queue.mode(), Mode::Journaled | Mode::Forced);
+            let is_in_store = match queue.mode() {
+                Mode::Journaled => has_been_owned && !has_copies,
+                Mode::Forced => !has_copies,
+                Mode::Local | Mode::Removing(_) | Mode::Retired => false,
+            };
             let journal = queue.journal.clone();
             if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
                 partial.insert(journal.clone());

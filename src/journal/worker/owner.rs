@@ -204,6 +204,7 @@ impl Worker {
         let is_compacted = header.base != previous.base;
         let had_problem = self.report(|it| {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
+            it.has_been_owned |= is_loaded;
             it.overrides_version = session.overrides_version.unwrap_or_default();
             (it.replay_bytes, it.compacted_ms) = (header.replay_bytes(), Some(header.base.wall_ms));
             it.is_compacting = session.rewriter.is_compacting();

@@ -1,13 +1,13 @@
 //! A cancel holds against imports and loads, whichever directory it was made in.
 
 use super::super::producer::By;
-use super::super::{A, B, TOPIC};
+use super::super::{A, B, TOPIC, copy_dir};
 use super::Test;
 use crate::child_guard::poll_until;
 use crate::cluster::from_env;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
-use crate::wire::request::END_TRANSACTION;
+use crate::wire::request::{END_TRANSACTION, PULL};
 use crate::wire::response::BUSY;
 
 impl Test {
@@ -176,4 +176,30 @@ fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
     test.group.stop(A);
     test.group.start(A);
     test.assert_check_back_holds_nothing(B);
+}
+
+#[test]
+fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.stop(A);
+    let snapshot = test.group.members[A].dir.path().join("snapshot");
+    copy_dir(&test.group.data_dir(A), &snapshot);
+    test.start_owner();
+    let later = test.hold();
+    test.group.lose(A);
+    std::fs::rename(snapshot, test.group.data_dir(A)).unwrap();
+
+    test.broker.inject(&[PULL], Fault::Reject(BUSY));
+    test.group.start(A);
+    let path = format!("timers/{}", test.producer.messages[later].id);
+    let is_undecided = || {
+        let response = test.group.api(A, "DELETE", &path, "");
+        assert_eq!(response.status, 503, "{response:?}");
+        response.body.contains("journal a (being recovered)").then_some(())
+    };
+    poll_until(TIMEOUT, || "the recovery of the store".into(), is_undecided);
+    test.broker.heal();
+    test.group.await_owner(A, A);
+    assert_eq!(test.producer.cancel(A, By::Id, later), "never");
 }
