@@ -52,7 +52,7 @@ pub(crate) enum Time {
 }
 
 /// The messages that a client recalls.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Recall {
     pub(crate) topic: String,

@@ -4,6 +4,7 @@
 //! cancels are applied and the broker has the members that are due, so that the producer's next
 //! send cannot overtake them. A cancel that fails gives the batch the code that it would get alone.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,7 +94,9 @@ impl RequestContext {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
             let mut failed = Vec::new();
-            for recall in cancels {
+            // Without a history, the second cancel of a message would be too late.
+            let mut applied = HashSet::new();
+            for recall in cancels.into_iter().filter(|it| applied.insert(it.clone())) {
                 let Err(rejection) = requests.recall(&recall).await else { continue };
                 let cause = &rejection.remark;
                 if let Some(unlogged) =

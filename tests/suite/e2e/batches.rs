@@ -82,6 +82,26 @@ async fn cancel_entry_in_a_batch_cancels_its_target() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_may_cancel_a_message_twice_without_a_history() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = super::harness::namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let mut proxy = Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), |config| {
+        config.history = std::time::Duration::ZERO;
+    })
+    .await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    client.call(send_v2("Orders", 2, "UNIQ_KEY\u{1}A\u{2}DELAY\u{1}5", "x"), 1).await;
+    let cancel = ("TIMER_DEL_UNIQKEY\u{1}A\u{2}TIMER_DELAY_MS\u{1}9", "x");
+    let response = client.call(as_batch(&[cancel, cancel]), 2).await;
+    assert_eq!(response.header.code, 0, "{response:?}");
+    proxy.pending(0).await;
+    drop(client);
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_whose_cancel_fails_is_stored_and_gets_the_code_of_the_cancel() {
     let clock = TestClock::new();
     let broker = ScriptedPeer::broker().await;
