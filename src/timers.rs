@@ -84,6 +84,8 @@ pub(crate) struct TimerSettings {
     pub(crate) paused_at_start: BTreeMap<String, EpochMs>,
     pub(crate) attempts: Arc<AttemptBound>,
     pub(crate) delay_levels: DelayLevelSource,
+    /// `None` without a journal.
+    pub(crate) journal_lease: Option<Duration>,
 }
 
 /// Returns the delay levels that apply to the broker with this name, in ms, if they are known.
@@ -113,8 +115,8 @@ impl TimerService {
     pub(crate) fn new(store: Store, clock: Arc<dyn Clock>, settings: TimerSettings) -> Self {
         Self {
             store,
+            commits: Arc::new(PendingCommits::new(settings.journal_lease)),
             settings,
-            commits: Arc::default(),
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
             clock,

@@ -48,6 +48,7 @@ impl SharedServices {
             paused_at_start: overrides.current().pruned(attempts.latest_ms()).stopped_ms,
             attempts,
             delay_levels: delay_level_source(settings, Arc::clone(brokers)),
+            journal_lease: settings.journal.is_enabled.then_some(settings.journal.lease),
         };
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
         let tokens = credentials.tokens.clone();

@@ -12,17 +12,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::clock::EpochMs;
 use crate::sync::{Mutex, MutexGuard};
 
-/// After this long, a peer may have handled a check-back while this proxy was unreachable. No broker
-/// checks back earlier by default, and a takeover takes longer too.
+/// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
 /// The keys of a half message are forgotten once later ones have this many.
 const MAX_KEYS: usize = 200_000;
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-#[derive(Default)]
 pub(crate) struct PendingCommits {
     state: Mutex<State>,
+    /// How long after a half message its commit needs no search.
+    prompt_time: Duration,
 }
 
 /// All keys are hashed. The hashes are saved with open commits, so the function must not change.
@@ -39,7 +39,7 @@ struct HalfMessage {
     keys: Arc<[u64]>,
     /// Tells it from an earlier send of the same message object.
     born_ms: Option<EpochMs>,
-    /// Until then, its commit is certainly the first.
+    /// Until then, a peer that gets a check-back must ask this proxy, which clears the time.
     unchecked_until: Option<Instant>,
 }
 
@@ -53,6 +53,12 @@ impl Default for State {
 pub(crate) struct PendingCommit(Arc<PendingCommits>, Arc<[u64]>);
 
 impl PendingCommits {
+    /// Once the `lease` of its journal has expired, peers stop asking this proxy about check-backs.
+    pub(crate) fn new(lease: Option<Duration>) -> Self {
+        let prompt_time = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
+        Self { state: Mutex::default(), prompt_time }
+    }
+
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
     pub(crate) fn record_half_message(
         &self,
@@ -63,7 +69,7 @@ impl PendingCommits {
         let keys = key_hashes(unique_key, keys);
         let mut state = self.lock();
         state.key_count += keys.len();
-        let unchecked_until = Some(Instant::now() + EARLIEST_CHECK_BACK);
+        let unchecked_until = Some(Instant::now() + self.prompt_time);
         let half = HalfMessage { keys, born_ms, unchecked_until };
         let replaced = state.half_messages.put(xxh3_64(unique_key), half);
         state.key_count -= replaced.map_or(0, |half| half.keys.len());
@@ -180,7 +186,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_recent_half_message_of_this_proxy_precedes_every_check_back() {
-        let commits = PendingCommits::default();
+        let commits = PendingCommits::new(None);
         let hashes = [b"A1", b"A2", b"A3"].map(|key| PendingCommits::hash_of(key));
         commits.record_half_message(b"A1", b"", Some(5));
         commits.record_half_message(b"A2", b"", Some(5));
@@ -192,8 +198,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_commit_is_searched_for_once_a_standby_may_have_taken_over() {
+        let lease = Duration::from_secs(1);
+        let commits = PendingCommits::new(Some(lease));
+        commits.record_half_message(b"A1", b"", Some(5));
+        assert!(commits.is_before_check_back(PendingCommits::hash_of(b"A1"), 5));
+        tokio::time::advance(lease).await;
+        assert!(!commits.is_before_check_back(PendingCommits::hash_of(b"A1"), 5));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn the_keys_of_a_half_message_are_known_until_enough_others_follow() {
-        let commits = Arc::new(PendingCommits::default());
+        let commits = Arc::new(PendingCommits::new(None));
         let record =
             |number: usize| commits.record_half_message(&number.to_le_bytes(), b"other", None);
         commits.record_half_message(b"A1", b"order-1", None);
