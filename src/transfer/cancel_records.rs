@@ -24,12 +24,12 @@ pub(super) async fn send(
     let mut cursor = Some(now_ms);
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        let has_cancels = records.iter().any(is_cancel);
+        let has_records = !records.is_empty();
         unsent.extend(records);
         for chunk in unsent.chunks(MAX_RECORDS_PER_REQUEST) {
             let lines: String =
                 chunk.iter().map(|it| STANDARD.encode(it.export()) + "\n").collect();
-            if !target.import_cancels(lines).await? && has_cancels {
+            if !target.import_cancels(lines).await? && has_records {
                 let warning = "the target's release keeps no cancel records: importing an older \
                                export there restores the messages that were cancelled here";
                 return Ok(Some(warning.to_owned()));
@@ -42,9 +42,9 @@ pub(super) async fn send(
 }
 
 /// Before a proxy leaves its peers: gives one of them its cancel records, if it has any. Imports and
-/// check-backs could no longer ask for them.
+/// check-backs could no longer ask for them. Sync the store first.
 pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> anyhow::Result<()> {
-    if !has_cancels(timers).await? {
+    if !has_records(timers).await? {
         return Ok(());
     }
     let mut result = Ok(());
@@ -62,21 +62,17 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
     result
 }
 
-async fn has_cancels(timers: &TimerService) -> anyhow::Result<bool> {
-    timers.store.sync().await?;
+/// The records that stand for lost or unrecorded cancels count too.
+async fn has_records(timers: &TimerService) -> anyhow::Result<bool> {
     let mut cursor = Some(timers.now_ms());
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;
-        if records.iter().any(is_cancel) {
+        if !records.is_empty() {
             return Ok(true);
         }
         cursor = next_ms;
     }
     Ok(false)
-}
-
-fn is_cancel(record: &CancelRecord) -> bool {
-    record.as_cancel().is_some() || record.is_transaction()
 }
 
 /// Reads the body of one request.
