@@ -42,6 +42,7 @@ use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_numbe
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
+use crate::config::Policy;
 use crate::disk::Disk;
 use crate::intercept::delay::has_level;
 use crate::intercept::half_message::{
@@ -354,12 +355,7 @@ impl LocalRequests {
         }
         drop(search);
         let now_ms = self.now_ms();
-        let policy = match admission.policy(&self.parts.policy) {
-            Err(unknown) if has_level(half.properties()) => {
-                return Err(CommitError::Retry(unknown.remark));
-            }
-            known => known.unwrap_or(Cow::Borrowed(&self.parts.policy)),
-        };
+        let policy = self.policy_for(half, admission)?;
         let message = committed_message(half, now_ms, &policy);
         let is_due_at_broker = message.is_none();
         // A peer may have it open too, and would not learn of a commit at the broker.
@@ -380,6 +376,18 @@ impl LocalRequests {
             },
             Err(_) if message.due_ms <= now_ms => Ok(None),
             Err(rejection) => Err(CommitError::Retry(rejection.remark)),
+        }
+    }
+
+    /// A message with a delay level needs its broker's table.
+    fn policy_for(
+        &self,
+        half: &BrokerMessage,
+        admission: &Admission,
+    ) -> Result<Cow<'_, Policy>, CommitError> {
+        match admission.policy(&self.parts.policy) {
+            Err(unknown) if has_level(half.properties()) => Err(CommitError::Retry(unknown.remark)),
+            known => Ok(known.unwrap_or(Cow::Borrowed(&self.parts.policy))),
         }
     }
 

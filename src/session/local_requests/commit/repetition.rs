@@ -105,7 +105,8 @@ impl LocalRequests {
             return Err(CommitError::Retry(cause));
         }
         let broker = &commit.admission.broker.name;
-        let saved = self.commits.set_aside.save(half, broker, &self.parts.policy).await;
+        let policy = self.policy_for(half, &commit.admission)?;
+        let saved = self.commits.set_aside.save(half, broker, &policy).await;
         let unsaved = |err| CommitError::Retry(format!("{cause}; cannot set it aside: {err}"));
         let file = saved.map_err(unsaved)?;
         tracing::error!(

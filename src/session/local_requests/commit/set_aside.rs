@@ -1,6 +1,7 @@
 //! Saves the message of a commit that stays undecided, before its broker deletes the half message.
 //! It may have been cancelled, so only an operator can send it.
 
+use std::fmt::Display;
 use std::fs::DirEntry;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -29,6 +31,11 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn set_aside_at_ms(half: &BrokerMessage, undecided_since_ms: EpochMs) -> EpochMs {
     let expiry_ms = half.stored_ms.saturating_add(MAX_HALF_AGE_MS);
     expiry_ms.max(undecided_since_ms.saturating_add(MIN_WAIT_MS))
+}
+
+/// An offset is unique only within its broker, whose name may have any character.
+fn file_name(stored_ms: EpochMs, broker: &str, log_offset: impl Display) -> String {
+    format!("{stored_ms}-{:016x}-{log_offset}.jsonl", xxh3_64(broker.as_bytes()))
 }
 
 pub(super) struct SetAsideCommits {
@@ -55,7 +62,7 @@ impl SetAsideCommits {
             .ok_or_else(|| io::Error::other("the half message has no valid delay"))?;
         let hold = record(&message.send, broker, message.due_ms, accepted_ms, String::new(), false);
         let held = Held { id: TimerId(0), hold };
-        let path = self.dir.join(format!("{}-{}.jsonl", half.stored_ms, half.log_offset));
+        let path = self.dir.join(file_name(half.stored_ms, broker, half.log_offset));
         let target = path.clone();
         spawn_blocking(move || write_backup(&target, None, [Ok(Some(held))].into_iter())).await??;
         self.count().await;
@@ -85,5 +92,16 @@ impl SetAsideCommits {
         if let Ok(Some(files)) = spawn_blocking(count).await {
             self.files.set(files);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::file_name;
+
+    #[test]
+    fn half_messages_of_different_brokers_get_different_files() {
+        assert_ne!(file_name(5, "a", 0), file_name(5, "b", 0));
+        assert!(!file_name(5, "../a", 0).contains('/'));
     }
 }
