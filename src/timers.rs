@@ -32,7 +32,7 @@ pub(crate) use self::range_cancel::write_backup;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count, is_truncated};
 pub(crate) use self::timer::{Timer, TimerState};
-pub(crate) use self::transactions::TransactionEvidence;
+pub(crate) use self::transactions::TransactionSearch;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};

@@ -153,6 +153,11 @@ impl<'a> Send<'a> {
             .unwrap_or(-1)
     }
 
+    /// The producer's time of sending, if it is a number.
+    pub(crate) fn born_ms(&self) -> Option<i64> {
+        std::str::from_utf8(self.field(SendField::BornTimestamp)?).ok()?.parse().ok()
+    }
+
     /// Whether the broker will parse the body as a batch. This depends on the batch field, parsed
     /// like Java's `Boolean.parseBoolean`, and not on the request code.
     pub fn is_batch(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::remoting::properties::Properties;
-use crate::remoting::send::{Send, SendField};
+use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
 use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
 
@@ -61,8 +61,7 @@ impl Timer {
         let header = stored::decode(&hold.header).ok();
         let request = header.as_ref().and_then(Send::of);
         send.set_requested_delay(request.map_or(Properties::new(&[]), |it| it.properties()));
-        let born = request.and_then(|it| it.field(SendField::BornTimestamp));
-        send.born_ms = born.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
+        send.born_ms = request.and_then(|it| it.born_ms());
         if record.lsn.0 == self.id.0 {
             // It is the message's first record.
             send.sent_due_ms = Some(hold.due_ms);

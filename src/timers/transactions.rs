@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::TimerService;
 use crate::clock::EpochMs;
-use crate::store::{Found, HistoryQuery, LookupError};
+use crate::store::{Found, HistoryGap, HistoryQuery, LookupError};
 
 /// How long a search waits for the store to recover and open its key index.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -14,18 +14,12 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
     or corrupt, or expired while the clock was ahead; run verify and restore them";
 
-/// What shows that a transaction has been held.
-pub(crate) enum TransactionEvidence {
-    /// The message may be pending.
-    Record(Box<Found>),
-    /// A history entry, a cancel record, or too many records to read.
-    Other,
-}
-
-/// A gap in the history, which may have had the message.
-pub(crate) struct TransactionGap {
-    pub(crate) until_ms: EpochMs,
-    pub(crate) cause: String,
+/// The result of a search in the records and the history.
+pub(crate) enum TransactionSearch {
+    /// Has the record if the message may be pending, and could be read.
+    Held(Option<Box<Found>>),
+    /// Has the gap in the history that may hide the message.
+    NotFound(Option<HistoryGap>),
 }
 
 impl TimerService {
@@ -34,27 +28,25 @@ impl TimerService {
         &self,
         topic: &[u8],
         marks: &[String],
-    ) -> Result<(Option<TransactionEvidence>, Option<TransactionGap>), LookupError> {
+    ) -> Result<TransactionSearch, LookupError> {
         let names: Vec<_> = marks.iter().map(String::as_bytes).collect();
         self.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
         match self.store.find_all_intact(Some(topic), &names, &[], names.len()).await {
             Ok(mut records) => {
                 if let Some((_, record)) = records.pop() {
-                    return Ok((Some(TransactionEvidence::Record(record.into())), None));
+                    return Ok(TransactionSearch::Held(Some(record.into())));
                 }
             }
-            Err(LookupError::TooMany) => return Ok((Some(TransactionEvidence::Other), None)),
+            Err(LookupError::TooMany) => return Ok(TransactionSearch::Held(None)),
             Err(err) => return Err(err),
         }
         let query =
             names.iter().fold(HistoryQuery::default(), |all, name| all.or_key(Some(topic), name));
         let found = self.store.search_history(query, 1).await?;
         if !found.records.is_empty() {
-            return Ok((Some(TransactionEvidence::Other), None));
+            return Ok(TransactionSearch::Held(None));
         }
-        let gap =
-            found.gap.map(|it| TransactionGap { until_ms: it.until_ms, cause: it.to_string() });
-        Ok((None, gap))
+        Ok(TransactionSearch::NotFound(found.gap))
     }
 
     /// Whether its message was cancelled or transferred. `marks` are those of a check-back.

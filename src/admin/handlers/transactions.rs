@@ -8,7 +8,7 @@ use super::Api;
 use super::extract::ApiCall;
 use crate::api::problem::Problem;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
-use crate::timers::TransactionEvidence;
+use crate::timers::TransactionSearch;
 
 const MAX_MARKS: usize = 8;
 
@@ -30,16 +30,18 @@ pub(crate) async fn find(
     if let Some(cause) = timers.store.poisoned() {
         return Err(undecided(&cause));
     }
-    // A gap in the history can only cause a duplicate.
-    let (evidence, _) = timers.find_transaction(topic.as_bytes(), &marks).await?;
-    let held = match (evidence, &api.status.journal) {
-        (Some(TransactionEvidence::Record(record)), Some(journal)) => {
-            // The peer rolls the half message back, which may be the only replicated copy.
-            journal.confirm_pending(&record).await.map_err(|cause| undecided(&cause))?;
+    let held = match timers.find_transaction(topic.as_bytes(), &marks).await? {
+        TransactionSearch::Held(record) => {
+            if let Some((journal, record)) = api.status.journal.as_ref().zip(record) {
+                // The peer rolls the half message back, which may be the only replicated copy.
+                journal.confirm_pending(&record).await.map_err(|cause| undecided(&cause))?;
+            }
             true
         }
-        (Some(_), _) => true,
-        (None, _) => timers.has_withdrawn_transaction(topic.as_bytes(), &marks, born_ms).await?,
+        // A gap in the history can only cause a duplicate.
+        TransactionSearch::NotFound(_) => {
+            timers.has_withdrawn_transaction(topic.as_bytes(), &marks, born_ms).await?
+        }
     };
     Ok(Json(TransactionFound { held }))
 }

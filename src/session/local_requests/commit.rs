@@ -56,7 +56,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
-use crate::remoting::send::{Send, SendField};
+use crate::remoting::send::Send;
 use crate::store::{Found, Held, Hold, Lsn, Outcome};
 use crate::timers::PendingCommit;
 
@@ -168,12 +168,11 @@ impl Commit {
     }
 }
 
-/// Where a committed message is held.
-enum Holding {
-    /// With a journal, and unless only the history has the message.
-    Here(Option<Box<Found>>),
-    /// At another proxy, in a journal or in a file, or it has been withdrawn.
-    Elsewhere,
+/// A committed message is or was held: here, at another proxy, in a journal or in a file.
+#[derive(Default)]
+struct Holding {
+    /// Its record in this store, if the journal may still have to replicate it.
+    record: Option<Box<Found>>,
 }
 
 impl LocalRequests {
@@ -195,9 +194,7 @@ impl LocalRequests {
         self.commits.open.expect_commits();
         let keys = send.properties().find([name::UNIQ_KEY, name::KEYS]);
         let [unique_key, keys] = keys.map(Option::unwrap_or_default);
-        let born = send.field(SendField::BornTimestamp);
-        let born_ms = born.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
-        self.parts.timers.commits.record_half_message(unique_key, keys, born_ms);
+        self.parts.timers.commits.record_half_message(unique_key, keys, send.born_ms());
     }
 
     /// Call it before the connection's next request is read, which may be a cancel.
@@ -289,9 +286,7 @@ impl LocalRequests {
             }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();
-            if let Some(Holding::Here(record)) = holding {
-                commit.unreplicated = record;
-            }
+            commit.unreplicated = holding.and_then(|it| it.record);
         }
         if commit.is_held {
             self.await_journal(&mut commit.unreplicated).await?;
@@ -346,6 +341,7 @@ impl LocalRequests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
+        self.record_if_check_back(half, commit);
         let search = self.search_permit(half, commit).await?;
         // Before the search, so that two proxies that ask each other cannot both go on.
         let _holding = self.parts.timers.commits.begin_hold(&marks.written);
@@ -415,7 +411,7 @@ impl LocalRequests {
             Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
                 let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });
-                Ok(Ok(Holding::Here(record.map(found))))
+                Ok(Ok(Holding { record: record.map(found) }))
             }
             Some(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {

@@ -19,7 +19,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 use crate::session::local_requests::LocalRequests;
 use crate::store::LookupError;
-use crate::timers::{PendingCommits, TransactionEvidence, text};
+use crate::timers::{PendingCommits, TransactionSearch, text};
 
 const SEARCH_WAIT: Duration = Duration::from_millis(500);
 /// How long a commit waits for an operator to restore a history file. It only prevents a duplicate.
@@ -35,13 +35,18 @@ impl Commit {
 }
 
 impl LocalRequests {
-    /// A check-back may also overtake the first commit.
+    /// A check-back may overtake the first commit, which then needs a search too.
+    pub(super) fn record_if_check_back(&self, half: &BrokerMessage, commit: &Commit) {
+        if !commit.is_first() {
+            self.parts.timers.commits.record_check_back(key_hash(half));
+        }
+    }
+
     pub(super) fn may_be_repeated(&self, half: &BrokerMessage, commit: &Commit) -> bool {
         let commits = &self.parts.timers.commits;
-        if !commit.is_first() {
-            commits.record_check_back(key_hash(half));
-        }
-        commit.open_since.is_some() || !commits.is_before_check_back(key_hash(half), half.born_ms)
+        !commit.is_first()
+            || commit.open_since.is_some()
+            || !commits.is_before_check_back(key_hash(half), half.born_ms)
     }
 
     /// Limits the searches, so that the peers respond in time to a backlog of commits too. The wait
@@ -72,7 +77,7 @@ impl LocalRequests {
         if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
             let found = journal.has_transaction(broker, real_topic(half), &marks.searched);
             if found.await.map_err(CommitError::Retry)? {
-                return Ok(Some(Holding::Elsewhere));
+                return Ok(Some(Holding::default()));
             }
         }
         let unconfirmed = &self.commits.unconfirmed;
@@ -88,7 +93,7 @@ impl LocalRequests {
             return Ok(None);
         }
         match Box::pin(self.is_withdrawn_or_at_peer(half, broker)).await {
-            Ok(is_found) => Ok(is_found.then_some(Holding::Elsewhere)),
+            Ok(is_found) => Ok(is_found.then(Holding::default)),
             Err(cause) => self.wait_or_set_aside(half, commit, cause).await.map(Some),
         }
     }
@@ -115,7 +120,7 @@ impl LocalRequests {
             "a committed message is set aside; look its key up when all proxies are back, and \
              then restore it with send --from FILE, or delete the file"
         );
-        Ok(Holding::Elsewhere)
+        Ok(Holding::default())
     }
 
     /// Searches the records and the history. A gap in the history does not delay a first commit.
@@ -127,22 +132,20 @@ impl LocalRequests {
     ) -> Result<Option<Holding>, LookupError> {
         let found = self.parts.timers.find_transaction(real_topic(half), &marks.searched).await?;
         let gap = match found {
-            (Some(TransactionEvidence::Record(it)), _) => return Ok(Some(Holding::Here(Some(it)))),
-            (Some(TransactionEvidence::Other), _) => return Ok(Some(Holding::Here(None))),
-            (None, gap) => gap,
+            TransactionSearch::Held(record) => return Ok(Some(Holding { record })),
+            TransactionSearch::NotFound(gap) => gap,
         };
         let earliest_ms = half.born_ms.min(half.stored_ms).saturating_sub(CLOCK_TOLERANCE_MS);
         let Some(gap) = gap.filter(|gap| !is_first && gap.until_ms >= earliest_ms) else {
             return Ok(None);
         };
         if self.now_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
-            return Err(LookupError::Io(gap.cause));
+            return Err(LookupError::Io(gap.to_string()));
         }
         tracing::error!(
             topic = %real_topic(half).escape_ascii(),
             half.born_ms,
-            "completing a commit although its message may have been delivered: {}",
-            gap.cause
+            "completing a commit although its message may have been delivered: {gap}"
         );
         Ok(None)
     }
