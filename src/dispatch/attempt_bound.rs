@@ -88,6 +88,12 @@ impl AttemptBound {
         hold.due_ms <= period.until_ms.max(hold.accepted_ms.saturating_add(NEAR_RANGE_MS))
     }
 
+    /// The time of the last write by an earlier release, if one has used this store.
+    pub(crate) fn upgraded_ms(&self) -> Option<EpochMs> {
+        let period = self.unrecorded.filter(|_| self.store.has_unrecorded_ids())?;
+        Some(period.until_ms.saturating_sub(NEAR_RANGE_MS))
+    }
+
     /// The current time, or the latest attempt of any process if that is later.
     pub(crate) fn latest_ms(&self) -> EpochMs {
         self.earlier.iter().map(|period| period.until_ms).fold(self.recent_ms(), EpochMs::max)

@@ -73,6 +73,11 @@ impl Store {
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
     }
 
+    /// Whether a release without cancel records may have held messages in this store.
+    pub(crate) fn has_unrecorded_ids(&self) -> bool {
+        !matches!(self.own_unrecorded(), Ok(None))
+    }
+
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
     /// the cancel files that would say so are missing or corrupt. Usually reads only the files of
     /// the next two hours.

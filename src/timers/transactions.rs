@@ -14,6 +14,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
     or corrupt, or expired while the clock was ahead; run verify and restore them";
 
+const HISTORY_TOO_SHORT: &str = "an earlier release may have cancelled the message, and only its \
+    history would say so, but the transaction is older than --history";
+
 /// The result of a search in the records and the history.
 pub(crate) enum TransactionSearch {
     /// Has the record if the message may be pending, and could be read.
@@ -57,6 +60,13 @@ impl TimerService {
         born_ms: EpochMs,
     ) -> Result<bool, LookupError> {
         let found = self.store.has_withdrawn_transaction(topic, marks, born_ms).await?;
-        found.ok_or_else(|| LookupError::Io(CANCEL_FILES_LOST.to_owned()))
+        let is_before_upgrade = self.settings.attempts.upgraded_ms() >= Some(born_ms);
+        match found {
+            None => Err(LookupError::Io(CANCEL_FILES_LOST.to_owned())),
+            Some(false) if is_before_upgrade && born_ms < self.history_start_ms() => {
+                Err(LookupError::Io(HISTORY_TOO_SHORT.to_owned()))
+            }
+            Some(is_withdrawn) => Ok(is_withdrawn),
+        }
     }
 }

@@ -12,7 +12,10 @@ use super::{Commit, CommitError, Holding, is_check_back, real_topic};
 use crate::api::client::Request;
 use crate::api::messages::{KeyQuery, Messages};
 use crate::api::path;
+use crate::api::status::Config;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
+use crate::clock::EpochMs;
+use crate::config::units::parse_duration;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::peers::FanOut;
 use crate::remoting::broker_message::BrokerMessage;
@@ -171,7 +174,7 @@ impl LocalRequests {
                 key_hash: key_hash(half),
                 born_ms: half.born_ms,
             };
-            if ask_peers(&mut peers, &query).await? {
+            if ask_peers(&mut peers, &query, self.now_ms()).await? {
                 return Ok(true);
             }
         }
@@ -183,16 +186,44 @@ fn key_hash(half: &BrokerMessage) -> u64 {
     PendingCommits::hash_of(half.properties().get(name::UNIQ_KEY).unwrap_or_default())
 }
 
-/// Fails unless a peer has held the message, or all have responded.
-async fn ask_peers(peers: &mut FanOut, query: &TransactionQuery) -> Result<bool, String> {
+/// Fails unless a peer has held the message, or all know that they have not.
+async fn ask_peers(
+    peers: &mut FanOut,
+    query: &TransactionQuery,
+    now_ms: EpochMs,
+) -> Result<bool, String> {
     let request = Request::get(path::TRANSACTIONS).query(query);
     let responses = peers.gather(&request, ready(Ok(TransactionFound::default()))).await;
-    let has_older_peer = responses.errors.iter().any(|(_, problem)| problem.is_not_found());
+    let older = responses.errors.iter().filter(|(_, problem)| problem.is_not_found());
+    let older: Vec<_> = older.map(|(peer, _)| peer.clone()).collect();
     let merged = responses.merge().map_err(|problem| problem.detail)?;
-    if merged.body.held || has_older_peer && ask_older_peers(peers, query).await? {
+    if merged.body.held || !older.is_empty() && ask_older_peers(peers, query).await? {
         return Ok(true);
     }
-    check_complete(&merged.unanswered, &merged.problems).map(|()| false)
+    check_complete(&merged.unanswered, &merged.problems)?;
+    if !older.is_empty() {
+        check_histories(peers, &older, now_ms.saturating_sub(query.born_ms)).await?;
+    }
+    Ok(false)
+}
+
+/// Fails unless the history of each `older` peer covers a transaction of this age.
+async fn check_histories(peers: &mut FanOut, older: &[String], age_ms: i64) -> Result<(), String> {
+    let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
+    let responses = peers.send(|_| Request::get(path::CONFIG)).await;
+    for peer in older {
+        let history = || {
+            let (_, response) = responses.iter().find(|(address, _)| address == peer)?;
+            parse_duration(response.json::<Config>().ok()?.config.get("history")?).ok()
+        };
+        if history().is_none_or(|history| history <= age) {
+            return Err(format!(
+                "{peer} runs an earlier release and may have cancelled the message, but the \
+                 transaction is not known to be within its --history"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Releases 89519ed and 0cd96f6 find a mark like any key, in their records and their history.

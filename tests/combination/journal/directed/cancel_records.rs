@@ -203,3 +203,38 @@ fn a_restored_directory_does_not_deny_a_message_before_it_has_read_its_journal()
     test.group.await_owner(A, A);
     assert_eq!(test.producer.cancel(A, By::Id, later), "never");
 }
+
+#[test]
+fn a_commit_waits_if_the_history_of_an_earlier_release_does_not_cover_it() {
+    let mut test = Test::new(Setup::default());
+    test.group.has_small_segments = false;
+    for side in [A, B] {
+        let peers = format!("--peers={}", test.group.members[1 - side].endpoint.admin);
+        *test.group.flags(side) = vec![peers, "--history=0s".into()];
+    }
+    let released = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    let current = std::mem::replace(&mut test.group.members[A].settings.binary, released);
+    test.group.start(A);
+    let open = test.producer.send(A, Kind::Half, HOUR);
+    test.hold();
+    test.producer.disconnect();
+    test.producer.end(None, open, Decision::Commit);
+    let await_cause = |test: &mut Test, cause: &str| {
+        let has_cause = || {
+            test.producer.connect(B)?;
+            test.group.process(B).log().contains(cause).then_some(())
+        };
+        poll_until(TIMEOUT, || cause.into(), has_cause);
+        assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
+        test.producer.disconnect();
+        test.group.stop(B);
+    };
+    test.group.start(B);
+    await_cause(&mut test, "not known to be within its --history");
+
+    test.group.stop(A);
+    test.group.members[A].settings.binary = current;
+    test.group.start(A);
+    test.group.start(B);
+    await_cause(&mut test, "the transaction is older than --history");
+}
