@@ -14,6 +14,7 @@ use super::log::lock_and_format::Format;
 use super::log::scan::SegmentScan;
 use super::log::segment::{self, HEADER_LEN, SegmentSeq, log_path};
 use super::log::segment_index::SegmentContents;
+use super::log::start_marker;
 use super::message::Lsn;
 use super::progress_files::SavedProgress;
 use crate::disk::access;
@@ -43,6 +44,8 @@ impl HiddenCancels<'_> {
         let first = seqs.first().copied().unwrap_or(self.format.first);
         let before_blank = segment::missing_before(last_used.is_some(), first, &self.format);
         gaps.extend(before_blank.map(|seq| seq..seq.next()));
+        let before_oldest = start_marker::missing(self.log_dir, seqs);
+        gaps.extend(before_oldest.map_err(OpenError::io("cannot list", self.log_dir))?);
         gaps.retain(|gap| !gap.is_empty() && !self.is_known_harmless(gap));
         // The newest first, because consent to it includes the others.
         gaps.sort_unstable_by_key(|gap| Reverse(gap.end));

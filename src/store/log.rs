@@ -13,5 +13,6 @@ pub(super) mod segment;
 pub(super) mod segment_allocator;
 pub(super) mod segment_index;
 pub(super) mod segments;
+pub(super) mod start_marker;
 pub(super) mod tail;
 pub(super) mod timerlog;

@@ -24,6 +24,7 @@ use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
 use super::log::segments::Segments;
+use super::log::start_marker;
 use super::log::timerlog::{RecoveredLog, SegmentUsage};
 use super::loss::Loss;
 use super::message::{Due, Home, Lsn, Place};
@@ -115,6 +116,8 @@ impl Recoverer<'_> {
         open.rescheduled.store(contents.rescheduled, Ordering::Release);
         self.report_gaps(&seqs, open.seq, &mut progress);
         let oldest = seqs.first().copied().unwrap_or(open.seq);
+        start_marker::ensure(self.log_dir, oldest, self.disk)
+            .map_err(OpenError::io("cannot write to", self.log_dir))?;
         let mut tracker = CompletionTracker::new(self.format, oldest);
         self.add_pending(&open, &contents, &mut tracker, &mut progress)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
@@ -172,7 +175,7 @@ impl Recoverer<'_> {
         Ok(slots.count() > 0 || checkpoints.any(|path| path.exists()))
     }
 
-    /// Reports indexes whose segment is missing, and removes leftover temporary files.
+    /// Reports the missing segments that other files name, and removes leftover temporary files.
     fn check_stray_files(
         &self,
         seqs: &[SegmentSeq],
@@ -182,6 +185,11 @@ impl Recoverer<'_> {
             .map_err(OpenError::io("cannot list", self.log_dir))?;
         for path in stray.temporary {
             self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
+        }
+        let gap = start_marker::missing(self.log_dir, seqs)
+            .map_err(OpenError::io("cannot list", self.log_dir))?;
+        if let Some(gap) = gap.filter(|gap| !index_path(self.log_dir, gap.start).exists()) {
+            self.report_missing(&log_path(self.log_dir, gap.start), progress);
         }
         for index in stray.orphans {
             self.report_missing(&index.with_extension("log"), progress);

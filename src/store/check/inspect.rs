@@ -23,6 +23,7 @@ use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
+use crate::store::log::start_marker;
 use crate::store::message::{Lsn, Pending};
 use crate::store::progress_files::{OUTDATED_FAR, SavedProgress};
 
@@ -417,6 +418,9 @@ impl Inspector {
         let first = seqs.first().copied().unwrap_or(self.format.first);
         let last = segment::missing_before(self.last_used.is_some(), first, &self.format);
         missing.extend(last.map(|seq| log_path(&self.log_dir, seq)));
+        let gap = start_marker::missing(&self.log_dir, seqs)
+            .map_err(OpenError::io("cannot list", &self.log_dir))?;
+        missing.extend(gap.map(|gap| log_path(&self.log_dir, gap.start)));
         missing.sort_unstable();
         missing.dedup();
         for file in missing {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::lock_and_format::Format;
 use super::segment::{Segment, SegmentSeq, index_path, log_path};
 use super::segment_index::SegmentContents;
+use super::start_marker;
 use crate::clock::Clock;
 use crate::disk::failure::{Failure, with_context};
 use crate::disk::{Disk, temporary};
@@ -169,6 +170,7 @@ impl AllocatorThread {
 
     fn recycle(&self, old: Segment, seq: SegmentSeq) -> io::Result<Segment> {
         let dir = &self.log_dir;
+        start_marker::advance(dir, old.seq.next(), &self.disk)?;
         self.disk.unlink(&index_path(dir, old.seq))?;
         old.recycle(dir, seq, &self.format, self.clock.wall_ms(), &self.disk)
             .inspect_err(|_| drop(self.disk.unlink(&temporary(&log_path(dir, seq)))))
@@ -202,6 +204,7 @@ impl AllocatorThread {
     /// Removes the index first. A segment without an index is only slower to read, but recovery
     /// reports an index without a segment as data loss.
     fn remove(&self, seq: SegmentSeq) -> io::Result<()> {
+        start_marker::advance(&self.log_dir, seq.next(), &self.disk)?;
         self.disk.unlink(&index_path(&self.log_dir, seq))?;
         self.disk.unlink(&log_path(&self.log_dir, seq))?;
         self.disk.sync_dir(&self.log_dir)

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use super::crash::snapshot;
-use super::far::wait_until;
+use super::far::{DAY, wait_until};
 use super::withdraw::{cancel, change};
 use super::*;
 use crate::store::check::inspect::{Depth, survey};
@@ -155,4 +155,22 @@ fn an_emptied_segment_is_not_taken_for_a_preallocated_one() {
     let second = &files(scene.dir.path(), ".log")[1];
     fs::write(scene.segment().with_file_name(second), "").unwrap();
     assert_eq!(scene.assert_needs_consent(), 1);
+}
+
+#[test]
+fn an_oldest_segment_that_is_lost_with_its_index_is_not_taken_for_a_finished_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let ids = [(); 2].map(|()| fixture.hold(hold(NOW + DAY, b"far")).unwrap());
+    fixture.flush_to_slots(0);
+    cancel(&mut fixture, &mut Vec::new(), ids[0]);
+    for _ in 0..2 {
+        fixture.hold(hold(DUE_MS, &[7; 10_000])).unwrap();
+    }
+    wait_until("the index", || files(dir.path(), ".idx").len() == 1);
+    let scene = Scene { dir: snapshot(dir.path()), hold: 0, cancel: 0, reschedule: 0 };
+    fixture.close();
+    fs::remove_file(scene.segment().with_extension("idx")).unwrap();
+    fs::remove_file(scene.segment()).unwrap();
+    assert!(scene.start().unwrap_err().contains("accept-damage-"));
 }

@@ -166,7 +166,7 @@ fn reports_a_timerlog_with_only_unused_segments() {
     let [_, now] = daily_backups();
     let mut files = now.files.clone();
     // Eight zero bytes end the log; anything after them is stale data in a recycled segment.
-    let is_unused = |bytes: &[u8]| bytes[64..72] == [0; 8];
+    let is_unused = |bytes: &[u8]| bytes.get(64..72) == Some(&[0; 8]);
     files.retain(|path, bytes| !path.starts_with("timerlog") || is_unused(bytes));
     let found = survey(restore(&files).path(), Depth::Index, &mut |_, _| {}).unwrap();
     assert!(found.damaged.iter().any(|one| one.why.contains("missing")), "{found:?}");

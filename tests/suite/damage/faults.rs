@@ -68,6 +68,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     // A spare segment has no facts. The messages of the others are checked.
     ("timerlog/N.log", Derived),
     ("timerlog/accept-damage-N", Derived),
+    ("timerlog/first-N", Derived),
     ("undecided-commits/*", Derived),
     ("*.version", Derived),
 ];

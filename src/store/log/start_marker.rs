@@ -1,0 +1,59 @@
+//! An empty file, `timerlog/first-{segment}`, names the oldest segment that must exist. Segments are
+//! removed without any other record, so a lost one would otherwise pass for a finished one.
+//!
+//! The marker is advanced before a segment is removed. Without a marker, nothing is known.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::segment::SegmentSeq;
+use crate::disk::failure::is_temporary;
+use crate::disk::{Disk, access};
+
+const PREFIX: &str = "first-";
+
+/// The segments that are missing before the oldest of `seqs`, which must be sorted.
+pub(crate) fn missing(
+    log_dir: &Path,
+    seqs: &[SegmentSeq],
+) -> io::Result<Option<Range<SegmentSeq>>> {
+    let first = list(log_dir)?.into_iter().max();
+    let gap = first.zip(seqs.first()).map(|(first, oldest)| first..*oldest);
+    Ok(gap.filter(|gap| !gap.is_empty()))
+}
+
+/// Creates the marker of a directory that has none.
+pub(crate) fn ensure(log_dir: &Path, oldest: SegmentSeq, disk: &Disk) -> io::Result<()> {
+    if list(log_dir)?.is_empty() { advance(log_dir, oldest, disk) } else { Ok(()) }
+}
+
+/// Durably allows the segments before `first` to be removed. That must work on a full disk too, so
+/// the directory is then left without a marker.
+pub(super) fn advance(log_dir: &Path, first: SegmentSeq, disk: &Disk) -> io::Result<()> {
+    let markers = list(log_dir)?;
+    if markers.iter().all(|marker| *marker < first) {
+        match disk.create(&path_of(log_dir, first)) {
+            Err(err) if !is_temporary(&err) => return Err(err),
+            _ => {}
+        }
+    }
+    for marker in markers.into_iter().filter(|marker| *marker < first) {
+        disk.unlink(&path_of(log_dir, marker))?;
+    }
+    disk.sync_dir(log_dir)
+}
+
+fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
+    let mut found = Vec::new();
+    for entry in access::read_dir(log_dir)? {
+        let name = entry?.file_name();
+        let seq = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
+        found.extend(seq.map(SegmentSeq));
+    }
+    Ok(found)
+}
+
+fn path_of(log_dir: &Path, first: SegmentSeq) -> PathBuf {
+    log_dir.join(format!("{PREFIX}{:012}", first.0))
+}
