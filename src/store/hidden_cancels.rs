@@ -12,9 +12,8 @@ use super::error::OpenError;
 use super::far::Checkpoint;
 use super::log::lock_and_format::Format;
 use super::log::scan::SegmentScan;
-use super::log::segment::{self, HEADER_LEN, SegmentSeq, log_path};
+use super::log::segment::{HEADER_LEN, SegmentSeq, log_path};
 use super::log::segment_index::SegmentContents;
-use super::log::start_marker;
 use super::message::Lsn;
 use super::progress_files::SavedProgress;
 use crate::disk::access;
@@ -34,19 +33,12 @@ pub(super) struct HiddenCancels<'a> {
 
 impl HiddenCancels<'_> {
     /// Checks the segments that are missing. `last_used` is the last one that has a record.
-    pub(super) fn check_missing(&self, last_used: Option<SegmentSeq>) -> Result<(), OpenError> {
-        let seqs = self.segments;
-        let stray = segment::stray_files(self.log_dir, seqs);
-        let orphans = stray.map_err(OpenError::io("cannot list", self.log_dir))?.orphans;
-        let orphans = orphans.iter().filter_map(|index| index.file_stem()?.to_str()?.parse().ok());
-        let mut gaps: Vec<_> = orphans.map(|seq| SegmentSeq(seq)..SegmentSeq(seq).next()).collect();
-        gaps.extend(seqs.iter().zip(seqs.iter().skip(1)).map(|(seq, next)| seq.next()..*next));
-        let first = seqs.first().copied().unwrap_or(self.format.first);
-        let before_blank = segment::missing_before(last_used.is_some(), first, &self.format);
-        gaps.extend(before_blank.map(|seq| seq..seq.next()));
-        let before_oldest = start_marker::missing(self.log_dir, seqs);
-        gaps.extend(before_oldest.map_err(OpenError::io("cannot list", self.log_dir))?);
-        gaps.retain(|gap| !gap.is_empty() && !self.is_known_harmless(gap));
+    pub(super) fn check_missing(
+        &self,
+        gaps: &[Range<SegmentSeq>],
+        last_used: Option<SegmentSeq>,
+    ) -> Result<(), OpenError> {
+        let mut gaps: Vec<_> = gaps.iter().filter(|gap| !self.is_known_harmless(gap)).collect();
         // The newest first, because consent to it includes the others.
         gaps.sort_unstable_by_key(|gap| Reverse(gap.end));
         for gap in gaps {

@@ -6,6 +6,7 @@ pub(crate) mod fuzz;
 pub(super) mod key_hash;
 pub(super) mod lane_encoding;
 pub(super) mod lock_and_format;
+pub(super) mod missing_segments;
 pub(super) mod positions;
 pub(super) mod record;
 pub(super) mod scan;

@@ -19,6 +19,7 @@ use super::hidden_cancels::HiddenCancels;
 use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::lock_and_format::Format;
+use super::log::missing_segments;
 use super::log::record::RecordCodec;
 use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
@@ -91,7 +92,7 @@ impl Recoverer<'_> {
         if seqs.is_empty() && self.was_used {
             self.report_missing(self.log_dir, &mut progress);
         }
-        self.check_stray_files(&seqs, &mut progress)?;
+        self.remove_temporary_files(&seqs)?;
         self.read_checkpoint(&seqs, &mut progress)?;
         let hidden = HiddenCancels {
             log_dir: self.log_dir,
@@ -102,11 +103,13 @@ impl Recoverer<'_> {
             saved: self.saved,
         };
         let mut open = self.open_segment(&mut seqs, &hidden, &mut progress)?;
-        hidden.check_missing(progress.last_scanned.or(seqs.last().copied()))?;
-        let used = !seqs.is_empty() || !open.1.is_empty();
-        if let Some(last) = segment::missing_before(used, open.0.seq, &self.format) {
-            self.report_missing(&log_path(self.log_dir, last), &mut progress);
+        let is_used = !seqs.is_empty() || !open.1.is_empty();
+        let gaps = missing_segments::find(self.log_dir, hidden.segments, is_used, &self.format)
+            .map_err(OpenError::io("cannot list", self.log_dir))?;
+        for path in missing_segments::paths(self.log_dir, &gaps) {
+            self.report_missing(&path, &mut progress);
         }
+        hidden.check_missing(&gaps, progress.last_scanned.or(seqs.last().copied()))?;
         let known_end = hidden.known_end();
         if self.format.lsn(open.0.seq, open.1.end) < known_end {
             hidden.check_end(self.format.lsn(open.0.seq, open.1.end))?;
@@ -114,7 +117,6 @@ impl Recoverer<'_> {
         }
         let (open, contents) = open;
         open.rescheduled.store(contents.rescheduled, Ordering::Release);
-        self.report_gaps(&seqs, open.seq, &mut progress);
         let oldest = seqs.first().copied().unwrap_or(open.seq);
         start_marker::ensure(self.log_dir, oldest, self.disk)
             .map_err(OpenError::io("cannot write to", self.log_dir))?;
@@ -175,24 +177,11 @@ impl Recoverer<'_> {
         Ok(slots.count() > 0 || checkpoints.any(|path| path.exists()))
     }
 
-    /// Reports the missing segments that other files name, and removes leftover temporary files.
-    fn check_stray_files(
-        &self,
-        seqs: &[SegmentSeq],
-        progress: &mut RecoveryProgress,
-    ) -> Result<(), OpenError> {
+    fn remove_temporary_files(&self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
         let stray = segment::stray_files(self.log_dir, seqs)
             .map_err(OpenError::io("cannot list", self.log_dir))?;
         for path in stray.temporary {
             self.disk.unlink(&path).map_err(OpenError::io("cannot remove", &path))?;
-        }
-        let gap = start_marker::missing(self.log_dir, seqs)
-            .map_err(OpenError::io("cannot list", self.log_dir))?;
-        if let Some(gap) = gap.filter(|gap| !index_path(self.log_dir, gap.start).exists()) {
-            self.report_missing(&log_path(self.log_dir, gap.start), progress);
-        }
-        for index in stray.orphans {
-            self.report_missing(&index.with_extension("log"), progress);
         }
         Ok(())
     }
@@ -335,16 +324,6 @@ impl Recoverer<'_> {
         for corruption in &scanned.corruptions {
             progress.report.damaged += 1;
             corruption.log(&segment.path, ACTION_SKIPPED);
-        }
-    }
-
-    fn report_gaps(&self, seqs: &[SegmentSeq], open: SegmentSeq, progress: &mut RecoveryProgress) {
-        let following = seqs.iter().copied().skip(1).chain([open]);
-        for (seq, following) in seqs.iter().zip(following) {
-            // A missing segment whose index still exists has already been reported.
-            if seq.next() != following && !index_path(self.log_dir, seq.next()).exists() {
-                self.report_missing(&log_path(self.log_dir, seq.next()), progress);
-            }
         }
     }
 

@@ -9,6 +9,7 @@ mod report;
 
 use std::collections::HashSet;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -19,11 +20,11 @@ use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
 use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::lock_and_format::{self, Format};
+use crate::store::log::missing_segments;
 use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
-use crate::store::log::start_marker;
 use crate::store::message::{Lsn, Pending};
 use crate::store::progress_files::{OUTDATED_FAR, SavedProgress};
 
@@ -75,11 +76,14 @@ pub fn survey(
         progress(done, files);
         inspector.inspect_segment(*seq);
     }
-    inspector.report_gaps(&seqs)?;
+    let is_used = inspector.last_used.is_some();
+    let gaps = missing_segments::find(&inspector.log_dir, &seqs, is_used, &format)
+        .map_err(OpenError::io("cannot list", &inspector.log_dir))?;
+    inspector.report_gaps(&seqs, &gaps);
     let saved_progress = other_files::inspect_state_files(dir, format, &mut inspector.report);
     let saved_progress = saved_progress.map_err(OpenError::io("cannot list", dir))?;
     inspector.check_consistency(&seqs, &saved_progress)?;
-    inspector.check_hidden_cancels(&seqs, &saved_progress)?;
+    inspector.check_hidden_cancels(&seqs, &gaps, &saved_progress)?;
     inspector.report.segments.reverse();
     inspector.inspect_slots(&mut |done| progress(seqs.len() + done, files))?;
     if depth == Depth::Records {
@@ -323,6 +327,7 @@ impl Inspector {
     fn check_hidden_cancels(
         &mut self,
         seqs: &[SegmentSeq],
+        gaps: &[Range<SegmentSeq>],
         saved: &SavedProgress,
     ) -> Result<(), OpenError> {
         let hidden = HiddenCancels {
@@ -334,7 +339,7 @@ impl Inspector {
             saved,
         };
         let check = || {
-            hidden.check_missing(self.last_used)?;
+            hidden.check_missing(gaps, self.last_used)?;
             for (seq, scanned, is_last) in &self.unindexed {
                 hidden.check_scan(*seq, scanned, *is_last)?;
             }
@@ -402,28 +407,8 @@ impl Inspector {
         Ok(())
     }
 
-    /// Reports missing segments: gaps in the numbering, and indexes without a segment.
-    fn report_gaps(&mut self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
-        let stray = segment::stray_files(&self.log_dir, seqs)
-            .map_err(OpenError::io("cannot list", &self.log_dir))?;
-        let mut missing: Vec<_> =
-            stray.orphans.iter().map(|index| index.with_extension("log")).collect();
-        for pair in seqs.windows(2) {
-            if let [seq, following] = pair
-                && seq.next() != *following
-            {
-                missing.push(log_path(&self.log_dir, seq.next()));
-            }
-        }
-        let first = seqs.first().copied().unwrap_or(self.format.first);
-        let last = segment::missing_before(self.last_used.is_some(), first, &self.format);
-        missing.extend(last.map(|seq| log_path(&self.log_dir, seq)));
-        let gap = start_marker::missing(&self.log_dir, seqs)
-            .map_err(OpenError::io("cannot list", &self.log_dir))?;
-        missing.extend(gap.map(|gap| log_path(&self.log_dir, gap.start)));
-        missing.sort_unstable();
-        missing.dedup();
-        for file in missing {
+    fn report_gaps(&mut self, seqs: &[SegmentSeq], gaps: &[Range<SegmentSeq>]) {
+        for file in missing_segments::paths(&self.log_dir, gaps) {
             self.report_corrupt(
                 file,
                 0,
@@ -437,7 +422,6 @@ impl Inspector {
             self.report_corrupt(self.far_dir.clone(), 0, 0, why);
             self.report.refused = true;
         }
-        Ok(())
     }
 }
 

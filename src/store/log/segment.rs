@@ -81,18 +81,11 @@ pub(crate) fn has_first_segment(segments: &[SegmentSeq], format: &Format) -> boo
     segments.first().is_none_or(|first| *first == format.first)
 }
 
-/// Returns the missing segment if no `used` segment precedes the first blank one. The last used
-/// segment is only reclaimed after a record is synced in its successor.
-pub(crate) fn missing_before(used: bool, blank: SegmentSeq, format: &Format) -> Option<SegmentSeq> {
-    let is_first = used || blank <= format.first;
-    (!is_first).then(|| SegmentSeq(blank.0 - 1))
-}
-
 /// Files in the timerlog directory that do not belong to a segment.
 #[derive(Debug, Default)]
 pub(crate) struct StrayFiles {
-    /// Indexes whose segment is missing.
-    pub(crate) orphans: Vec<PathBuf>,
+    /// The numbers of the indexes whose segment is missing.
+    pub(crate) orphans: Vec<SegmentSeq>,
     /// Temporary files left by a crash before their rename.
     pub(crate) temporary: Vec<PathBuf>,
 }
@@ -106,8 +99,8 @@ pub(crate) fn stray_files(log_dir: &Path, segments: &[SegmentSeq]) -> io::Result
         let index = name.strip_suffix(".idx").and_then(|seq| seq.parse().ok()).map(SegmentSeq);
         if name.ends_with(".idx.new") || name.ends_with(".log.new") {
             found.temporary.push(path);
-        } else if index.is_some_and(|seq| segments.binary_search(&seq).is_err()) {
-            found.orphans.push(path);
+        } else {
+            found.orphans.extend(index.filter(|seq| segments.binary_search(seq).is_err()));
         }
     }
     Ok(found)

@@ -4,7 +4,6 @@
 //! The marker is advanced before a segment is removed. Without a marker, nothing is known.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::segment::SegmentSeq;
@@ -13,14 +12,9 @@ use crate::disk::{Disk, access};
 
 const PREFIX: &str = "first-";
 
-/// The segments that are missing before the oldest of `seqs`, which must be sorted.
-pub(crate) fn missing(
-    log_dir: &Path,
-    seqs: &[SegmentSeq],
-) -> io::Result<Option<Range<SegmentSeq>>> {
-    let first = list(log_dir)?.into_iter().max();
-    let gap = first.zip(seqs.first()).map(|(first, oldest)| first..*oldest);
-    Ok(gap.filter(|gap| !gap.is_empty()))
+/// The oldest segment that must exist, if that is known.
+pub(super) fn read(log_dir: &Path) -> io::Result<Option<SegmentSeq>> {
+    Ok(list(log_dir)?.into_iter().max())
 }
 
 /// Creates the marker of a directory that has none.
