@@ -31,6 +31,7 @@ use tokio::time::timeout;
 use self::credentials::AppCredentials;
 use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
 use self::descriptor_plan::MAX_CLIENTS;
+use self::discovery::{name_servers, track_cluster};
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
@@ -150,7 +151,7 @@ struct AppContext {
 
 impl App {
     /// Binds the ports, locks the data directory and starts all tasks. Returns without waiting for
-    /// recovery; see [`App::ready`].
+    /// recovery, unless a used directory has no record of its cluster; see [`App::ready`].
     pub async fn start(
         settings: impl Into<Settings>,
         clock: Arc<dyn Clock>,
@@ -168,6 +169,7 @@ impl App {
         let (namesrv, admin) = (namesrv.await?, admin.await?);
         let metrics = Metrics::new();
         let journal = JournalSetup::new(&settings, credentials.acl.account.clone())?;
+        let is_new = data_dir::has_no_timerlog(config);
         let (Opening { store, due, recovered }, attempts) =
             data_dir::open_store(config, &clock, &metrics, journal.as_ref())?;
         let (stop, stopping) = crate::shutdown::stop();
@@ -176,9 +178,8 @@ impl App {
         let listen = namesrv.local_addr()?;
         let disk = &store.disk().clone();
         let nameservers =
-            discovery::name_servers(config, listen, &credentials, &metrics, disk, &mut tasks)
-                .await?;
-        let cluster = discovery::track_cluster(config, &nameservers, &store, &readiness)?;
+            name_servers(config, listen, &credentials, &metrics, disk, &mut tasks).await?;
+        let cluster = track_cluster(config, &nameservers, &store, is_new, &readiness).await?;
         let (broker_pool, brokers) =
             open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
         let (services, evacuator) = SharedServices::open(

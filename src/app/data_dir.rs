@@ -18,6 +18,11 @@ use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
 use crate::store::{OpenError, Opening, Options, Store};
 
+/// Whether the directory certainly has no messages. Call it before [`open_store`].
+pub(super) fn has_no_timerlog(config: &Config) -> bool {
+    matches!(config.data_dir.join("timerlog").try_exists(), Ok(false))
+}
+
 pub(super) fn open_store(
     config: &Config,
     clock: &Arc<dyn Clock>,

@@ -40,18 +40,28 @@ pub(super) async fn name_servers(
     Ok(nameservers)
 }
 
-/// Starts tracking the name servers' brokers.
-pub(super) fn track_cluster(
+/// Starts tracking the name servers' brokers. A directory without a record of its cluster is
+/// recovered first, unless it `is_new`.
+pub(super) async fn track_cluster(
     config: &Config,
     nameservers: &NameServers,
     store: &Store,
+    is_new: bool,
     readiness: &Readiness,
 ) -> Result<Cluster, LoadError> {
     let settings =
         ClusterSettings { adopt: config.adopt_store, ..ClusterSettings::in_dir(&config.data_dir) };
     let disk = store.disk();
+    let is_empty = async {
+        if is_new {
+            return true;
+        }
+        store.wait_recovered().await;
+        store.recovered_end().is_some() && store.pending() == 0
+    };
     let store = store.clone();
     let readiness = readiness.clone();
     let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
-    Cluster::start_with_store(disk, nameservers.clone(), settings, Arc::new(has_pending))
+    Cluster::start_with_store(disk, nameservers.clone(), settings, Arc::new(has_pending), is_empty)
+        .await
 }

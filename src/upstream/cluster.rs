@@ -97,16 +97,17 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
-    /// rebound to any cluster it finds.
-    pub(crate) fn start_with_store(
+    /// rebound to any cluster it finds. Awaits `is_store_empty` only if no file names a cluster.
+    pub(crate) async fn start_with_store(
         disk: &Disk,
         nameservers: NameServers,
         settings: ClusterSettings,
         has_messages: HasMessages,
+        is_store_empty: impl Future<Output = bool>,
     ) -> Result<Self, LoadError> {
         let files = settings.files(disk);
         let table = files.load_table()?;
-        let binding = files.load_binding(&table)?;
+        let binding = files.load_or_create_binding(&table, is_store_empty).await?;
         Ok(Self::start_from(table, binding, files, nameservers, settings, has_messages))
     }
 

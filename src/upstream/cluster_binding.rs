@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of addresses shown in logs and remarks.
 const MAX_SHOWN_ADDRESSES: usize = 3;
-const LOST_MESSAGE: &str = "cluster.json is damaged, so the cluster of the messages held here is \
-    unknown: restore the file, or check --namesrv and start once with --adopt-store";
+const LOST_MESSAGE: &str = "cluster.json is damaged or missing, so the cluster of the messages \
+    held here is unknown: restore the file, or check --namesrv and start once with --adopt-store";
 
 /// The clusters that a data directory's messages belong to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct ClusterBinding {
     ours: ClusterIdentity,
     /// The clusters that the name servers report, if they do not match `ours`.
     foreign: ClusterIdentity,
-    /// Whether the saved binding is damaged, so that no cluster is known to be the right one.
+    /// Whether the saved binding is damaged or missing, so that the right cluster is unknown.
     is_lost: bool,
 }
 

@@ -29,18 +29,42 @@ impl ClusterFiles {
         Ok(file.load()?.unwrap_or_default().into_table())
     }
 
-    /// A directory that has never saved a binding belongs to the brokers in its `table`, if any.
+    /// A directory that has never saved a cluster belongs to the brokers in its `table`, if any.
     pub(super) fn load_binding(&self, table: &Addresses) -> Result<ClusterBinding, LoadError> {
-        let Some(file) = &self.binding else { return Ok(ClusterBinding::default()) };
+        Ok(self.recorded_binding(table)?.unwrap_or_default())
+    }
+
+    /// Like [`Self::load_binding`], but a directory without any record is new only if it has no
+    /// messages. It then records that it is not bound yet, before it can accept one.
+    pub(super) async fn load_or_create_binding(
+        &self,
+        table: &Addresses,
+        is_store_empty: impl Future<Output = bool>,
+    ) -> Result<ClusterBinding, LoadError> {
+        if let Some(binding) = self.recorded_binding(table)? {
+            return Ok(binding);
+        }
+        if !is_store_empty.await {
+            return Ok(ClusterBinding::lost());
+        }
+        save(self.binding.as_ref(), ClusterIdentity::default()).await;
+        Ok(ClusterBinding::default())
+    }
+
+    fn recorded_binding(&self, table: &Addresses) -> Result<Option<ClusterBinding>, LoadError> {
+        let Some(file) = &self.binding else { return Ok(Some(ClusterBinding::default())) };
         match file.load() {
-            Ok(Some(saved)) => Ok(ClusterBinding::from_identity(saved)),
-            Ok(None) => Ok(ClusterBinding::from_identity(ClusterIdentity {
+            Ok(Some(saved)) if !saved.clusters.is_empty() => {
+                Ok(Some(ClusterBinding::from_identity(saved)))
+            }
+            Ok(None) if table.is_empty() => Ok(None),
+            Ok(_) => Ok(Some(ClusterBinding::from_identity(ClusterIdentity {
                 clusters: table.keys().map(|broker| broker.cluster.clone()).collect(),
                 addresses: table.values().cloned().collect(),
-            })),
+            }))),
             Err(err @ LoadError::Damaged { .. }) => {
                 tracing::error!(%err, "the cluster of the data directory is unknown");
-                Ok(ClusterBinding::lost())
+                Ok(Some(ClusterBinding::lost()))
             }
             Err(err) => Err(err),
         }
@@ -80,6 +104,20 @@ mod tests {
     fn table_of(cluster: &str, address: &str) -> Addresses {
         let broker = BrokerId { cluster: cluster.to_owned(), name: "broker-a".to_owned(), id: 0 };
         Addresses::from([(broker, address.to_owned())])
+    }
+
+    /// As after a crash between the first message and the first save of its cluster.
+    #[tokio::test]
+    async fn messages_of_a_directory_that_was_never_bound_need_no_adoption() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = async |is_empty| {
+            let path = dir.path().join("cluster.json");
+            let files = ClusterFiles::new(&Disk::default(), None, Some(path));
+            files.load_or_create_binding(&Addresses::new(), async { is_empty }).await.unwrap()
+        };
+        assert_eq!(start(false).await, ClusterBinding::lost());
+        assert_eq!(start(true).await, ClusterBinding::default());
+        assert_eq!(start(false).await, ClusterBinding::default());
     }
 
     #[tokio::test]

@@ -248,3 +248,44 @@ async fn rejects_holds_before_the_cluster_is_verified() {
     drop(client);
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pending_messages_without_any_record_of_their_cluster_need_adoption() {
+    let clock = TestClock::new();
+    let old = RecordingBroker::start(&clock).await;
+    let dir = dir_bound_to_old_cluster(&old, &clock).await;
+    for file in ["cluster.json", "cluster.json.version", "brokers.json"] {
+        std::fs::remove_file(dir.path().join("data").join(file)).unwrap();
+    }
+    let new = RecordingBroker::start(&clock).await;
+    let body = cluster_info(&[("new", &new.peer.address())]).replace("broker-new", "broker-old");
+    let namesrv = ScriptedPeer::name_server("{}", &body).await;
+    let servers = vec![namesrv.address()];
+    clock.set(DUE);
+    for _ in 0..2 {
+        let mut proxy = Proxy::start_in(dir.clone(), servers.clone(), clock.clone()).await;
+        proxy.ready().await;
+        until("two attempts", || proxy.retries("no_master") >= 2 || new.count() > 0).await;
+        assert_eq!(new.count(), 0);
+        until_ready_reports(&proxy, &["ownCluster"]).await;
+        proxy.stop().await;
+    }
+    let adopt = |config: &mut Config| config.adopt_store = true;
+    let proxy = Proxy::with_config(dir, servers, clock, adopt).await;
+    proxy.delivered(1).await;
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_has_never_seen_a_cluster_restarts_without_adoption() {
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    create_data_dir(&dir.path().join("data"), 2, 262_144);
+    let namesrv = start_namesrv(&[]).await;
+    for _ in 0..2 {
+        let servers = vec![namesrv.address()];
+        let mut proxy = Proxy::start_in(dir.clone(), servers, TestClock::new()).await;
+        proxy.app.ready().await.unwrap();
+        until_ready_reports(&proxy, &[]).await;
+        proxy.stop().await;
+    }
+}
