@@ -85,7 +85,8 @@ impl HiddenCancels<'_> {
         // A power failure can leave holes in a write that was not synced, and so not confirmed.
         let synced = scanned.synced_end.max(self.known_end());
         for offsets in scanned.unidentified.iter().rev() {
-            if !is_last || lsn(offsets.start) < synced {
+            let is_flipped = scanned.flipped.contains(&offsets.start);
+            if !is_last || is_flipped || lsn(offsets.start) < synced {
                 self.check(&path, lsn(offsets.start)..lsn(offsets.end))?;
             }
         }

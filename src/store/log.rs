@@ -1,6 +1,7 @@
 //! The timerlog on disk: records, segments, segment indexes and scanning.
 
 pub(super) mod completions;
+mod flipped_bit;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(super) mod key_hash;

@@ -1,8 +1,8 @@
 //! Scans a segment record by record and distinguishes a torn tail from corruption.
 //!
-//! An invalid record is corrupt if a valid record follows it or the segment is not the last one; it
-//! is reported and skipped. Invalid bytes at the end of the last segment are a torn tail: an
-//! unfinished write that was never acknowledged.
+//! An invalid record is corrupt if a valid record follows it, if it has one flipped bit, or if the
+//! segment is not the last one; it is reported and skipped. Other invalid bytes at the end of the
+//! last segment are a torn tail: an unfinished write that was never acknowledged.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,6 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::flipped_bit;
 use super::lock_and_format::Format;
 use super::record::{
     ALIGN, InvalidRecord, RecordCodec, RecordKind, ReplacedRecord, is_harmless_when_corrupt,
@@ -31,6 +32,8 @@ pub(crate) struct SegmentScan {
     pub(crate) corruptions: Vec<Corruption>,
     /// Those of them that may have had completions or reschedules.
     pub(crate) unidentified: Vec<Range<u64>>,
+    /// The offsets of the corrupt records that no unfinished write explains.
+    pub(crate) flipped: Vec<u64>,
     /// The highest position that a batch reports as synced.
     pub(crate) synced_end: Lsn,
     /// Whether the file is short, and ends before the records do.
@@ -59,13 +62,15 @@ pub(crate) fn scan(
                 }
                 offset += record.len();
             }
-            Err(invalid) => match next_valid(bytes, offset, seq, format, codec) {
-                Some(next) => {
-                    found.add_corruption(offset, &bytes[offset..next], lsn, invalid);
-                    offset = next;
-                }
-                None => break,
-            },
+            Err(invalid) => {
+                let flipped_len = flipped_bit::record_len(bytes, offset, lsn, codec);
+                found.flipped.extend(flipped_len.map(|_| offset as u64));
+                let next = flipped_len.map(|len| offset + len);
+                let next = next.or_else(|| next_valid(bytes, offset, seq, format, codec));
+                let Some(next) = next else { break };
+                found.add_corruption(offset, &bytes[offset..next], lsn, invalid);
+                offset = next;
+            }
         }
     }
     let end = offset.min(bytes.len());
@@ -125,6 +130,7 @@ impl SegmentScan {
             contents,
             corruptions: self.corruptions.clone(),
             unidentified: self.unidentified.clone(),
+            flipped: self.flipped.clone(),
             ..*self
         }
     }

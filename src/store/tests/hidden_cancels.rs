@@ -98,6 +98,33 @@ fn after_a_crash_a_corrupt_cancel_or_reschedule_needs_consent() {
     assert_eq!(scene.assert_needs_consent(), 3);
 }
 
+/// A crash image with two messages. The last record is the second hold, or a cancel of the first.
+fn with_flipped_last_record(is_cancel: bool) -> Scene {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    wait_until("the first checkpoints", || fixture.metrics.store_checkpoints.get() >= 2);
+    let ids = [(); 2].map(|()| fixture.hold(hold(DUE_MS, &[7; 100])).unwrap());
+    if is_cancel {
+        assert_ne!(cancel(&mut fixture, &mut Vec::new(), ids[0]), Changed::TooLate);
+    }
+    let end = fixture.store.log_end().0 % options(dir.path()).segment_bytes;
+    let scene = Scene { dir: snapshot(dir.path()), hold: 0, cancel: 0, reschedule: 0 };
+    fixture.close();
+    scene.corrupt(end - 30);
+    scene
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_record_is_not_taken_for_a_torn_write() {
+    assert_eq!(with_flipped_last_record(true).assert_needs_consent(), 2);
+
+    let scene = with_flipped_last_record(false);
+    let fixture = StoreFixture::start(options(scene.dir.path()), ManualClock::new(NOW));
+    let Recovery { pending, damaged, torn_bytes, .. } = fixture.recovery;
+    assert_eq!((pending, damaged, torn_bytes), (1, 1, 0));
+    fixture.close();
+}
+
 #[test]
 fn after_a_crash_a_corrupt_hold_loses_only_its_message() {
     let scene = Scene::new(false);
