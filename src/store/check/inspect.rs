@@ -386,6 +386,10 @@ impl Inspector {
         verifier.verify_other_files(checkpoint, &mut |file, why| {
             report.damaged.push(whole_file_problem(file, why));
         });
+        // A missing directory has no markers, and other errors fail the next listing too.
+        for (file, loss) in far::dropped_losses(far_dir).unwrap_or_default() {
+            report.damaged.push(whole_file_problem(&file, &loss.to_string()));
+        }
         let unreferenced = match far::unreferenced_files(far_dir, checkpoint) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed.map_err(OpenError::io("cannot list", far_dir))?,

@@ -16,6 +16,7 @@ use super::checkpoint_delta::CheckpointDelta;
 use super::completion_file::{completed_set_path, completion_list_path, release_marker_path};
 use super::early_completions::EarlyCompletions;
 use super::index_entry::{OrdinalEntries, SlotEntry};
+use super::loss_markers;
 use super::purged::Purged;
 use super::sealed_slot::SealedSlot;
 use super::slot_file::{self, SlotFile, slot_path};
@@ -52,6 +53,8 @@ pub(super) struct Catalog {
     obsolete: Vec<u32>,
     retained: BTreeSet<Lsn>,
     lost: u64,
+    /// The slots whose loss markers the next commit creates.
+    unmarked_losses: BTreeSet<Slot>,
     /// Wall-clock time, updated before each commit.
     pub(super) now_ms: EpochMs,
 }
@@ -84,6 +87,7 @@ impl Catalog {
             obsolete: Vec::new(),
             retained,
             lost: 0,
+            unmarked_losses: BTreeSet::new(),
             now_ms: EpochMs::MIN,
         };
         catalog.remove_unreferenced()?;
@@ -166,7 +170,10 @@ impl Catalog {
             return Ok(());
         };
         let index = self.build_index(&state, on_corruption)?;
-        delta.lost += state.messages.saturating_sub(index.entries);
+        if index.entries < state.messages {
+            delta.lost += state.messages - index.entries;
+            self.mark_loss(state.slot);
+        }
         state.sealed = true;
         state.messages = index.entries;
         delta.states.insert(number, state);
@@ -202,6 +209,11 @@ impl Catalog {
         std::mem::take(&mut self.lost)
     }
 
+    /// Records that the next checkpoint forgets unreadable messages of this slot.
+    pub(super) fn mark_loss(&mut self, slot: Slot) {
+        self.unmarked_losses.insert(slot);
+    }
+
     fn insert_sealed(&mut self, number: u32, sealed: SealedSlot) {
         self.reconcile_count(number, sealed.index.entries);
         self.sealed.insert(number, sealed);
@@ -210,7 +222,10 @@ impl Catalog {
     /// Counts messages as lost if the checkpoint has more of them than the index.
     fn reconcile_count(&mut self, number: u32, entries: u64) {
         if let Some(state) = self.files.get_mut(&number) {
-            self.lost += state.messages.saturating_sub(entries);
+            if entries < state.messages {
+                self.lost += state.messages - entries;
+                self.unmarked_losses.insert(state.slot);
+            }
             state.messages = entries;
         }
     }
@@ -322,6 +337,8 @@ impl Catalog {
         }
         self.apply_completions()?;
         self.write_completions()?;
+        loss_markers::create(&self.dir, &self.unmarked_losses, &self.disk)?;
+        self.unmarked_losses.clear();
         let (mut next, mut dropped) = self.next_checkpoint(&delta, position, oldest);
         next.cancels = cancels;
         dropped.extend(expired);

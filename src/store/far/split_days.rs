@@ -33,10 +33,12 @@ impl Far {
         let mut on_bad_record = corruption_reporter(&self.ctx.metrics);
         let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();
         let mut completions = Vec::new();
+        let mut has_bad_record = false;
         let mut on_block = |header: BlockHeader| {
             file.records(&header, &codec, &mut |entry, record| {
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let (Some(lane), Some(record)) = (lane, record) else {
+                    has_bad_record = true;
                     return on_bad_record(&file.path, entry.corruption());
                 };
                 let slot = Slot::of(Level::Hour, entry.due_ms);
@@ -69,6 +71,9 @@ impl Far {
             })?;
             for (slot, key) in completions {
                 far.catalog.record_completion_in(delta, slot, key);
+            }
+            if has_bad_record || (end >= state.len && state.messages > 0) {
+                far.catalog.mark_loss(state.slot);
             }
             if end >= state.len {
                 delta.lost += std::mem::take(&mut state.messages);

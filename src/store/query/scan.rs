@@ -16,7 +16,7 @@ use self::snapshot::PendingVisitor;
 use super::{Finder, Found, LookupError};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
-use crate::store::far::{SlotEntry, SlotFile, slot_path};
+use crate::store::far::{SlotEntry, SlotFile, dropped_losses, slot_path};
 use crate::store::log::record::{ALIGN, RecordCodec};
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{Held, Home, LaneKey, Lsn, Place};
@@ -264,6 +264,8 @@ impl Finder {
                 PageCollector { scan, first: BinaryHeap::new(), losses: set_aside.to_vec() };
             self.scan_pending(cut, scan.start(), &mut collector)?;
             let PageCollector { first, mut losses, .. } = collector;
+            // After the scan, because a marker is created before its messages leave the checkpoint.
+            losses.extend(dropped_losses(&self.files.far_dir)?.into_iter().map(|(_, loss)| loss));
             if queue.exports.has_interrupted_reschedules() {
                 let cause = "the disk failed while they were rescheduled; restart the proxy";
                 losses.push(Loss::of_log(&self.files.log_dir, cause));

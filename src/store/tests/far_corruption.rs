@@ -136,6 +136,39 @@ fn check_flipped_byte(dir: &Path, pending: &BTreeSet<u64>, name: &str, at: usize
 }
 
 #[test]
+fn a_dropped_record_is_named_until_its_marker_is_deleted() {
+    let (original, pending) = far_store();
+    // A day file is split, and an hour file is sealed.
+    for (name, now_ms) in [("3.slot", NOW + 15 * DAY), ("2.slot", NOW + 30 * HOUR - MINUTE)] {
+        let dir = copy_of(original.path());
+        let path = far_file(dir.path(), name);
+        let mut bytes = fs::read(&path).unwrap();
+        let len = bytes.len();
+        if name == "3.slot" {
+            bytes[len - 100] ^= 1;
+        } else {
+            // Without the table of contents, the index cannot list the corrupt records.
+            bytes[64..len - 1_000].fill(0);
+        }
+        fs::write(&path, bytes).unwrap();
+        let markers = || crate::store::far::dropped_losses(&dir.path().join("far")).unwrap();
+        let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+        wait_until("the record to be dropped", || fixture.store.pending() < pending.len() as u64);
+        fixture.close();
+        let (marker, loss) = markers().pop().unwrap();
+        assert!(full_survey(dir.path()).damaged.iter().any(|it| it.file == marker), "{name}");
+
+        let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(now_ms));
+        let losses = || block_on(fixture.store.list_page(&Filter::default(), None, 100)).unwrap().1;
+        assert_eq!(losses(), [loss], "{name}");
+        fs::remove_file(marker).unwrap();
+        assert_eq!(losses(), [], "{name}");
+        fixture.close();
+        assert_eq!(markers(), [], "{name}");
+    }
+}
+
+#[test]
 fn corrupt_or_missing_index_or_completed_set_loses_nothing() {
     let (dir, pending) = far_store();
     for kind in [".idx", ".done"] {

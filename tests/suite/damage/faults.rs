@@ -36,6 +36,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("far/N.slot", Essential),
     ("far/N.tombstones", Derived),
     ("far/checkpoint.N", Derived),
+    ("far/lost.N.N", Derived),
     ("handoffs/activity.json", Essential),
     ("handoffs/from-N.json", Essential),
     ("handoffs/outgoing.json", Essential),

@@ -85,6 +85,8 @@ impl Populated {
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
         // It is about no position of this log.
         fs::write(data.join("timerlog/accept-damage-1"), "").unwrap();
+        // Its range of due times is empty.
+        fs::write(data.join("far/lost.1.1"), "").unwrap();
         let mut tombstones = 7_u64.to_le_bytes().to_vec();
         tombstones.extend(crc32fast::hash(&tombstones).to_le_bytes());
         fs::write(data.join("far/9000000000000.tombstones"), tombstones).unwrap();

@@ -1,0 +1,47 @@
+//! An empty file, `far/lost.{start}.{end}`, says that unreadable messages with due times in that
+//! range have been dropped. Nothing else remembers them, so scans name the loss until an operator
+//! deletes the file.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use crate::clock::EpochMs;
+use crate::disk::{Disk, access};
+use crate::store::level::Slot;
+use crate::store::loss::{Loss, LossKind};
+
+const PREFIX: &str = "lost.";
+
+/// Call it before the checkpoint that forgets the messages.
+pub(super) fn create(far_dir: &Path, slots: &BTreeSet<Slot>, disk: &Disk) -> io::Result<()> {
+    if slots.is_empty() {
+        return Ok(());
+    }
+    for slot in slots {
+        disk.create(&far_dir.join(format!("{PREFIX}{}.{}", slot.start_ms, slot.end_ms())))?;
+    }
+    disk.sync_dir(far_dir)
+}
+
+/// Each marker, with the loss that it stands for.
+pub(in super::super) fn dropped_losses(far_dir: &Path) -> io::Result<Vec<(PathBuf, Loss)>> {
+    let mut found = Vec::new();
+    for entry in access::read_dir(far_dir)? {
+        let entry = entry?;
+        let Some(due_ms) = entry.file_name().to_str().and_then(due_range) else { continue };
+        let path = entry.path();
+        let cause = format!(
+            "some were unreadable and have been dropped. To accept that, delete {}",
+            path.display()
+        );
+        found.push((path, Loss::of_slot(LossKind::Unreadable, due_ms, cause)));
+    }
+    Ok(found)
+}
+
+fn due_range(name: &str) -> Option<Range<EpochMs>> {
+    let (start, end) = name.strip_prefix(PREFIX)?.split_once('.')?;
+    Some(start.parse().ok()?..end.parse().ok()?).filter(|range| !range.is_empty())
+}
