@@ -182,7 +182,8 @@ impl Harness {
     pub(crate) async fn await_segments_freed(&self) {
         let dir = self.log_dir();
         poll_until("completed segments to be removed", async || {
-            let names = file_names(&dir);
+            let mut names = file_names(&dir);
+            names.retain(|name| !name.starts_with("first-"));
             let full = names.iter().filter(|name| name.ends_with(".idx")).count();
             full <= 4 && names.len() == 2 + 2 * full
         })
