@@ -73,8 +73,10 @@ pub(super) struct Report {
     pub(super) ruled_out: Vec<Location>,
     /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
-    /// This process has owned the queue, so its directory is not an outdated copy.
+    /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
+    /// The queue had later entries by a proxy with this name: the directory is an older copy.
+    pub(super) was_ahead_of_directory: bool,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
     pub(super) former_names: FormerNames,

@@ -118,19 +118,30 @@ impl Journal {
         !is_accepted && !self.context.former_name_warnings(&self.queues, queue).is_empty()
     }
 
+    /// Whether the directory is known to be current on some broker, and outdated on none.
+    fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
+        let own = || queues.iter().filter(|queue| queue.is_own());
+        own().any(|queue| queue.report.lock().has_been_owned)
+            && !own().any(|queue| queue.report.lock().was_ahead_of_directory)
+    }
+
     /// Which journals a response of this proxy covers.
     pub(super) fn scope(&self) -> JournalScope {
         let name = self.context.settings.name.clone();
         let mut scope = JournalScope { name, ..JournalScope::default() };
         let mut partial = BTreeSet::new();
-        for queue in self.relevant_queues() {
-            let (role, is_unused, has_been_owned) = {
+        let queues = self.relevant_queues();
+        let is_directory_current = Self::is_directory_current(&queues);
+        for queue in queues {
+            let (role, is_unused, is_verified) = {
                 let report = queue.report.lock();
-                (report.role, report.is_unused, report.has_been_owned)
+                // One broker that is down must not make every request incomplete.
+                let is_assumed = is_directory_current && report.problem.is_some();
+                (report.role, report.is_unused, report.has_been_owned || is_assumed)
             };
             let has_copies = queue.copies.load().is_some();
             let is_in_store = match queue.mode() {
-                Mode::Journaled => has_been_owned && !has_copies,
+                Mode::Journaled => is_verified && !has_copies,
                 Mode::Forced => !has_copies,
                 Mode::Local | Mode::Removing(_) | Mode::Retired => false,
             };

@@ -80,9 +80,12 @@ impl Worker {
         };
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = state.log_limit();
+        let is_outdated = latest.writer == self.context.settings.name
+            && latest.changes != state.last.header.changes;
         let owner: Arc<str> = latest.writer.as_str().into();
         self.queue.outbox.lock().set_mode(Mode::Removing(Arc::clone(&owner)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
+        self.report(|it| it.was_ahead_of_directory |= is_outdated);
         self.stop_load().await;
         self.drop_replay();
         let mut counts = Counts::default();

@@ -137,3 +137,17 @@ fn a_slave_without_topics_does_not_show_that_its_master_lacks_the_journal() {
     test.force_takeover();
     test.await_messages(A, "broker-a", 1);
 }
+
+#[test]
+fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.start_owner();
+    test.await_messages(A, "broker-b", 0);
+    let held = test.hold();
+    test.group.stop(A);
+    other.inject(&[CONFIG], Fault::Reject(BUSY));
+    test.group.start(A);
+    assert_eq!(test.producer.cancel(A, By::RecallHandle, held), "never");
+}
