@@ -94,7 +94,7 @@ impl RequestContext {
         let (this, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
             let mut failed = Vec::new();
-            // Without a history, the second cancel of a message would be too late.
+            // Without a history, a second cancel may no longer find the message.
             let mut applied = HashSet::new();
             for recall in cancels.into_iter().filter(|it| applied.insert(it.clone())) {
                 let Err(rejection) = requests.recall(&recall).await else { continue };

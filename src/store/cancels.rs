@@ -5,14 +5,15 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
+use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
 use super::handle::Store;
 use super::marks::Origin;
-use super::message::TimerId;
+use super::message::{Lsn, TimerId};
 use super::message_key::MessageKey;
-use super::query::{Finder, LookupError, lookup_io_error};
+use super::query::{Finder, Found, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
 use crate::clock::EpochMs;
 
@@ -71,6 +72,24 @@ impl Store {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files().format.ids_before(end);
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
+    }
+
+    /// Finds how these records were cancelled, by their position. Reads the cancel files of their
+    /// due times.
+    pub(crate) async fn find_cancelled(
+        &self,
+        records: &[&Found],
+    ) -> Result<HashMap<Lsn, Completion>, LookupError> {
+        let due_times: HashMap<_, _> =
+            records.iter().map(|it| (it.lsn, it.held.hold.latest_due_ms())).collect();
+        let (Some(first_ms), Some(last_ms)) = (due_times.values().min(), due_times.values().max())
+        else {
+            return Ok(HashMap::new());
+        };
+        let due_ms = *first_ms..last_ms.saturating_add(1);
+        let is_wanted = move |it: &CancelRecord| due_times.contains_key(&it.place.1);
+        let (records, _) = self.scan_cancels(due_ms, is_wanted).await?;
+        Ok(records.iter().filter_map(|it| Some((it.place.1, it.as_cancel()?))).collect())
     }
 
     /// Whether a release without cancel records may have held messages in this store.

@@ -2,7 +2,7 @@
 //!
 //! The store only reports whether a record was pending. If it was not, the possible causes are
 //! checked in lifecycle order: another request has withdrawn the message, the history has its
-//! completion, or it has a newer record.
+//! completion, it has a newer record, or it has a cancel record.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
-use crate::store::{ChangeError, Changed, Found, HistoryQuery, LookupError, MessageKey};
+use crate::store::{
+    ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How many operations are started before yielding to other tasks.
@@ -209,6 +211,16 @@ impl TimerService {
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
                 (timer.record, timer.state) = (Some(newest), TimerState::Changing);
+            }
+        }
+        ended.retain(|_, timer| timer.state == TimerState::Ended);
+        let records: Vec<_> = ended.values().filter_map(|timer| timer.record.as_ref()).collect();
+        let cancelled = self.store.find_cancelled(&records).await?;
+        for timer in ended.into_values() {
+            match timer.record.as_ref().and_then(|record| cancelled.get(&record.lsn)) {
+                Some(Completion::Cancelled) => timer.state = TimerState::Cancelled,
+                Some(_) => timer.state = TimerState::MaybeDelivered,
+                None => {}
             }
         }
         Ok(())

@@ -82,7 +82,7 @@ async fn cancel_entry_in_a_batch_cancels_its_target() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_may_cancel_a_message_twice_without_a_history() {
+async fn a_cancel_may_be_repeated_in_and_after_a_batch_without_a_history() {
     let broker = ScriptedPeer::broker().await;
     let namesrv = super::harness::namesrv_for(&[("broker-a", 0, &broker.address())]).await;
     let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
@@ -97,6 +97,10 @@ async fn a_batch_may_cancel_a_message_twice_without_a_history() {
     let response = client.call(as_batch(&[cancel, cancel]), 2).await;
     assert_eq!(response.header.code, 0, "{response:?}");
     proxy.pending(0).await;
+    let repeated = client.call(send_v2("Orders", 2, cancel.0, "x"), 3).await;
+    assert_eq!(repeated.header.code, 0, "{repeated:?}");
+    let (_, body) = proxy.http("DELETE", "/api/v1/timers/A", "").await;
+    assert!(body.contains(r#""outcome":"never""#), "{body}");
     drop(client);
     proxy.stop().await;
 }
