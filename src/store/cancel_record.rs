@@ -148,6 +148,12 @@ impl CancelRecord {
         Self { key: ANY_TRANSACTION, ..Self::without_key(until_ms, CancelCause::Transaction) }
     }
 
+    /// Stands for the transactions that an earlier release has cancelled until this time.
+    pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
+        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
+    }
+
     pub(super) fn is_lost_transactions(&self) -> bool {
         self.key == ANY_TRANSACTION
     }

@@ -154,8 +154,8 @@ fn a_standby_without_peers_knows_a_cancelled_transaction_from_its_copies() {
     test.finish();
 }
 
-#[test]
-fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
+/// Leaves a transaction open that `a`, of an earlier release, has cancelled. Stops `a`.
+fn cancel_at_earlier_release() -> Test {
     let mut test = Test::new(Setup::default());
     test.group.has_small_segments = false;
     for side in [A, B] {
@@ -174,8 +174,29 @@ fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
     test.producer.disconnect();
     // The restart ends its own retries of the rollback.
     test.group.stop(A);
+    test
+}
+
+#[test]
+fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
+    let mut test = cancel_at_earlier_release();
     test.group.start(A);
     test.assert_check_back_holds_nothing(B);
+}
+
+#[test]
+fn a_commit_waits_after_an_upgraded_proxy_has_left_with_its_history() {
+    let mut test = cancel_at_earlier_release();
+    test.group.members[A].settings.binary = test.group.members[B].settings.binary.clone();
+    test.group.start(A);
+    test.group.stop(A);
+    std::fs::remove_dir_all(test.group.data_dir(A)).unwrap();
+    test.group.start(A);
+    test.broker.heal();
+    test.producer.connect(B).unwrap();
+    let is_waiting = || test.group.process(B).log().contains("has left soon after its upgrade");
+    poll_until(TIMEOUT, || "the commit".into(), || is_waiting().then_some(()));
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 0);
 }
 
 #[test]
