@@ -172,7 +172,7 @@ impl Catalog {
         let index = self.build_index(&state, on_corruption)?;
         if index.entries < state.messages {
             delta.lost += state.messages - index.entries;
-            self.mark_loss(state.slot);
+            self.unmarked_losses.extend(dropped_slot(&state, &index));
         }
         state.sealed = true;
         state.messages = index.entries;
@@ -215,18 +215,18 @@ impl Catalog {
     }
 
     fn insert_sealed(&mut self, number: u32, sealed: SealedSlot) {
-        self.reconcile_count(number, sealed.index.entries);
+        self.reconcile_count(number, &sealed.index);
         self.sealed.insert(number, sealed);
     }
 
     /// Counts messages as lost if the checkpoint has more of them than the index.
-    fn reconcile_count(&mut self, number: u32, entries: u64) {
+    fn reconcile_count(&mut self, number: u32, index: &SlotIndex) {
         if let Some(state) = self.files.get_mut(&number) {
-            if entries < state.messages {
-                self.lost += state.messages - entries;
-                self.unmarked_losses.insert(state.slot);
+            if index.entries < state.messages {
+                self.lost += state.messages - index.entries;
+                self.unmarked_losses.extend(dropped_slot(state, index));
             }
-            state.messages = entries;
+            state.messages = index.entries;
         }
     }
 
@@ -242,7 +242,7 @@ impl Catalog {
                     &slot_path(&self.dir, state.number),
                     Corruption { offset: 0, len: 0, reason: why },
                 );
-                return Ok(SlotIndex::empty());
+                return Ok(SlotIndex::of_missing_file());
             }
             file => file?,
         };
@@ -298,7 +298,7 @@ impl Catalog {
         match self.build_index(&state, &mut |_, _| {}) {
             Ok(index) => {
                 let entries = index.chunk(chunk).ok().flatten().unwrap_or_default();
-                self.reconcile_count(number, index.entries);
+                self.reconcile_count(number, &index);
                 let sealed = self.sealed.get_mut(&number);
                 if sealed.is_some_and(|sealed| !sealed.replace_index(index)) {
                     let why = "slot file and index are corrupt; restart to load remaining messages";
@@ -337,9 +337,12 @@ impl Catalog {
         }
         self.apply_completions()?;
         self.write_completions()?;
+        let (mut next, mut dropped) = self.next_checkpoint(&delta, position, oldest);
+        let is_missing = |it: &&u32| self.sealed.get(it).is_some_and(|it| it.index.is_file_missing);
+        let abandoned = dropped.iter().filter(is_missing).filter_map(|it| self.files.get(it));
+        self.unmarked_losses.extend(abandoned.map(|state| state.slot));
         loss_markers::create(&self.dir, &self.unmarked_losses, &self.disk)?;
         self.unmarked_losses.clear();
-        let (mut next, mut dropped) = self.next_checkpoint(&delta, position, oldest);
         next.cancels = cancels;
         dropped.extend(expired);
         next.write(&self.dir, &self.format, &self.disk)?;
@@ -411,8 +414,7 @@ impl Catalog {
     /// Whether the file is missing and an operator may still restore it. Meanwhile it stays in the
     /// checkpoint and is reported at every startup.
     fn may_be_restored(&self, sealed: &SealedSlot, state: &FileState) -> bool {
-        sealed.index.entries == 0
-            && !slot_path(&self.dir, state.number).exists()
+        sealed.index.is_file_missing
             && state.slot.end_ms().saturating_add(MISSING_FILE_GRACE_MS) > self.now_ms
     }
 
@@ -446,4 +448,9 @@ impl Catalog {
 
 fn accepts_appends(state: &FileState) -> bool {
     !state.sealed && state.len < slot_file::MAX_LEN
+}
+
+/// The slot whose loss needs a marker now. A missing file is named until it leaves the checkpoint.
+fn dropped_slot(state: &FileState, index: &SlotIndex) -> Option<Slot> {
+    (!index.is_file_missing).then_some(state.slot)
 }

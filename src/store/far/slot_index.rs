@@ -47,6 +47,8 @@ pub(in super::super) struct SlotIndex {
     chunks: ChunkStorage,
     pub(super) entries: u64,
     pub(super) lanes: LaneTable,
+    /// The slot file did not exist, so the index is empty until the next start.
+    pub(super) is_file_missing: bool,
 }
 
 #[derive(Debug)]
@@ -99,7 +101,7 @@ impl SlotIndex {
         let entries = u64_at(&header, 40).unwrap_or_default();
         let codec = RecordCodec::new(format.store_id);
         let chunks = ChunkStorage::File { path, codec, base: HEADER_LEN as u64 + lane_bytes };
-        Ok(Some(Self { chunks, entries, lanes }))
+        Ok(Some(Self { chunks, entries, lanes, is_file_missing: false }))
     }
 
     /// Builds and writes the index for the committed part of a slot file.
@@ -128,8 +130,13 @@ impl SlotIndex {
     }
 
     /// Returns an empty index, used for a missing slot file.
-    pub(super) fn empty() -> Self {
-        Self { chunks: ChunkStorage::Memory(Vec::new()), entries: 0, lanes: LaneTable::default() }
+    pub(super) fn of_missing_file() -> Self {
+        Self {
+            chunks: ChunkStorage::Memory(Vec::new()),
+            entries: 0,
+            lanes: LaneTable::default(),
+            is_file_missing: true,
+        }
     }
 
     /// Like [`SlotIndex::build`], but in memory. Uses [`ENTRY_LEN`] bytes per message.
@@ -146,7 +153,12 @@ impl SlotIndex {
         };
         let lanes = collect_entries(slot, state, codec, &mut add, on_corruption)?;
         all.sort_unstable();
-        Ok(Self { entries: all.len() as u64, chunks: ChunkStorage::Memory(all), lanes })
+        Ok(Self {
+            entries: all.len() as u64,
+            chunks: ChunkStorage::Memory(all),
+            lanes,
+            is_file_missing: false,
+        })
     }
 
     /// Reads the chunk that starts at ordinal `chunk` x [`CHUNK_ENTRIES`]; `None` if it is corrupt.

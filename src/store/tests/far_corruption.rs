@@ -334,15 +334,36 @@ fn reports_a_missing_slot_file_and_releases_the_rest() {
         wait_until("the pending count", || fixture.store.pending() == 1);
         assert!(fixture.metrics.store_damaged.get() > 0, "{delay} {closed}");
         assert_eq!(fixture.store.poisoned(), None);
-        fixture.close();
-        // Restoring the file brings its message back.
+        // Restoring the file brings its message back, also if a checkpoint precedes the restart.
         for (path, bytes) in lost {
             fs::write(path, bytes).unwrap();
         }
+        let checkpoints = fixture.metrics.store_checkpoints.get();
+        wait_until("three checkpoints", || {
+            fixture.hold(hold(NOW + delay + 20 * DAY, b"later")).unwrap();
+            fixture.clock.advance(ROUND_INTERVAL);
+            fixture.metrics.store_checkpoints.get() >= checkpoints + 3
+        });
+        fixture.close();
+        assert_eq!(crate::store::far::dropped_losses(&far_dir).unwrap(), [], "{delay} {closed}");
         let mut fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + delay));
         let mut released: Vec<_> = fixture.wait_due(2).iter().map(|due| due.lsn.0).collect();
         released.sort_unstable();
         assert_eq!(released, [gone.0, other.0], "{delay} {closed}");
         fixture.close();
     }
+}
+
+#[test]
+fn a_slot_file_that_is_never_restored_stays_named() {
+    let (dir, _) = far_store();
+    fs::remove_file(far_file(dir.path(), "2.slot")).unwrap();
+    let markers = || crate::store::far::dropped_losses(&dir.path().join("far")).unwrap();
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(NOW + 32 * DAY));
+    wait_until("the marker", || {
+        fixture.clock.advance(ROUND_INTERVAL);
+        !markers().is_empty()
+    });
+    fixture.close();
+    assert!(markers()[0].1.due_ms.contains(&(NOW + 30 * HOUR)));
 }
