@@ -2,6 +2,7 @@
 //! lacks whole sectors or its end instead, so this tells the two apart without a later record.
 
 use super::record::{HEADER_LEN, RecordCodec};
+use super::segment::END_MARKER_LEN;
 use crate::store::encoding::{u32_at, u64_at};
 use crate::store::message::Lsn;
 
@@ -42,7 +43,15 @@ pub(super) fn record_len(
     let byte = offset + bit / 8;
     let end = (byte + 1).next_multiple_of(SECTOR_BYTES).min(offset + record.len());
     let may_be_unwritten = segment[byte..end].iter().all(|it| *it == 0);
-    (!may_be_unwritten).then_some(record.len())
+    let next_lsn = Lsn(lsn.0 + record.len() as u64);
+    (!may_be_unwritten && is_written(&rest[record.len()..], next_lsn)).then_some(record.len())
+}
+
+/// Whether a write has reached these bytes after a record. A recycled segment has old records there
+/// otherwise, which may differ from the missing end of the new one in a single bit.
+fn is_written(following: &[u8], lsn: Lsn) -> bool {
+    let has_end_marker = following.iter().take(END_MARKER_LEN).all(|it| *it == 0);
+    has_end_marker || u64_at(following, LSN_OFFSET) == Some(lsn.0)
 }
 
 /// The bit after the length field that accounts for the record's checksum mismatch.
@@ -84,6 +93,16 @@ mod tests {
             flipped[64 + bit / 8] ^= 1 << (bit % 8);
             assert_eq!(record_len(&flipped, 64, LSN, &codec), Some(len), "bit {bit}");
         }
+    }
+
+    #[test]
+    fn an_old_record_that_differs_in_one_bit_is_no_flip() {
+        let codec = RecordCodec::new(5);
+        let (mut segment, len) = segment_with(-1, 64, &codec);
+        segment[64 + len - 1] ^= 1;
+        assert_eq!(record_len(&segment, 64, LSN, &codec), Some(len));
+        segment[64 + len..].fill(0x55);
+        assert_eq!(record_len(&segment, 64, LSN, &codec), None);
     }
 
     /// The due time of a near message has a single bit set.
