@@ -75,7 +75,7 @@ pub(super) struct Report {
     pub(super) has_been_read: bool,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
-    /// The queue had later entries by a proxy with this name: the directory is an older copy.
+    /// The queue had entries from a later state of the directory, which is an older copy.
     pub(super) was_ahead_of_directory: bool,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,

@@ -136,7 +136,8 @@ impl Journal {
             let (role, is_unused, is_verified) = {
                 let report = queue.report.lock();
                 // One broker that is down must not make every request incomplete.
-                let is_assumed = is_directory_current && report.problem.is_some();
+                let is_down = report.problem.is_some() && !report.has_obstacle;
+                let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
                 (report.role, report.is_unused, report.has_been_owned || is_assumed)
             };
             let has_copies = queue.copies.load().is_some();

@@ -80,8 +80,10 @@ impl Worker {
         };
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = state.log_limit();
-        let is_outdated = latest.writer == self.context.settings.name
-            && latest.changes != state.last.header.changes;
+        let is_outdated = self.diverged_at.is_some()
+            || latest.coverage_of(state.owner()).is_some_and(|it| it.end > limit)
+            || latest.writer == self.context.settings.name
+                && latest.changes != state.last.header.changes;
         let owner: Arc<str> = latest.writer.as_str().into();
         self.queue.outbox.lock().set_mode(Mode::Removing(Arc::clone(&owner)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
