@@ -126,7 +126,7 @@ impl Peers {
     }
 
     /// For a standby without peers: why a message that it does not find may still be pending.
-    pub(crate) fn owned_elsewhere(&self) -> Option<String> {
+    fn owned_elsewhere(&self) -> Option<String> {
         let followed = self.journal_scope().filter(|_| !self.is_enabled())?.followed;
         let names = followed.into_iter().reduce(|all, name| format!("{all} or {name}"))?;
         Some(format!(

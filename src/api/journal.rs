@@ -125,4 +125,7 @@ pub(crate) struct JournalScope {
     /// Another proxy has their messages.
     #[serde(default)]
     pub(crate) followed: BTreeSet<String>,
+    /// One of their queues has been unreachable since the start, and may have further messages.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unread: BTreeSet<String>,
 }

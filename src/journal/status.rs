@@ -133,16 +133,16 @@ impl Journal {
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
         for queue in queues {
-            let (role, is_unused, is_verified) = {
+            let (role, is_unused, has_been_owned, is_assumed) = {
                 let report = queue.report.lock();
                 // One broker that is down must not make every request incomplete.
                 let is_down = report.problem.is_some() && !report.has_obstacle;
                 let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
-                (report.role, report.is_unused, report.has_been_owned || is_assumed)
+                (report.role, report.is_unused, report.has_been_owned, is_assumed)
             };
             let has_copies = queue.copies.load().is_some();
             let is_in_store = match queue.mode() {
-                Mode::Journaled => is_verified && !has_copies,
+                Mode::Journaled => (has_been_owned || is_assumed) && !has_copies,
                 Mode::Forced => !has_copies,
                 Mode::Local | Mode::Removing(_) | Mode::Retired => false,
             };
@@ -156,7 +156,9 @@ impl Journal {
                 continue;
             }
             partial.insert(journal.clone());
-            if is_unused || is_in_store || role == Role::Retired {
+            if is_in_store && !has_been_owned && queue.mode() == Mode::Journaled {
+                scope.unread.insert(journal);
+            } else if is_unused || is_in_store || role == Role::Retired {
                 continue;
             } else if queue.is_own() || queue.mode() != Mode::Local {
                 scope.changing.insert(journal);

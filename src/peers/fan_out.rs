@@ -100,8 +100,7 @@ impl FanOut {
     ) -> Responses<T> {
         self.scopes.extend(own_scope);
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
-        let own = self.local.as_ref().filter(|_| self.is_for_messages);
-        all.owned_elsewhere = own.and_then(|peers| peers.owned_elsewhere());
+        all.unsearched = self.unsearched();
         all.push(LOCAL.to_owned(), local);
         for (address, response) in remote {
             all.push(
@@ -110,6 +109,18 @@ impl FanOut {
             );
         }
         all
+    }
+
+    /// Why a message that the last round has not found may exist, although all proxies responded.
+    pub(crate) fn unsearched(&self) -> Option<String> {
+        let peers = self.local.as_ref().filter(|_| self.is_for_messages)?;
+        let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
+            return peers.owned_elsewhere();
+        };
+        Some(format!(
+            "not found, but journal {journal} may have it on a broker that has been unreachable \
+             since its proxy started; status names the broker and the remedy"
+        ))
     }
 
     /// The peers that did not respond. For messages: those whose journal no other proxy has taken

@@ -14,19 +14,13 @@ pub(crate) struct Responses<T> {
     pub(crate) errors: Vec<(String, Problem)>,
     pub(crate) unanswered: Vec<String>,
     /// Why "not found" would be uncertain although every proxy has responded.
-    pub(super) owned_elsewhere: Option<String>,
+    pub(super) unsearched: Option<String>,
     has_peers: bool,
 }
 
 impl<T: Merge> Responses<T> {
     pub(super) fn new(unanswered: Vec<String>, has_peers: bool) -> Self {
-        Self {
-            bodies: Vec::new(),
-            errors: Vec::new(),
-            unanswered,
-            owned_elsewhere: None,
-            has_peers,
-        }
+        Self { bodies: Vec::new(), errors: Vec::new(), unanswered, unsearched: None, has_peers }
     }
 
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
@@ -71,14 +65,12 @@ impl<T: Merge> Responses<T> {
                 problem
             }
             (_, Some(preview)) => preview.into(),
-            (Some((_, not_found)), None) if self.unanswered.is_empty() => {
-                match self.owned_elsewhere {
-                    Some(cause) => {
-                        Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
-                    }
-                    None => not_found,
+            (Some((_, not_found)), None) if self.unanswered.is_empty() => match self.unsearched {
+                Some(cause) => {
+                    Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("undecided: {cause}"))
                 }
-            }
+                None => not_found,
+            },
             _ => {
                 let detail = "undecided: not found at the proxies that responded";
                 let mut problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);

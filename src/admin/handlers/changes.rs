@@ -309,14 +309,20 @@ pub(crate) async fn cancel_many(
     merged.add_missing(missing);
     let (is_partial, mut text) =
         (merged.is_partial(), String::with_capacity(body.len() + names.len() * 10));
+    let has_unsearched = call.peers.unsearched().is_some();
     for (name, mut result) in names.iter().zip(merged.body.0) {
         if call.caller == Caller::LegacyPeer {
             result.results.transferred.clear();
         }
         result.results.finish();
         // A proxy without a result may hold another match, or an imported copy.
+        let is_undecided = is_partial || has_unsearched && result.results.is_empty();
         text.extend([
-            if is_partial && !result.many { Outcome::Undecided.as_str() } else { result.as_str() },
+            if is_undecided && !result.many {
+                Outcome::Undecided.as_str()
+            } else {
+                result.as_str()
+            },
             " ",
             name,
             "\n",

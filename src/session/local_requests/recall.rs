@@ -73,7 +73,7 @@ impl LocalRequests {
                 "recallHandle: corrupt; the message with this key has a different due time or \
                  broker",
             ),
-            RecallOutcome::Unknown => match self.parts.peers.owned_elsewhere() {
+            RecallOutcome::Unknown => match peers.unsearched() {
                 Some(cause) => undecided(cause),
                 None => illegal(TimerError::NotFound.to_string()),
             },

@@ -150,4 +150,9 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
     other.inject(&[CONFIG], Fault::Reject(BUSY));
     test.group.start(A);
     assert_eq!(test.producer.cancel(A, By::RecallHandle, held), "never");
+
+    // The directory may still be an older copy.
+    let unknown = test.group.api(A, "DELETE", "timers/unknown", "");
+    assert!(unknown.status == 503 && unknown.body.contains("unreachable"), "{unknown:?}");
+    assert_eq!(test.group.api(A, "POST", "timers/cancel", "unknown").body, "undecided unknown\n");
 }
