@@ -110,3 +110,12 @@ async fn unreadable_directory_gives_one_error_line() {
     assert!(!no_such.exists() && std::fs::read_dir(empty.path()).unwrap().next().is_none());
     store.close().await;
 }
+
+#[tokio::test]
+async fn verify_reports_messages_without_any_record_of_their_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    store_of_three(dir.path()).await.close().await;
+    std::fs::write(dir.path().join("attempts.json"), r#"{"earlier":[],"reached_ms":0}"#).unwrap();
+    let (code, stdout, _) = code_and_output(&run("verify", dir.path()));
+    assert!(code == Some(1) && stdout.contains("--adopt-store"), "{stdout}");
+}

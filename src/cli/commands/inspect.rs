@@ -32,7 +32,8 @@ pub fn inspect(dir: &Path) -> anyhow::Result<ExitCode> {
 
 /// Checks every record, and prints the pending messages and all corrupt regions.
 pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
-    let report = survey(dir, Depth::Records, &mut progress())?;
+    let mut report = survey(dir, Depth::Records, &mut progress())?;
+    report.damaged.extend(lost_cluster(dir, &report));
     print(|out| {
         write_pending(&report, out)?;
         write_regions("note", &report.notes, out)?;
@@ -50,6 +51,17 @@ pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
         );
     }
     Ok(code)
+}
+
+/// A proxy has held these messages, but no file says for which cluster.
+fn lost_cluster(dir: &Path, report: &InspectReport) -> Option<Damaged> {
+    let exists = |name| dir.join(name).exists();
+    // The survey reports a missing file that still has its version file.
+    let has_record =
+        ["cluster.json", "cluster.json.version", "brokers.json"].into_iter().any(exists);
+    let is_lost = !has_record && exists("attempts.json") && !report.pending.is_empty();
+    let why = "the file is missing; restore it, or start once with --adopt-store".to_owned();
+    is_lost.then(|| Damaged { file: dir.join("cluster.json"), offset: 0, bytes: 0, why })
 }
 
 fn print(report: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
