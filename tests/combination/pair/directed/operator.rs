@@ -23,14 +23,13 @@ fn a_cancelled_message_has_ended_after_a_kill() {
 }
 
 #[test]
-fn without_history_a_completed_message_has_ended() {
+fn without_history_only_a_cancel_has_a_known_outcome() {
     let test = |pair: &mut Pair| {
         let [cancelled, _] = pair.hold(A);
         let delivered = pair.send_one(A, Kind::Single, 200);
         assert_eq!(pair.cancel(A, By::Id, cancelled), "never");
-        for id in [cancelled, delivered] {
-            pair.wait_for("the state `ended`", |pair| pair.state(A, By::Id, id) == "ended");
-        }
+        assert_eq!(pair.state(A, By::Id, cancelled), "cancelled");
+        pair.wait_for("the state `ended`", |pair| pair.state(A, By::Id, delivered) == "ended");
         assert_eq!(pair.cancel(A, By::Id, delivered), "maybe");
         assert_ne!(pair.recall(A, delivered).unwrap().code, 0);
     };
