@@ -29,6 +29,7 @@ mod handle;
 mod hidden_cancels;
 mod hold_outcome;
 mod journaled;
+mod key_hash;
 mod level;
 mod log;
 mod loss;
@@ -68,8 +69,8 @@ pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
+pub(crate) use self::key_hash::unique_key_hash;
 pub use self::level::Level;
-pub(crate) use self::log::key_hash::unique_key_hash;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
 pub(crate) use self::marks::{Mark, Origin};
 pub use self::message::{

@@ -12,11 +12,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
-use super::log::key_hash::key_hash;
+use super::key_hash::key_hash;
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
-use super::query::history::HistoryRecord;
 use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 48;
@@ -152,11 +151,11 @@ impl CancelRecord {
 
     /// The records for a cancel that only a history has. That has only the hashes of the keys and
     /// marks, so any of them may be a transaction's.
-    pub(super) fn of_history(entry: &HistoryRecord) -> impl Iterator<Item = Self> {
+    pub(super) fn of_history(key_hashes: &[u64], at_ms: EpochMs) -> impl Iterator<Item = Self> {
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
-        let until_ms = entry.ending.at_ms.saturating_add(longest_ms);
+        let until_ms = at_ms.saturating_add(longest_ms);
         let record = Self::without_key(until_ms, CancelCause::Transaction);
-        let keys = entry.keys.iter().map(|hash| MessageKey { hash: *hash, ..NO_KEY });
+        let keys = key_hashes.iter().map(|hash| MessageKey { hash: *hash, ..NO_KEY });
         keys.filter(|key| ![NO_KEY, ANY_TRANSACTION].contains(key))
             .map(move |key| Self { key, ..record })
     }

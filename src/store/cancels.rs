@@ -162,7 +162,7 @@ impl Store {
         let mut records = Vec::new();
         let mut unknown_until_ms = found.gap.map_or(EpochMs::MIN, |gap| gap.until_ms);
         for (count, entry) in (1..).zip(&found.records) {
-            records.extend(CancelRecord::of_history(entry));
+            records.extend(CancelRecord::of_history(&entry.keys, entry.ending.at_ms));
             if count == MAX_CONVERTED_CANCELS || records.len() >= MAX_CONVERTED_RECORDS {
                 unknown_until_ms = unknown_until_ms.max(entry.ending.at_ms);
                 break;

@@ -4,7 +4,6 @@ pub(super) mod completions;
 mod flipped_bit;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-pub(super) mod key_hash;
 pub(super) mod lane_encoding;
 pub(super) mod lock_and_format;
 pub(super) mod missing_segments;

@@ -31,7 +31,7 @@ use self::key_progress::ProgressCache;
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
-use super::log::key_hash::{key_hash, split_keys, unique_key_hash};
+use super::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
 

@@ -13,7 +13,7 @@ use std::{fs, io};
 
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::store::log::key_hash::key_hash;
+use crate::store::key_hash::key_hash;
 use crate::store::message::TimerId;
 
 /// Identifies a removed message.

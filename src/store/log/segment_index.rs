@@ -23,13 +23,13 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::key_hash::key_hashes;
 use super::lane_encoding::{decode_lane, encode_lane, take};
 use super::lock_and_format::Format;
 use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
 use crate::clock::EpochMs;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u32_of, u64_at, verify_crc};
+use crate::store::key_hash::key_hashes;
 use crate::store::level::{Level, TEN_MINUTES};
 use crate::store::message::{Hold, LaneId, LaneKey, Lsn};
 use crate::util::background::yield_cpu;
@@ -304,7 +304,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::store::log::key_hash::key_hash;
+    use crate::store::key_hash::key_hash;
     use crate::store::log::segments::Segments;
 
     const FORMAT: Format = Format::for_test(5, 8192);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Finder, Found, LookupError, OnCorrupt, insert_latest};
-use crate::store::log::key_hash::{key_hash, split_keys, unique_key_hash};
+use crate::store::key_hash::{key_hash, split_keys, unique_key_hash};
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A lookup of at most this many ids and keys runs in a batch with others.

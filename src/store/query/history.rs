@@ -41,7 +41,7 @@ use crate::clock::{Clock, EpochMs};
 use crate::disk::failure::is_temporary;
 use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
-use crate::store::log::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
+use crate::store::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 use crate::store::message_key::MessageKey;
 use crate::sync::{Condvar, Mutex, MutexGuard};

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 44] = [
+const STORE: [&str; 45] = [
     "error",
     "message",
     "marks",
+    "key_hash",
     "message_key",
     "completion",
     "encoding",
