@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use super::admin_handle::Controls;
@@ -22,11 +23,32 @@ const MAX_ENTRIES: usize = 10_000;
 /// Gets the overrides before and after a change.
 type Observer = Box<dyn Fn(&Overrides, &Overrides) + Send + Sync>;
 
+/// What an [`OverrideStore`] needs from the data directory.
+pub(crate) trait OverrideStorage: Send + Sync {
+    fn save(&self, overrides: Overrides) -> BoxFuture<'_, io::Result<()>>;
+    /// The latest wall time at which a delivery attempt may have started.
+    fn latest_attempt_ms(&self) -> EpochMs;
+}
+
+struct OverrideFile {
+    file: StateFile<Overrides>,
+    attempts: Arc<AttemptBound>,
+}
+
+impl OverrideStorage for OverrideFile {
+    fn save(&self, overrides: Overrides) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.file.save(overrides))
+    }
+
+    fn latest_attempt_ms(&self) -> EpochMs {
+        self.attempts.latest_ms()
+    }
+}
+
 /// The persistent overrides.
 pub(crate) struct OverrideStore {
-    file: StateFile<Overrides>,
+    storage: Box<dyn OverrideStorage>,
     clock: Arc<dyn Clock>,
-    attempts: Arc<AttemptBound>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
     /// Called before a change reaches the dispatcher.
@@ -46,18 +68,24 @@ impl OverrideStore {
         attempts: Arc<AttemptBound>,
     ) -> io::Result<Self> {
         let file = StateFile::new(disk.clone(), data_dir.join("steering.json"), Policy::Required);
-        let current = ArcSwap::from_pointee(file.load()?.unwrap_or_default());
-        let (version, write_lock) = (AtomicU64::new(0), Semaphore::new(1));
-        Ok(Self {
-            file,
+        let saved = file.load()?.unwrap_or_default();
+        Ok(Self::new(saved, Box::new(OverrideFile { file, attempts }), clock))
+    }
+
+    pub(crate) fn new(
+        saved: Overrides,
+        storage: Box<dyn OverrideStorage>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            storage,
             clock,
-            attempts,
             controls: Arc::default(),
             observer: OnceLock::new(),
-            current,
-            version,
-            write_lock,
-        })
+            current: ArcSwap::from_pointee(saved),
+            version: AtomicU64::new(0),
+            write_lock: Semaphore::new(1),
+        }
     }
 
     /// Returns the overrides currently in effect.
@@ -114,7 +142,7 @@ impl OverrideStore {
                  days"
             )));
         }
-        self.file.save(overrides.clone()).await?;
+        self.storage.save(overrides.clone()).await?;
         let before = self.current.swap(Arc::new(overrides.clone()));
         if let Some(observer) = self.observer.get() {
             observer(&before, &overrides);
@@ -124,14 +152,14 @@ impl OverrideStore {
         controls.set_overrides(overrides.clone()).await;
         if overrides.stopped_ms.len() < overrides.paused.len() {
             // The clock may have been further ahead, even beyond the end of the previous pause.
-            let latest_ms = self.attempts.latest_ms();
+            let latest_ms = self.storage.latest_attempt_ms();
             let uninterrupted = previous.pruned(latest_ms).stopped_ms;
             for topic in overrides.paused.keys() {
                 let stopped_ms = uninterrupted.get(topic).copied().unwrap_or(latest_ms);
                 overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.
-            drop(self.file.save(overrides.clone()).await);
+            drop(self.storage.save(overrides.clone()).await);
             self.current.store(Arc::new(overrides));
         }
         Ok(())
