@@ -9,16 +9,20 @@
 //!
 //! Each proxy name has one queue on each broker, and each queue has one owner at a time.
 
+mod broker_facts;
 mod commands;
 mod connection;
 mod context;
 mod copies;
 mod coverage;
+mod database;
+mod directory;
 mod entry;
 mod former_names;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod header;
+mod host;
 mod keys;
 mod location;
 mod name_search;
@@ -29,12 +33,14 @@ mod record;
 mod service;
 mod setup;
 mod status;
+mod store_adapter;
 mod supervisor;
 mod twins;
 mod view;
 mod worker;
 
-pub(crate) use self::connection::{BrokerFacts, disk_usage, topic_of};
+pub(crate) use self::broker_facts::{BrokerFacts, disk_usage};
+pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
 pub(crate) use self::service::Journal;
 pub(crate) use self::setup::JournalSetup;

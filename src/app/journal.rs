@@ -16,17 +16,17 @@ impl AppContext {
     ) -> anyhow::Result<()> {
         let Some(setup) = setup else { return Ok(()) };
         let parts = JournalParts {
-            timers: Arc::clone(&self.services.timers),
             overrides: Arc::clone(&self.services.overrides),
             peers: Arc::clone(&self.services.peers),
             cluster: self.cluster.clone(),
             nameservers: self.nameservers.clone(),
-            pool: self.broker_pool.clone(),
             clock: Arc::clone(&self.clock),
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
         };
-        let (journal, task) = setup.start(&self.settings.config.data_dir, parts)?;
+        let data_dir = &self.settings.config.data_dir;
+        let store = self.services.timers.store.clone();
+        let (journal, task) = setup.start(data_dir, store, self.broker_pool.clone(), parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())

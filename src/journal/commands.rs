@@ -23,7 +23,7 @@ impl Journal {
     /// Makes standbys drop their copies, and stops journaling until the next start.
     pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
         let queues = self.named(name)?;
-        let totals = self.context.store().totals_by_broker(|_, _| false).await;
+        let totals = self.context.store().totals_by_broker(Box::new(|_, _| false)).await;
         let totals = totals.map_err(|err| err.to_string())?;
         for queue in &queues {
             let report = queue.report.lock().clone();

@@ -10,15 +10,15 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::entry::{OVERHEAD_BYTES, PROBE};
+use super::broker_facts::{BrokerFacts, disk_usage, first_line};
+use super::entry::PROBE;
+use super::host::{BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress};
 use crate::acl::{Grant, is_denial};
-use crate::api::journal::Replication;
 use crate::clock::Clock;
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::timers::export_format::TEMPLATE_TOPIC;
-use crate::upstream::broker_config::property;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
@@ -30,89 +30,20 @@ const PRODUCER_GROUP: &str = "RTP_JOURNAL";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// While a response is overdue, the master is looked up this often.
 const MASTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_ENTRY_BYTES: usize = 1 << 20;
-const DEFAULT_RETENTION_HOURS: u64 = 72;
 
 pub(crate) fn topic_of(name: &str) -> String {
     format!("{TOPIC_PREFIX}{name}")
 }
 
-/// The settings of a master that matter to a journal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BrokerFacts {
-    pub(crate) replication: Replication,
-    pub(crate) retention: Duration,
-    pub(crate) has_acl: bool,
-    pub(crate) creates_topics: bool,
-    /// The most bytes of records in one entry.
-    pub(super) part_bytes: usize,
+/// Opens connections to the masters of the cluster.
+pub(super) struct Masters {
+    pub(super) pool: Pool,
+    pub(super) cluster: Cluster,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) has_account: bool,
 }
 
-impl BrokerFacts {
-    /// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
-    pub(crate) fn from_response(config: &Command, has_account: bool) -> anyhow::Result<Self> {
-        let (facts, remark) = (Self::parse(&config.body), config.remark());
-        ensure!(
-            has_account || !(facts.has_acl || is_denial(config.header.code, &remark)),
-            "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
-             entries: set --access-key and --secret-key-file"
-        );
-        ensure!(
-            config.header.code == response::SUCCESS,
-            "cannot read the broker's configuration: {}",
-            first_line(&remark)
-        );
-        ensure!(
-            property(&config.body, "brokerRole") != Some(b"SLAVE"),
-            "the broker is not a master"
-        );
-        Ok(facts)
-    }
-
-    fn parse(config: &[u8]) -> Self {
-        let is = |name, value: &str| property(config, name) == Some(value.as_bytes());
-        let number = |name| std::str::from_utf8(property(config, name)?).ok()?.parse::<u32>().ok();
-        let replication = if is("enableDLegerCommitLog", "true") {
-            Replication::Dledger
-        } else if is("brokerRole", "SYNC_MASTER") {
-            Replication::Sync
-        } else {
-            Replication::None
-        };
-        let hours = number("fileReservedTime").map_or(DEFAULT_RETENTION_HOURS, u64::from);
-        let max_bytes = number("maxMessageSize").map_or(MAX_ENTRY_BYTES, |it| it as usize);
-        Self {
-            replication,
-            retention: Duration::from_hours(hours.max(1)),
-            has_acl: is("aclEnable", "true"),
-            creates_topics: is("autoCreateTopicEnable", "true"),
-            part_bytes: max_bytes.min(MAX_ENTRY_BYTES).saturating_sub(OVERHEAD_BYTES).max(256),
-        }
-    }
-
-    /// How often every pending message is written again.
-    pub(crate) fn compaction_period(&self) -> Duration {
-        self.retention / 3
-    }
-}
-
-/// The used fraction of a broker's disk, from the response to GET_BROKER_RUNTIME_INFO.
-pub(crate) fn disk_usage(runtime_info: &[u8]) -> Option<f64> {
-    let info: serde_json::Value = serde_json::from_slice(runtime_info).ok()?;
-    let ratio = |name| info["table"][name].as_str()?.parse::<f64>().ok().filter(|it| *it >= 0.0);
-    // DLedger brokers report -1 for the commit log if its directory has another name.
-    ["commitLogDiskRatio", "consumeQueueDiskRatio"].into_iter().filter_map(ratio).reduce(f64::max)
-}
-
-/// Consecutive message bodies, and the offsets that the queue has.
-pub(super) struct Pulled {
-    pub(super) bodies: Vec<Bytes>,
-    pub(super) min: u64,
-    pub(super) max: u64,
-}
-
-#[derive(Clone)]
-pub(super) struct Connection {
+struct MasterConnection {
     client: Client,
     cluster: Cluster,
     clock: Arc<dyn Clock>,
@@ -121,39 +52,32 @@ pub(super) struct Connection {
     former_name: Option<String>,
     address: String,
     topic: String,
-    pub(super) facts: BrokerFacts,
+    facts: BrokerFacts,
 }
 
-impl Connection {
-    /// `other_broker` is the broker to connect to, if that is not the queue's own.
-    pub(super) async fn open(
-        (pool, cluster, clock): (&Pool, &Cluster, &Arc<dyn Clock>),
-        (topic, broker): (&str, &str),
-        other_broker: Option<&str>,
-        has_account: bool,
-    ) -> anyhow::Result<Self> {
-        let former_name = other_broker.map(|_| broker.to_owned());
-        let broker = other_broker.unwrap_or(broker);
-        let address = cluster.master(broker).context("the broker has no master")?;
-        let mut this = Self {
-            client: pool.own(&address).await?,
-            cluster: cluster.clone(),
-            clock: Arc::clone(clock),
-            broker: broker.to_owned(),
-            former_name,
-            address,
-            topic: topic.to_owned(),
-            facts: BrokerFacts::parse(&[]),
-        };
-        let config = this.call(request::GET_BROKER_CONFIG, &[], Bytes::new()).await?;
-        this.facts = BrokerFacts::from_response(&config, has_account)?;
-        Ok(this)
+impl Connector for Masters {
+    fn connect<'a>(&'a self, queue: QueueAddress<'a>) -> BrokerFuture<'a, Connection> {
+        Box::pin(async move {
+            let broker = queue.other_broker.unwrap_or(queue.broker);
+            let address = self.cluster.master(broker).context("the broker has no master")?;
+            let mut connection = MasterConnection {
+                client: self.pool.own(&address).await?,
+                cluster: self.cluster.clone(),
+                clock: Arc::clone(&self.clock),
+                broker: broker.to_owned(),
+                former_name: queue.other_broker.map(|_| queue.broker.to_owned()),
+                address,
+                topic: queue.topic.to_owned(),
+                facts: BrokerFacts::parse(&[]),
+            };
+            let config = connection.call(request::GET_BROKER_CONFIG, &[], Bytes::new()).await?;
+            connection.facts = BrokerFacts::from_response(&config, self.has_account)?;
+            Ok(Arc::new(connection) as Connection)
+        })
     }
+}
 
-    pub(super) fn topic(&self) -> &str {
-        &self.topic
-    }
-
+impl MasterConnection {
     fn is_master(&self) -> bool {
         self.cluster.master(&self.broker).as_ref() == Some(&self.address)
             && self.former_name.iter().all(|name| self.cluster.master(name).is_none())
@@ -188,31 +112,6 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the response code (0, 10, 11 or 12) and the offset. After an error the entry may
-    /// still be stored. `wait`: whether the broker waits for its slave.
-    pub(super) async fn append(&self, body: Bytes, wait: bool) -> anyhow::Result<(i32, u64)> {
-        let (born, properties) = (self.clock.wall_ms().to_string(), format!("WAIT\u{1}{wait}"));
-        let ext = [
-            ("a", PRODUCER_GROUP),
-            ("b", &self.topic),
-            ("c", TEMPLATE_TOPIC),
-            ("d", "1"),
-            ("e", "0"),
-            ("f", "0"),
-            ("g", &born),
-            ("h", "0"),
-            ("i", &properties),
-            ("k", "false"),
-            ("m", "false"),
-        ];
-        let response = self.call(request::SEND_MESSAGE_V2, &ext, body).await?;
-        let code = response.header.code;
-        if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
-            self.expect_success(&response)?;
-        }
-        Ok((code, number(&response, "queueOffset")?))
-    }
-
     async fn request_pull(&self, offset: u64, count: u64) -> anyhow::Result<Command> {
         let (offset, count) = (offset.to_string(), count.to_string());
         let own = [
@@ -224,94 +123,132 @@ impl Connection {
         let ext = [&request::IMMEDIATE_PULL_FIELDS[..], &own].concat();
         self.call(request::PULL_MESSAGE, &ext, Bytes::new()).await
     }
+}
 
-    /// Reads up to `count` messages. An entry becomes readable shortly after its acknowledgment.
-    pub(super) async fn pull(&self, offset: u64, count: u64) -> anyhow::Result<Pulled> {
-        let mut response = self.request_pull(offset, count).await?;
-        let (mut bodies, code) = (Vec::new(), response.header.code);
-        if !response::EMPTY_PULLS.contains(&code) {
-            self.expect_success(&response)?;
-        }
-        let (mut min, max) = (number(&response, "minOffset")?, number(&response, "maxOffset")?);
-        while let Some(bytes) = split_first(&mut response.body) {
-            let message =
-                BrokerMessage::read(&bytes).context("the broker sent a corrupt message")?;
-            if u64::try_from(message.queue_offset) != Ok(offset + bodies.len() as u64) {
-                min = if bodies.is_empty() { message.queue_offset.cast_unsigned() } else { min };
-                break;
+impl BrokerQueue for MasterConnection {
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    fn facts(&self) -> BrokerFacts {
+        self.facts
+    }
+
+    fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)> {
+        Box::pin(async move {
+            let born = self.clock.wall_ms().to_string();
+            let properties = format!("WAIT\u{1}{wait}");
+            let ext = [
+                ("a", PRODUCER_GROUP),
+                ("b", &self.topic),
+                ("c", TEMPLATE_TOPIC),
+                ("d", "1"),
+                ("e", "0"),
+                ("f", "0"),
+                ("g", &born),
+                ("h", "0"),
+                ("i", &properties),
+                ("k", "false"),
+                ("m", "false"),
+            ];
+            let response = self.call(request::SEND_MESSAGE_V2, &ext, body).await?;
+            let code = response.header.code;
+            if !(response::FLUSH_DISK_TIMEOUT..=response::FLUSH_SLAVE_TIMEOUT).contains(&code) {
+                self.expect_success(&response)?;
             }
-            bodies.push(message.body);
-        }
-        if code != response::SUCCESS && (min..max).contains(&offset) {
-            // The broker has deleted the file, but has not updated the queue yet.
-            let next = number(&response, "nextBeginOffset")?.min(max);
-            min = if next > offset { next } else { min };
-        }
-        Ok(Pulled { bodies, min, max })
-    }
-
-    /// The first offset, and the one after the last. Works without the topic's configuration.
-    pub(super) async fn bounds(&self) -> anyhow::Result<(u64, u64)> {
-        let offset = async |code| {
-            let ext = [("topic", &*self.topic), ("queueId", "0")];
-            let response = self.call(code, &ext, Bytes::new()).await?;
-            self.expect_success(&response)?;
-            // -1 for a queue that the broker has never had.
-            anyhow::Ok(number(&response, "offset").unwrap_or(0))
-        };
-        Ok((offset(request::GET_MIN_OFFSET).await?, offset(request::GET_MAX_OFFSET).await?))
-    }
-
-    pub(super) async fn has_topic(&self, max_offset: u64) -> anyhow::Result<bool> {
-        Ok(self.request_pull(max_offset, 1).await?.header.code != response::TOPIC_NOT_EXIST)
-    }
-
-    /// Uses the admin request, or else the broker's automatic topic creation.
-    pub(super) async fn create_topic(&self) -> anyhow::Result<()> {
-        let ext = [
-            ("topic", &*self.topic),
-            ("defaultTopic", TEMPLATE_TOPIC),
-            ("readQueueNums", "1"),
-            ("writeQueueNums", "1"),
-            ("perm", "6"),
-            ("topicFilterType", "SINGLE_TAG"),
-            ("order", "false"),
-        ];
-        let response = self.call(request::UPDATE_AND_CREATE_TOPIC, &ext, Bytes::new()).await?;
-        if response.header.code == response::SUCCESS {
-            return Ok(());
-        }
-        self.append(Bytes::from_static(PROBE), false).await.map(drop).map_err(|err| {
-            anyhow!(
-                "cannot create the topic ({err:#}); run `mqadmin updateTopic -b {} -t {} -r 1 -w 1`",
-                self.address,
-                self.topic
-            )
+            Ok((code, number(&response, "queueOffset")?))
         })
     }
 
-    pub(super) async fn topic_names(&self) -> anyhow::Result<Vec<String>> {
-        #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Topics {
-            topic_config_table: BTreeMap<String, IgnoredAny>,
-        }
-        let response = self.call(GET_ALL_TOPIC_CONFIG, &[], Bytes::new()).await?;
-        self.expect_success(&response)?;
-        let topics: Topics = serde_json::from_slice(&response.body)?;
-        Ok(topics.topic_config_table.into_keys().collect())
+    fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled> {
+        Box::pin(async move {
+            let mut response = self.request_pull(offset, count).await?;
+            let (mut bodies, code) = (Vec::new(), response.header.code);
+            if !response::EMPTY_PULLS.contains(&code) {
+                self.expect_success(&response)?;
+            }
+            let (mut min, max) = (number(&response, "minOffset")?, number(&response, "maxOffset")?);
+            while let Some(bytes) = split_first(&mut response.body) {
+                let message =
+                    BrokerMessage::read(&bytes).context("the broker sent a corrupt message")?;
+                if u64::try_from(message.queue_offset) != Ok(offset + bodies.len() as u64) {
+                    min =
+                        if bodies.is_empty() { message.queue_offset.cast_unsigned() } else { min };
+                    break;
+                }
+                bodies.push(message.body);
+            }
+            if code != response::SUCCESS && (min..max).contains(&offset) {
+                // The broker has deleted the file, but has not updated the queue yet.
+                let next = number(&response, "nextBeginOffset")?.min(max);
+                min = if next > offset { next } else { min };
+            }
+            Ok(Pulled { bodies, min, max })
+        })
     }
 
-    /// The used fraction of the broker's disk, if it reports one.
-    pub(super) async fn disk_usage(&self) -> anyhow::Result<Option<f64>> {
-        let response = self.call(request::GET_BROKER_RUNTIME_INFO, &[], Bytes::new()).await?;
-        self.expect_success(&response).map(|()| disk_usage(&response.body))
+    fn bounds(&self) -> BrokerFuture<'_, (u64, u64)> {
+        Box::pin(async move {
+            let offset = async |code| {
+                let ext = [("topic", &*self.topic), ("queueId", "0")];
+                let response = self.call(code, &ext, Bytes::new()).await?;
+                self.expect_success(&response)?;
+                // -1 for a queue that the broker has never had.
+                anyhow::Ok(number(&response, "offset").unwrap_or(0))
+            };
+            Ok((offset(request::GET_MIN_OFFSET).await?, offset(request::GET_MAX_OFFSET).await?))
+        })
     }
-}
 
-/// Brokers append a link to their FAQ or a stack trace.
-fn first_line(remark: &str) -> String {
-    remark.lines().next().unwrap_or_default().chars().take(200).collect()
+    fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool> {
+        Box::pin(async move {
+            Ok(self.request_pull(max_offset, 1).await?.header.code != response::TOPIC_NOT_EXIST)
+        })
+    }
+
+    fn create_topic(&self) -> BrokerFuture<'_, ()> {
+        Box::pin(async move {
+            let ext = [
+                ("topic", &*self.topic),
+                ("defaultTopic", TEMPLATE_TOPIC),
+                ("readQueueNums", "1"),
+                ("writeQueueNums", "1"),
+                ("perm", "6"),
+                ("topicFilterType", "SINGLE_TAG"),
+                ("order", "false"),
+            ];
+            let response = self.call(request::UPDATE_AND_CREATE_TOPIC, &ext, Bytes::new()).await?;
+            if response.header.code == response::SUCCESS {
+                return Ok(());
+            }
+            self.append(Bytes::from_static(PROBE), false).await.map(drop).map_err(|err| {
+                let Self { address, topic, .. } = self;
+                let command = format!("mqadmin updateTopic -b {address} -t {topic} -r 1 -w 1");
+                anyhow!("cannot create the topic ({err:#}); run `{command}`")
+            })
+        })
+    }
+
+    fn topic_names(&self) -> BrokerFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            #[derive(Deserialize)]
+            #[serde(rename_all = "camelCase")]
+            struct Topics {
+                topic_config_table: BTreeMap<String, IgnoredAny>,
+            }
+            let response = self.call(GET_ALL_TOPIC_CONFIG, &[], Bytes::new()).await?;
+            self.expect_success(&response)?;
+            let topics: Topics = serde_json::from_slice(&response.body)?;
+            Ok(topics.topic_config_table.into_keys().collect())
+        })
+    }
+
+    fn disk_usage(&self) -> BrokerFuture<'_, Option<f64>> {
+        Box::pin(async move {
+            let response = self.call(request::GET_BROKER_RUNTIME_INFO, &[], Bytes::new()).await?;
+            self.expect_success(&response).map(|()| disk_usage(&response.body))
+        })
+    }
 }
 
 fn number(response: &Command, name: &str) -> anyhow::Result<u64> {

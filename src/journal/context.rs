@@ -1,32 +1,28 @@
 //! What the workers of all queues share.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::connection::Connection;
+use rand::Rng;
+
+use super::host::{Connection, Host, JournalStore, QueueAddress};
 use super::keys::Keyring;
-use super::owner_state::{OwnerFiles, ProcessRecord};
+use super::owner_state::ProcessRecord;
 use crate::clock::Clock;
 use crate::config::journal::JournalSettings;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
-use crate::store::Store;
-use crate::timers::TimerService;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::pool::Pool;
 
 /// The services that the journal depends on.
 pub(crate) struct JournalParts {
-    pub(crate) timers: Arc<TimerService>,
     pub(crate) overrides: Arc<OverrideStore>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) cluster: Cluster,
     pub(crate) nameservers: NameServers,
-    pub(crate) pool: Pool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,
@@ -35,8 +31,7 @@ pub(crate) struct JournalParts {
 pub(super) struct JournalContext {
     pub(super) parts: JournalParts,
     pub(super) settings: JournalSettings,
-    pub(super) data_dir: PathBuf,
-    pub(super) owner_files: OwnerFiles,
+    pub(super) host: Host,
     pub(super) keys: Keyring,
     pub(super) process: ProcessRecord,
     /// Set once deliveries have ended, so that the queues can be released.
@@ -44,8 +39,20 @@ pub(super) struct JournalContext {
 }
 
 impl JournalContext {
-    pub(super) fn store(&self) -> &Store {
-        &self.parts.timers.store
+    /// `lock`: see [`super::owner_state::lock_identity`].
+    pub(super) fn new(
+        parts: JournalParts,
+        settings: JournalSettings,
+        host: Host,
+        keys: Keyring,
+        lock: Option<String>,
+    ) -> Self {
+        let process = ProcessRecord { id: (host.new_rng)().random(), log_end: None, lock };
+        Self { parts, settings, host, keys, process, is_closing: AtomicBool::new(false) }
+    }
+
+    pub(super) fn store(&self) -> &dyn JournalStore {
+        &*self.host.store
     }
 
     pub(super) fn wall_ms(&self) -> i64 {
@@ -54,7 +61,7 @@ impl JournalContext {
 
     /// Whether this process must give its queues up for good.
     pub(super) fn is_finished(&self) -> bool {
-        self.is_closing.load(Ordering::Acquire) || self.store().poisoned().is_some()
+        self.is_closing.load(Ordering::Acquire) || self.store().has_failed()
     }
 
     /// `other_broker` is the broker to connect to, if that is not `broker`.
@@ -64,16 +71,6 @@ impl JournalContext {
         broker: &str,
         other_broker: Option<&str>,
     ) -> anyhow::Result<Connection> {
-        let JournalParts { pool, cluster, clock, .. } = &self.parts;
-        let has_account = self.keys.is_encrypting();
-        Connection::open((pool, cluster, clock), (topic, broker), other_broker, has_account).await
-    }
-
-    pub(super) fn copies_dir(&self) -> PathBuf {
-        self.data_dir.join("journal/copies")
-    }
-
-    pub(super) fn set_aside_dir(&self) -> PathBuf {
-        self.data_dir.join("journal/set-aside")
+        self.host.brokers.connect(QueueAddress { topic, broker, other_broker }).await
     }
 }

@@ -1,5 +1,4 @@
-//! A standby's copies of one queue, in a RocksDB database under `journal/copies/`. They are derived
-//! from the queue, so the database has no write-ahead log and does not survive a restart.
+//! A standby's copies of one queue, in a [`Table`].
 //!
 //! ```text
 //! 'm' due time, key ─► the hold record       'k' key ─► due time
@@ -10,25 +9,19 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use anyhow::Context;
 use bytes::Bytes;
-use rocksdb::compaction_filter::Decision;
-use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
-    Options, WriteBatch,
-};
-use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 
+use super::host::{Table, TableBatch};
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
-use crate::clock::{Clock, EpochMs};
-use crate::disk::Disk;
+use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{CancelRecord, HistoryQuery, HistoryRecord, MessageKey};
 use crate::sync::Mutex;
-use crate::util::database::{check_room, limit_log};
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
@@ -48,44 +41,46 @@ pub(super) const CANCEL_TTL_MS: i64 = 3_600_000;
 /// Each data directory issues ascending ids from a random start.
 const ID_RANGE_BITS: u32 = 40;
 const MAX_ID_RANGES: usize = 4_096;
-const MEMTABLE_BYTES: usize = 16 << 20;
-const CACHE_BYTES: usize = 8 << 20;
-/// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
-/// because each compaction pass of the journal replaces every message.
-const MIN_BLOB_BYTES: u64 = 256;
-/// Loading reads the blob files in no order. A million messages of 1 KiB have about 90.
-const MAX_OPEN_FILES: i32 = 128;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// All methods block on the disk.
+/// The methods may block on the disk; see [`Copies::run`].
 pub(super) struct Copies {
-    /// `None` only while it is dropped.
-    database: Option<Database>,
+    table: Box<dyn Table>,
     messages: AtomicU64,
     tombstones: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
     highest_ids: Mutex<HashMap<u64, u64>>,
 }
 
-/// Fields are dropped in order: the database closes before its files are deleted.
-struct Database {
-    db: DB,
-    _dir: DirGuard,
-}
-
-struct DirGuard(PathBuf);
-
 impl Copies {
-    pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
-        check_room(&Disk::default(), &dir)?;
-        let dir = DirGuard(dir);
-        let database = Database { db: DB::open(&options(clock)?, &dir.0)?, _dir: dir };
-        let (messages, tombstones, highest_ids) = Default::default();
-        Ok(Self { database: Some(database), messages, tombstones, highest_ids })
+    /// `table` must be empty.
+    pub(super) fn new(table: Box<dyn Table>) -> Self {
+        Self {
+            table,
+            messages: AtomicU64::default(),
+            tombstones: AtomicU64::default(),
+            highest_ids: Mutex::default(),
+        }
     }
 
-    fn db(&self) -> anyhow::Result<&DB> {
-        self.database.as_ref().map(|it| &it.db).ok_or_else(|| anyhow::anyhow!("closed"))
+    /// Runs a job on a thread that may block.
+    pub(super) async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        if !self.table.may_block() {
+            return job(self);
+        }
+        let copies = Arc::clone(self);
+        spawn_blocking(move || job(&copies)).await?
+    }
+
+    /// Like [`Self::read_page`], and returns the next cursor.
+    pub(super) async fn next_page(
+        self: &Arc<Self>,
+        mut cursor: Vec<u8>,
+    ) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {
+        self.run(move |copies| Ok((copies.read_page(&mut cursor)?, cursor))).await
     }
 
     /// The number of pending messages.
@@ -95,14 +90,15 @@ impl Copies {
 
     /// Only one thread may call this at a time.
     pub(super) fn apply(&self, records: &[(Record, Bytes)]) -> anyhow::Result<()> {
-        let (db, mut batch, mut count) = (self.db()?, WriteBatch::default(), self.len());
+        let mut batch = self.table.batch();
+        let mut count = self.len();
         // The batch is not readable before it is written.
         let mut written = HashMap::<MessageKey, Option<[u8; 8]>>::with_capacity(records.len());
         for (record, encoded) in records {
             if let Record::Tombstone(key, tombstone) = record
                 && tombstone.completion().is_cancel()
             {
-                put_cancel(&mut batch, *key, tombstone, encoded);
+                put_cancel(&mut *batch, *key, tombstone, encoded);
             }
             let (key, due) = match record {
                 // A pending message with its key has been restored from a backup since.
@@ -112,40 +108,39 @@ impl Copies {
                 Record::Overrides(_) => continue,
             };
             let id = key_bytes(key);
-            let (index_key, message_key) = ([&[DUE_TIMES], &id[..]].concat(), |due: [u8; 8]| {
-                [&[MESSAGES], &due[..], &id].concat()
-            });
+            let index_key = [&[DUE_TIMES], &id[..]].concat();
+            let message_key = |due: [u8; 8]| [&[MESSAGES], &due[..], &id].concat();
             let is_new = self.is_new(key.id.0);
             let previous = match written.insert(key, due) {
                 Some(previous) => previous,
                 None if is_new => None,
-                None => db.get_pinned(&index_key)?.and_then(|due| due.first_chunk().copied()),
+                None => self.table.get(&index_key)?.and_then(|due| due.first_chunk().copied()),
             };
             count = (count + u64::from(due.is_some())).saturating_sub(previous.is_some().into());
             if let Some(previous) = previous.filter(|previous| Some(*previous) != due) {
-                batch.delete(message_key(previous));
+                batch.delete(&message_key(previous));
             }
             if let Some(due) = due {
-                batch.put(&index_key, due);
-                batch.put(message_key(due), encoded);
+                batch.put(&index_key, &due);
+                batch.put(&message_key(due), encoded);
             }
             if let Record::Tombstone(_, tombstone) = record {
                 batch.delete(&index_key);
                 if has_details(tombstone) {
                     let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
-                    batch.put(numbered(TOMBSTONES, position), encoded);
+                    batch.put(&numbered(TOMBSTONES, position), encoded);
                 }
             }
             if let Record::Hold(_, hold) = record {
                 for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {
                     batch.put(
-                        transaction_key(&hold.lane.topic, mark),
-                        hold.accepted_ms.to_be_bytes(),
+                        &transaction_key(&hold.lane.topic, mark),
+                        &hold.accepted_ms.to_be_bytes(),
                     );
                 }
             }
         }
-        db.write_without_wal(batch)?;
+        batch.commit()?;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
     }
@@ -175,7 +170,7 @@ impl Copies {
         if is_excluded {
             return Ok(false);
         }
-        Ok(self.db()?.get_pinned([&[DUE_TIMES], &key_bytes(key)[..]].concat())?.is_some())
+        Ok(self.table.get(&[&[DUE_TIMES], &key_bytes(key)[..]].concat())?.is_some())
     }
 
     /// Whether a message with one of these marks has been in the queue, or was withdrawn from it.
@@ -185,7 +180,7 @@ impl Copies {
             let withdrawn = CancelRecord::transaction_keys(topic, mark)
                 .map(|key| numbered(WITHDRAWN_TRANSACTIONS, key.hash));
             for key in withdrawn.into_iter().chain([held]) {
-                if self.db()?.get_pinned(key)?.is_some() {
+                if self.table.get(&key)?.is_some() {
                     return Ok(true);
                 }
             }
@@ -196,46 +191,34 @@ impl Copies {
     /// Reads [`MESSAGES`] by due time, or [`TOMBSTONES`]. The cursor starts as that one byte, or
     /// as [`cancels_from`].
     pub(super) fn read_page(&self, cursor: &mut Vec<u8>) -> anyhow::Result<Vec<Record>> {
-        let (mut entries, kind) = (self.db()?.raw_iterator(), cursor.first().copied());
-        let (mut page, mut bytes) = (Vec::new(), 0);
-        entries.seek(&cursor);
-        while let Some((key, value)) = entries.item()
-            && key.first().copied() == kind
-            && bytes < PAGE_BYTES
-        {
+        let from = cursor.clone();
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        self.table.scan(&from, &mut |key, value| {
+            if key.first() != from.first() {
+                return Ok(false);
+            }
             let record = take_record(&mut Bytes::copy_from_slice(value));
-            page.push(record.ok_or_else(|| anyhow::anyhow!("a copy is corrupt"))?);
+            page.push(record.context("a copy is corrupt")?);
             bytes += value.len();
             cursor.clear();
             cursor.extend(key.iter().chain(&[0]));
-            entries.next();
-        }
-        entries.status()?;
+            Ok(bytes < PAGE_BYTES)
+        })?;
         Ok(page)
     }
 }
 
-impl Drop for Copies {
-    fn drop(&mut self) {
-        let database = self.database.take();
-        if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn_blocking(move || drop(database));
-        }
-    }
-}
-
-impl Drop for DirGuard {
-    fn drop(&mut self) {
-        // What remains is deleted at the next start.
-        drop(std::fs::remove_dir_all(&self.0));
-    }
-}
-
-fn put_cancel(batch: &mut WriteBatch, key: MessageKey, tombstone: &HistoryRecord, encoded: &[u8]) {
+fn put_cancel(
+    batch: &mut dyn TableBatch,
+    key: MessageKey,
+    tombstone: &HistoryRecord,
+    encoded: &[u8],
+) {
     let due_ms = tombstone.latest_due_ms().unwrap_or_default();
-    batch.put([cancels_from(due_ms), key_bytes(key)].concat(), encoded);
+    batch.put(&[cancels_from(due_ms), key_bytes(key)].concat(), encoded);
     if CancelRecord::from_journal(key, due_ms, "", tombstone.completion()).is_transaction() {
-        batch.put(numbered(WITHDRAWN_TRANSACTIONS, key.hash), due_ms.to_be_bytes());
+        batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }
 }
 
@@ -260,43 +243,14 @@ fn transaction_key(topic: &[u8], mark: &[u8]) -> Vec<u8> {
     numbered(TRANSACTIONS, HistoryQuery::hashes_of(Some(topic), mark).last().unwrap_or_default())
 }
 
-fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES)?);
-    // Partitioned indexes and filters in the cache keep memory independent of the message count.
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
-    blocks.set_bloom_filter(10.0, false);
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    options.set_block_based_table_factory(&blocks);
-    options.set_compression_type(DBCompressionType::None);
-    // Every file spans all due times, so leveled compaction would keep rewriting all keys.
-    options.set_compaction_style(DBCompactionStyle::Universal);
-    options.set_level_zero_file_num_compaction_trigger(8);
-    options.set_write_buffer_size(MEMTABLE_BYTES);
-    options.set_memtable_whole_key_filtering(true);
-    options.set_memtable_prefix_bloom_ratio(0.02);
-    options.set_enable_blob_files(true);
-    options.set_min_blob_size(MIN_BLOB_BYTES);
-    options.set_max_open_files(MAX_OPEN_FILES);
-    options.set_table_cache_num_shard_bits(0);
-    options.set_bytes_per_sync(1 << 20);
-    limit_log(&mut options);
-    options.set_compaction_filter("expiry", move |_, key, value| {
-        if key.first() == Some(&CANCELS) {
-            let oldest = cancels_from(clock.wall_ms().saturating_sub(CANCEL_TTL_MS));
-            return if *key < *oldest { Decision::Remove } else { Decision::Keep };
-        }
-        let ttl_ms = match key.first() {
-            Some(&TRANSACTIONS) => TRANSACTION_TTL_MS,
-            Some(&WITHDRAWN_TRANSACTIONS) => WITHDRAWN_TRANSACTION_TTL_MS,
-            _ => return Decision::Keep,
-        };
-        let since_ms = value.first_chunk().map(|it| i64::from_be_bytes(*it));
-        let age_ms = since_ms.map(|since_ms| clock.wall_ms().saturating_sub(since_ms));
-        if age_ms > Some(ttl_ms) { Decision::Remove } else { Decision::Keep }
-    });
-    Ok(options)
+/// Whether the table may drop this key.
+pub(super) fn is_expired(key: &[u8], value: &[u8], now_ms: EpochMs) -> bool {
+    let ttl_ms = match key.first() {
+        Some(&CANCELS) => return *key < *cancels_from(now_ms.saturating_sub(CANCEL_TTL_MS)),
+        Some(&TRANSACTIONS) => TRANSACTION_TTL_MS,
+        Some(&WITHDRAWN_TRANSACTIONS) => WITHDRAWN_TRANSACTION_TTL_MS,
+        _ => return false,
+    };
+    let since_ms = value.first_chunk().map(|it| i64::from_be_bytes(*it));
+    since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > ttl_ms)
 }

@@ -63,6 +63,10 @@ impl Keyring {
         Ok(Self { account, old_secrets, used: Mutex::default() })
     }
 
+    pub(super) fn has_file(&self) -> bool {
+        self.old_secrets.is_some()
+    }
+
     /// May block on the disk.
     pub(super) fn reload_if_changed(&self) {
         self.old_secrets.iter().for_each(|secrets| _ = secrets.reload_if_changed());

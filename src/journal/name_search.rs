@@ -12,10 +12,10 @@ use anyhow::ensure;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::connection::Connection;
 use super::context::JournalContext;
 use super::entry::{Entry, EntryCodec, is_framed};
 use super::former_names::{FormerNames, Search};
+use super::host::Connection;
 use super::outbox::Mode;
 use super::queue::{Queue, Queues};
 use crate::dispatch::overrides::redirect_command;

@@ -9,7 +9,8 @@ use dashmap::DashMap;
 use futures_util::FutureExt;
 use tokio::sync::{Notify, oneshot};
 
-use super::connection::{BrokerFacts, topic_of};
+use super::broker_facts::BrokerFacts;
+use super::connection::topic_of;
 use super::copies::Copies;
 use super::former_names::FormerNames;
 use super::outbox::{Confirmation, Mode, Outbox};

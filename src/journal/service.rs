@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
@@ -87,10 +86,7 @@ impl Journal {
         let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {
             return Ok(());
         };
-        let store = self.context.store();
-        let has_completed =
-            store.is_pending(record).await == Ok(false) && !store.is_withdrawn(record.held.id);
-        if has_completed { Ok(()) } else { Err(cause) }
+        if self.context.store().has_completed(record).await { Ok(()) } else { Err(cause) }
     }
 
     /// Fails unless new messages for this broker are journaled at the moment.
@@ -194,8 +190,8 @@ impl Journal {
         all_copies.extend(others.filter_map(|queue| queue.copies.load_full()));
         for copies in all_copies {
             let (topic, marks) = (Bytes::copy_from_slice(topic), marks.to_vec());
-            let found = spawn_blocking(move || copies.has_transaction(&topic, &marks)).await;
-            if found.map_err(|err| err.to_string())?.map_err(|err| err.to_string())? {
+            let found = copies.run(move |copies| copies.has_transaction(&topic, &marks)).await;
+            if found.map_err(|err| err.to_string())? {
                 return Ok(true);
             }
         }

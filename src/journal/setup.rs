@@ -4,28 +4,31 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, ensure};
-use rand::Rng;
 
+use super::connection::Masters;
 use super::context::{JournalContext, JournalParts};
+use super::directory::JournalDirectory;
+use super::host::Host;
 use super::keys::Keyring;
-use super::outbox::Mode;
-use super::owner_state::{self, OwnerFiles, OwnerState, ProcessRecord, lock_identity};
+use super::owner_state::{OwnerState, lock_identity};
 use super::queue::Queues;
 use super::service::Journal;
+use super::store_adapter::StoreAdapter;
 use super::supervisor::Supervisor;
 use crate::acl::ProxyAccount;
 use crate::config::Settings;
 use crate::config::journal::JournalSettings;
-use crate::store::Replicator;
+use crate::store::{Replicator, Store};
+use crate::upstream::pool::Pool;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
 
 /// The part of the journal that must exist before the store is opened.
 pub(crate) struct JournalSetup {
     settings: JournalSettings,
+    account: Option<Arc<ProxyAccount>>,
     keys: Keyring,
     queues: Arc<Queues>,
 }
@@ -43,9 +46,9 @@ impl JournalSetup {
         }
         // On a busy machine, the copies would otherwise wait for their flushes indefinitely.
         keep_database_priority()?;
-        let keys = Keyring::new(account, settings.old_secrets_file.as_deref())?;
+        let keys = Keyring::new(account.clone(), settings.old_secrets_file.as_deref())?;
         let queues = Arc::new(Queues::new(settings.name.clone(), settings.wait));
-        Ok(Some(Self { settings, keys, queues }))
+        Ok(Some(Self { settings, account, keys, queues }))
     }
 
     /// Rejects a directory whose messages are journaled, unless the flags are for that journal.
@@ -78,44 +81,30 @@ impl JournalSetup {
     pub(crate) fn start(
         self,
         data_dir: &Path,
+        store: Store,
+        pool: Pool,
         parts: JournalParts,
     ) -> anyhow::Result<(Arc<Journal>, impl Future<Output = anyhow::Result<()>> + use<>)> {
-        let Self { settings, keys, queues } = self;
+        let Self { settings, account, keys, queues } = self;
         if !settings.standby_for.is_empty() && !parts.peers.is_enabled() {
             tracing::warn!(
                 "--standby-for without --peers: send each cancel and lookup to the proxy that owns \
                  the message at that moment"
             );
         }
-        let process =
-            ProcessRecord { id: new_rng().random(), log_end: None, lock: lock_identity(data_dir) };
-        let context = Arc::new(JournalContext {
-            owner_files: OwnerFiles::new(parts.timers.store.disk().clone(), data_dir),
-            parts,
-            settings,
-            data_dir: data_dir.to_owned(),
-            keys,
-            process,
-            is_closing: AtomicBool::new(false),
-        });
-        prepare_directory(&context).context("cannot prepare journal/ in the data directory")?;
-        let states = read_states(&context.data_dir)?;
-        for state in &states {
-            let queue = queues.get(&state.journal, &state.broker);
-            queue.outbox.lock().set_mode(Mode::Journaled);
-            if state.last.header.has_unrecorded_names {
-                queue.report.lock().former_names.search_once();
-            }
-        }
-        let observed = Arc::clone(&queues);
-        let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
-        // Only the journal sets it, and a proxy has one.
-        drop(context.parts.overrides.observer.set(Box::new(observer)));
-        let journal = Arc::new(Journal::new(context, queues));
-        let scope_of = Arc::downgrade(&journal);
-        let peers = &journal.context.parts.peers;
-        peers.set_journal(Box::new(move || Some(scope_of.upgrade()?.scope())));
-        Ok((Arc::clone(&journal), Supervisor::new(journal, states).run()))
+        let clock = Arc::clone(&parts.clock);
+        let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
+        let files = files.context("cannot prepare journal/ in the data directory")?;
+        let has_account = keys.is_encrypting();
+        let host = Host {
+            store: Box::new(StoreAdapter(store)),
+            files: Box::new(files),
+            brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
+            new_rng: Box::new(new_rng),
+        };
+        let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));
+        let supervisor = Supervisor::new(context, queues, read_states(data_dir)?);
+        Ok((supervisor.journal(), supervisor.run()))
     }
 }
 
@@ -133,19 +122,4 @@ fn read_states(data_dir: &Path) -> anyhow::Result<Vec<OwnerState>> {
              --data-dir to recover them from the journal",
         ),
     }
-}
-
-fn prepare_directory(context: &JournalContext) -> std::io::Result<()> {
-    // It is emptied and not replaced, because a full disk has no room for a new directory.
-    std::fs::create_dir_all(context.copies_dir())?;
-    for entry in std::fs::read_dir(context.copies_dir())? {
-        let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true => std::fs::remove_dir_all(entry.path())?,
-            false => std::fs::remove_file(entry.path())?,
-        }
-    }
-    std::fs::create_dir_all(owner_state::dir_of(&context.data_dir))?;
-    context.store().disk().sync_dir(&context.data_dir.join("journal"))?;
-    context.store().disk().sync_dir(&context.data_dir)
 }

@@ -86,7 +86,7 @@ impl Journal {
                 "{} has messages that another proxy may have delivered or cancelled. They are not \
                  delivered: restore those that are missing with `import --again`, then delete the \
                  files",
-                self.context.set_aside_dir().display()
+                self.context.host.files.set_aside_dir().display()
             ));
         }
         warnings

@@ -9,9 +9,12 @@ use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
+use super::context::JournalContext;
 use super::coverage::Coverage;
 use super::name_search::FormerNameSearch;
+use super::outbox::Mode;
 use super::owner_state::OwnerState;
+use super::queue::Queues;
 use super::service::Journal;
 use super::worker::Worker;
 use crate::api::journal::Role;
@@ -36,7 +39,27 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(super) fn new(journal: Arc<Journal>, states: Vec<OwnerState>) -> Self {
+    /// Creates the journal. From now on, the queues in `states` deliver only with a lease.
+    pub(super) fn new(
+        context: JournalContext,
+        queues: Arc<Queues>,
+        states: Vec<OwnerState>,
+    ) -> Self {
+        for state in &states {
+            let queue = queues.get(&state.journal, &state.broker);
+            queue.outbox.lock().set_mode(Mode::Journaled);
+            if state.last.header.has_unrecorded_names {
+                queue.report.lock().former_names.search_once();
+            }
+        }
+        let observed = Arc::clone(&queues);
+        let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
+        // Only the journal sets it, and a proxy has one.
+        drop(context.parts.overrides.observer.set(Box::new(observer)));
+        let journal = Arc::new(Journal::new(Arc::new(context), queues));
+        let scope_of = Arc::downgrade(&journal);
+        let peers = &journal.context.parts.peers;
+        peers.set_journal(Box::new(move || Some(scope_of.upgrade()?.scope())));
         Self {
             journal,
             states,
@@ -44,6 +67,10 @@ impl Supervisor {
             overrides_version: None,
             tasks: JoinSet::new(),
         }
+    }
+
+    pub(super) fn journal(&self) -> Arc<Journal> {
+        Arc::clone(&self.journal)
     }
 
     /// Returns only if a task panics.
@@ -60,8 +87,9 @@ impl Supervisor {
             }
             self.start_workers();
             tokio::select! {
-                () = sleep(TICK) => {}
+                biased;
                 Some(ended) = self.tasks.join_next() => ended?,
+                () = sleep(TICK) => {}
             }
         }
     }
@@ -117,7 +145,8 @@ async fn sample(journal: Arc<Journal>) {
         let is_unprotected = move |broker: &str, lsn: Lsn| {
             protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
         };
-        if let Ok(mut totals) = journal.context.store().totals_by_broker(is_unprotected).await {
+        let totals = journal.context.store().totals_by_broker(Box::new(is_unprotected)).await;
+        if let Ok(mut totals) = totals {
             messages = totals.values().map(|it| it.messages).sum();
             for (queue, replay_bytes) in queues.iter().zip(replay_bytes) {
                 let mut report = queue.report.lock();
@@ -137,15 +166,13 @@ async fn sample(journal: Arc<Journal>) {
 async fn watch_files(journal: Arc<Journal>) {
     let mut poll = PollTimer::default();
     loop {
-        let journal = Arc::clone(&journal);
-        let check = move || {
-            journal.context.keys.reload_if_changed();
-            let files = std::fs::read_dir(journal.context.set_aside_dir());
-            let has_files = files.is_ok_and(|mut files| files.next().is_some());
-            journal.has_set_aside_files.store(has_files, Ordering::Release);
-        };
-        // Cancellation during runtime shutdown is harmless.
-        drop(spawn_blocking(check).await);
+        if journal.context.keys.has_file() {
+            let context = Arc::clone(&journal.context);
+            // Cancellation during runtime shutdown is harmless.
+            drop(spawn_blocking(move || context.keys.reload_if_changed()).await);
+        }
+        let has_files = journal.context.host.files.has_set_aside_files().await;
+        journal.has_set_aside_files.store(has_files, Ordering::Release);
         poll.wait().await;
     }
 }

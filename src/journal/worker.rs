@@ -29,10 +29,10 @@ use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::connection::Connection;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::Base;
+use super::host::Connection;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, Urgency};
 use super::queue::{Location, Queue, Queues, Report};
@@ -41,7 +41,6 @@ use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
 use crate::util::backoff::Backoff;
-use crate::util::random::new_rng;
 
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// How often a queue is read at its end. Long polls would expire on the broker's 5 s tick.
@@ -96,7 +95,7 @@ impl Worker {
         Self {
             metrics: context.parts.metrics.journal.of(&queue.journal, &queue.broker),
             codec: EntryCodec::new(&queue.topic(), &queue.broker),
-            rng: new_rng(),
+            rng: (context.host.new_rng)(),
             view: QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot()),
             is_verified: false,
             state,
@@ -139,10 +138,10 @@ impl Worker {
         self.drop_replay();
         let is_retired = self.queue.mode() == Mode::Retired;
         self.set_role(if is_retired { Role::Retired } else { Role::Waiting });
-        let failure = self.context.store().poisoned().map(|_| {
+        let failure = self.context.store().has_failed().then_some(
             "the store has failed, so this proxy has released its lease; restart it, on an empty \
-             directory if the disk is broken"
-        });
+             directory if the disk is broken",
+        );
         self.set_problem(failure.map(str::to_owned));
     }
 
@@ -166,8 +165,10 @@ impl Worker {
         if !self.find_at_location(&connection).await? {
             return Ok(());
         }
-        let previous = self.report(|it| it.facts.replace(connection.facts));
-        if connection.facts.replication == Replication::None && previous != Some(connection.facts) {
+        let previous = self.report(|it| it.facts.replace(connection.facts()));
+        if connection.facts().replication == Replication::None
+            && previous != Some(connection.facts())
+        {
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }
         self.ensure_topic(&connection).await?;
@@ -239,7 +240,7 @@ impl Worker {
         self.finish_saving().await;
         if let Some(state) = &self.state {
             self.context.store().sync().await?;
-            let removed = self.context.owner_files.remove(state).await;
+            let removed = self.context.host.files.remove_state(state).await;
             removed.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
@@ -258,7 +259,7 @@ impl Worker {
         async move {
             let Some(state) = state else { return Ok(()) };
             context.store().sync().await?;
-            let saved = context.owner_files.save(state, urgency).await;
+            let saved = context.host.files.save_state(state, urgency).await;
             saved.context("cannot write to journal/owned")
         }
     }

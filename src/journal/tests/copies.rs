@@ -6,13 +6,14 @@ use super::*;
 use crate::clock::ManualClock;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES, cancels_from};
+use crate::journal::database::Database;
 use crate::journal::record::put_cancel;
 use crate::store::CancelRecord;
 
 fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
-    let copies = Copies::create(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS))).unwrap();
-    (dir, copies)
+    let database = Database::create(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS)));
+    (dir, Copies::new(Box::new(database.unwrap())))
 }
 
 fn due(number: u64, due_ms: i64) -> Record {

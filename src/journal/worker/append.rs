@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Worker;
 use crate::clock::since_boot;
-use crate::journal::connection::Connection;
 use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
+use crate::journal::host::Connection;
 use crate::journal::keys::JournalKey;
 
 /// Reading an entry costs a broker about as much as this many bytes.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -132,7 +131,7 @@ impl Loader {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
         let cancelled = self.cancelled_here().await?;
-        let (mut page, mut cursor) = self.read_page(vec![MESSAGES]).await?;
+        let (mut page, mut cursor) = self.copies.next_page(vec![MESSAGES]).await?;
         while !page.is_empty() {
             let holds = page.into_iter().filter_map(|record| match record {
                 Record::Hold(key, hold) => {
@@ -148,11 +147,11 @@ impl Loader {
                 _ => None,
             });
             let (stored, next) =
-                tokio::join!(self.store_all(holds.collect()), self.read_page(cursor));
+                tokio::join!(self.store_all(holds.collect()), self.copies.next_page(cursor));
             (page, cursor) = stored.and(next)?;
         }
         self.load_cancels().await?;
-        (page, cursor) = self.read_page(vec![TOMBSTONES]).await?;
+        (page, cursor) = self.copies.next_page(vec![TOMBSTONES]).await?;
         while !page.is_empty() {
             for record in page {
                 if let Record::Tombstone(key, record) = record {
@@ -161,7 +160,7 @@ impl Loader {
             }
             // The history drops what exceeds its buffer.
             store.flush_history().await;
-            (page, cursor) = self.read_page(cursor).await?;
+            (page, cursor) = self.copies.next_page(cursor).await?;
         }
         store.sync().await?;
         let (journal, broker, messages) =
@@ -180,8 +179,7 @@ impl Loader {
         let is_copied = move |record: &CancelRecord| {
             record.as_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
-        let all = EpochMs::MIN..EpochMs::MAX;
-        let (mut records, _) = self.context.store().scan_cancels(all, is_copied).await?;
+        let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
         // The latest cancel of a message has the most origins, and replaces the others.
         records.sort_unstable_by_key(|record| record.origins);
         Ok(records.into_iter().map(|record| (record.key, record)).collect())
@@ -200,7 +198,7 @@ impl Loader {
         let Some(base_ms) = self.base_ms else { return Ok(()) };
         let store = self.context.store();
         let from_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
-        let (mut page, mut cursor) = self.read_page(cancels_from(from_ms)).await?;
+        let (mut page, mut cursor) = self.copies.next_page(cancels_from(from_ms)).await?;
         while !page.is_empty() {
             let broker = &self.queue.lane_broker;
             let records = page.iter().filter_map(|record| {
@@ -208,15 +206,10 @@ impl Loader {
                 Some(CancelRecord::from_journal(*key, it.latest_due_ms()?, broker, it.completion()))
             });
             store.add_cancels(records.collect()).await?;
-            (page, cursor) = self.read_page(cursor).await?;
+            (page, cursor) = self.copies.next_page(cursor).await?;
         }
         let expired_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
         Ok(store.add_cancels(vec![CancelRecord::forgotten(base_ms.max(expired_ms))]).await?)
-    }
-
-    async fn read_page(&self, mut cursor: Vec<u8>) -> anyhow::Result<(Vec<Record>, Vec<u8>)> {
-        let copies = Arc::clone(&self.copies);
-        spawn_blocking(move || Ok((copies.read_page(&mut cursor)?, cursor))).await?
     }
 
     fn localize(&self, key: MessageKey, mut hold: Hold) -> Hold {
@@ -233,7 +226,7 @@ impl Loader {
     /// Retries the messages that the store rejects for lack of memory or disk space.
     async fn store_all(&self, mut holds: Vec<Hold>) -> anyhow::Result<()> {
         while !holds.is_empty() {
-            let submit = |hold: &Hold| self.context.store().submit_async(hold.clone());
+            let submit = |hold: &Hold| self.context.store().submit(hold.clone());
             let outcomes: Vec<_> = holds.iter().map(submit).collect();
             let mut rejection = None;
             for (hold, outcome) in std::mem::take(&mut holds).into_iter().zip(outcomes) {

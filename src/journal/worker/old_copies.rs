@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
-
 use super::Worker;
 use super::read::QueueTail;
 use crate::api::journal::Replication;
@@ -70,9 +68,7 @@ impl Worker {
         };
         let mut cursor = vec![MESSAGES];
         loop {
-            let copies = Arc::clone(&copies);
-            let read = move || anyhow::Ok((copies.read_page(&mut cursor)?, cursor));
-            let (page, next) = spawn_blocking(read).await??;
+            let (page, next) = copies.next_page(cursor).await?;
             cursor = next;
             if page.is_empty() {
                 break;

@@ -10,9 +10,9 @@ use super::load::Load;
 use super::rewrite::Rewriter;
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::connection::Connection;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{Base, EntryHeader, EntryKind};
+use crate::journal::host::Connection;
 use crate::journal::keys::JournalKey;
 use crate::journal::outbox::{Acknowledgment, Batch, Mode};
 use crate::journal::record::put_overrides;
@@ -145,7 +145,8 @@ impl Worker {
         session: &mut Session,
         header: &mut EntryHeader,
     ) -> Batch {
-        let (part_bytes, overrides) = (connection.facts.part_bytes, &self.context.parts.overrides);
+        let (part_bytes, overrides) =
+            (connection.facts().part_bytes, &self.context.parts.overrides);
         let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
         header.coverage.end = batch.end;
@@ -168,8 +169,9 @@ impl Worker {
         batch: &Batch,
     ) -> anyhow::Result<bool> {
         let (key, lease) = (self.context.keys.current(), self.context.settings.lease);
-        let count = batch.records.len().div_ceil(connection.facts.part_bytes).max(1);
-        let parts = batch.records.chunks(connection.facts.part_bytes).chain([&[][..]]).take(count);
+        let count = batch.records.len().div_ceil(connection.facts().part_bytes).max(1);
+        let parts =
+            batch.records.chunks(connection.facts().part_bytes).chain([&[][..]]).take(count);
         let (wait, previous) = (!session.was_slow, self.view.header().cloned().unwrap_or_default());
         for (index, records) in parts.enumerate() {
             let is_last_part = index + 1 == count;

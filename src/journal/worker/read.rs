@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::Worker;
-use crate::journal::connection::Connection;
 use crate::journal::entry::{Entry, Unreadable, digest, is_framed};
+use crate::journal::host::Connection;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::LastEntry;
 

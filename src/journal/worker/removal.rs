@@ -7,18 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use rand::Rng;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Worker;
 use crate::api::journal::Role;
 use crate::config::times::stamp;
-use crate::journal::connection::Connection;
 use crate::journal::coverage::{Coverage, Journaled};
+use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::twins::cancel_twins;
-use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, Scan};
-use crate::timers::write_backup;
+use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -121,11 +119,9 @@ impl Worker {
         store.sync().await?;
         counts.kept = 0;
         loop {
-            let scan = Scan::of_broker(self.queue.lane_broker.clone(), PageOrder::Due(after));
-            let MessagePage { messages, next, .. } = store
-                .scan(scan.with_bodies(knowledge.needs_bodies()))
-                .await?
-                .check_completions()?;
+            let order = PageOrder::Due(after);
+            let page = store.list(&self.queue.lane_broker, order, knowledge.needs_bodies());
+            let MessagePage { messages, next, .. } = page.await?;
             let (mut removed, mut unknown, mut kept) = (Vec::new(), Vec::new(), Vec::new());
             for (lsn, held) in messages {
                 let journaled =
@@ -177,16 +173,13 @@ impl Worker {
         }
         let time = stamp(self.context.wall_ms()).replace(':', "-");
         let name = format!("{}-{time}-{:04x}.jsonl", self.queue.journal, self.rng.random::<u16>());
-        let path = self.context.set_aside_dir().join(name);
+        let path = self.context.host.files.set_aside_dir().join(&name);
         tracing::warn!(
             file = %path.display(),
             messages = messages.len(),
             "cannot tell whether the journal's new owner has these messages; they are set aside"
         );
-        let account = self.context.parts.timers.settings.account.clone();
-        let write = move || {
-            write_backup(&path, account.as_deref(), messages.into_iter().map(|it| Ok(Some(it))))
-        };
-        spawn_blocking(write).await?.context("cannot write to journal/set-aside")
+        let written = self.context.host.files.set_aside(&name, messages).await;
+        written.context("cannot write to journal/set-aside")
     }
 }

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use super::read::QueueTail;
 use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
-use crate::journal::connection::Connection;
 use crate::journal::entry::digest;
+use crate::journal::host::Connection;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{Obstacle, POLL_INTERVAL, Worker};
 use crate::clock::since_boot;
-use crate::journal::connection::Connection;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::host::Connection;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
 use crate::store::{HistoryRecord, MessageKey, TimerId};

@@ -22,13 +22,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Worker;
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::connection::Connection;
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
+use crate::journal::host::Connection;
 use crate::journal::outbox::{Batch, is_loaded_copy};
 use crate::journal::record::{put_cancel, put_hold};
 use crate::store::{
-    CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, Scan, StoredRecord,
+    CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
 };
 
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
@@ -46,6 +46,11 @@ enum Purpose {
     Backfill(u64),
     Compaction,
     Cancels,
+}
+
+struct Selection {
+    lane_broker: String,
+    order: PageOrder,
 }
 
 enum Listed {
@@ -192,7 +197,7 @@ impl Worker {
             let broker = self.queue.lane_broker.clone();
             let delay = rewriter.not_before.saturating_sub(now);
             let context = Arc::clone(&self.context);
-            let list = list_cancels(context, broker, from_ms, delay, connection.clone());
+            let list = list_cancels(context, broker, from_ms, delay, Arc::clone(connection));
             rewriter.listing = Some((Purpose::Cancels, AbortOnDropHandle::new(tokio::spawn(list))));
             return starts_pass;
         } else if needs_backfill {
@@ -202,13 +207,13 @@ impl Worker {
         } else {
             return false;
         };
-        let selection = Scan::of_broker(self.queue.lane_broker.clone(), order).with_bodies(true);
+        let selection = Selection { lane_broker: self.queue.lane_broker.clone(), order };
         let is_catch_up = matches!(purpose, Purpose::CatchUp(_));
         if is_catch_up {
             rewriter.not_before = rewriter.not_before.min(now + super::POLL_INTERVAL);
         }
         let delay = rewriter.not_before.saturating_sub(now);
-        let guard = (!is_catch_up).then(|| connection.clone());
+        let guard = (!is_catch_up).then(|| Arc::clone(connection));
         let keeps_base = !is_catch_up && self.can_keep_base(connection, header);
         let context = Arc::clone(&self.context);
         let task = tokio::spawn(list(context, selection, purpose, keeps_base, delay, guard));
@@ -259,7 +264,7 @@ impl Worker {
         if since_boot() >= rewriter.next_expiry_check {
             rewriter.next_expiry_check =
                 since_boot() + self.context.settings.lease * EXPIRY_CHECK_LEASES;
-            let connection = connection.clone();
+            let connection = Arc::clone(connection);
             let task = tokio::spawn(async move { connection.bounds().await });
             rewriter.expiry_check = Some(AbortOnDropHandle::new(task));
         }
@@ -269,7 +274,7 @@ impl Worker {
     /// messages are gone, not only those of the damaged ones.
     fn can_keep_base(&self, connection: &Connection, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
-        age < 2 * connection.facts.compaction_period() && !self.report(|it| it.has_expired_base)
+        age < 2 * connection.facts().compaction_period() && !self.report(|it| it.has_expired_base)
     }
 
     fn needs_pass(&self, connection: &Connection, header: &EntryHeader) -> bool {
@@ -286,7 +291,7 @@ impl Worker {
         });
         self.queue.wants_compaction.swap(false, Ordering::AcqRel)
             || is_due
-            || age >= connection.facts.compaction_period()
+            || age >= connection.facts().compaction_period()
             || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
     }
 }
@@ -295,7 +300,7 @@ impl Worker {
 /// `keeps_base`, fails if messages cannot be read: the queue may have their only copies.
 async fn list(
     context: Arc<JournalContext>,
-    selection: Scan,
+    selection: Selection,
     purpose: Purpose,
     keeps_base: bool,
     delay: Duration,
@@ -305,9 +310,9 @@ async fn list(
         tokio::time::sleep(delay).await;
     }
     if keeps_base {
-        context.store().check_none_set_aside(&(EpochMs::MIN..EpochMs::MAX))?;
+        context.store().check_none_set_aside()?;
     }
-    let page = context.store().scan(selection).await?.check_completions()?;
+    let page = context.store().list(&selection.lane_broker, selection.order, true).await?;
     if let Some(loss) = page.losses.first() {
         // Only a compaction drops the copies of what is left out.
         ensure!(
@@ -337,7 +342,7 @@ async fn list_cancels(
     }
     // A cancel whose tombstone precedes the new base may still be queued.
     context.store().sync().await?;
-    let (cancels, next_ms) = context.store().list_cancels(Some(&broker), from_ms).await?;
+    let (cancels, next_ms) = context.store().list_cancels(&broker, from_ms).await?;
     check_room(&context, &connection, 2 * size_of_val(cancels.as_slice())).await?;
     Ok(Listed::Cancels(cancels, next_ms))
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rand::Rng;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::unread_brokers::Wait;
@@ -14,11 +13,11 @@ use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
-use crate::journal::connection::Connection;
 use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::record::{Record, decode_all};
@@ -161,12 +160,11 @@ impl Worker {
             return Ok(());
         }
         let is_new_name = self.inspect_other_name(connection, &tail).await;
-        self.keep_old_copies(&tail, connection.facts.replication);
+        self.keep_old_copies(&tail, connection.facts().replication);
         self.drop_replay();
-        let dir = self.context.copies_dir().join(format!("{:016x}", self.rng.random::<u64>()));
-        let clock = Arc::clone(&self.context.parts.clock);
-        let copies = spawn_blocking(move || Copies::create(dir, clock)).await?;
-        let copies = Arc::new(copies.context("cannot create a database in journal/copies")?);
+        let table = self.context.host.files.create_table(self.rng.random()).await;
+        let table = table.context("cannot create a database in journal/copies")?;
+        let copies = Arc::new(Copies::new(table));
         let header = tail.last.as_ref().map(|last| &last.header);
         let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
         self.view = QueueView::at(start, None, since_boot());
@@ -230,7 +228,7 @@ impl Worker {
         }
         let copies = Arc::clone(&replay.copies);
         if !records.is_empty()
-            && let Err(err) = spawn_blocking(move || copies.apply(&records)).await?
+            && let Err(err) = copies.run(move |copies| copies.apply(&records)).await
         {
             self.drop_replay();
             return Err(err.context("cannot write to journal/copies"));

@@ -1,0 +1,143 @@
+//! The RocksDB database of a standby's copies. They are derived from the queue, so it has no
+//! write-ahead log and does not survive a restart.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use rocksdb::compaction_filter::Decision;
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
+    Options, WriteBatch,
+};
+use tokio::runtime::Handle;
+
+use super::copies::is_expired;
+use super::host::{Table, TableBatch, TableVisitor};
+use crate::clock::Clock;
+use crate::disk::Disk;
+use crate::util::database::{check_room, limit_log};
+
+const MEMTABLE_BYTES: usize = 16 << 20;
+const CACHE_BYTES: usize = 8 << 20;
+/// Larger values go to blob files, which RocksDB never rewrites. They need no garbage collection,
+/// because each compaction pass of the journal replaces every message.
+const MIN_BLOB_BYTES: u64 = 256;
+/// Loading reads the blob files in no order. A million messages of 1 KiB have about 90.
+const MAX_OPEN_FILES: i32 = 128;
+
+pub(super) struct Database {
+    /// `None` only while it is dropped.
+    open: Option<OpenDatabase>,
+}
+
+/// Fields are dropped in order: the database closes before its files are deleted.
+struct OpenDatabase {
+    db: DB,
+    _dir: DirGuard,
+}
+
+struct DirGuard(PathBuf);
+
+struct DatabaseBatch<'a> {
+    database: &'a Database,
+    changes: WriteBatch,
+}
+
+impl Database {
+    pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
+        check_room(&Disk::default(), &dir)?;
+        let dir = DirGuard(dir);
+        let db = DB::open(&options(clock)?, &dir.0)?;
+        Ok(Self { open: Some(OpenDatabase { db, _dir: dir }) })
+    }
+
+    fn db(&self) -> anyhow::Result<&DB> {
+        Ok(&self.open.as_ref().context("the database is closed")?.db)
+    }
+}
+
+impl Table for Database {
+    fn may_block(&self) -> bool {
+        true
+    }
+
+    fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
+        Ok(self.db()?.get(key)?)
+    }
+
+    fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()> {
+        let mut entries = self.db()?.raw_iterator();
+        entries.seek(from);
+        while let Some((key, value)) = entries.item()
+            && visit(key, value)?
+        {
+            entries.next();
+        }
+        Ok(entries.status()?)
+    }
+
+    fn batch(&self) -> Box<dyn TableBatch + '_> {
+        Box::new(DatabaseBatch { database: self, changes: WriteBatch::default() })
+    }
+}
+
+impl TableBatch for DatabaseBatch<'_> {
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.changes.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        self.changes.delete(key);
+    }
+
+    fn commit(self: Box<Self>) -> anyhow::Result<()> {
+        Ok(self.database.db()?.write_without_wal(self.changes)?)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let open = self.open.take();
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn_blocking(move || drop(open));
+        }
+    }
+}
+
+impl Drop for DirGuard {
+    fn drop(&mut self) {
+        // What remains is deleted at the next start.
+        drop(std::fs::remove_dir_all(&self.0));
+    }
+}
+
+fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES)?);
+    // Partitioned indexes and filters in the cache keep memory independent of the message count.
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    blocks.set_partition_filters(true);
+    blocks.set_bloom_filter(10.0, false);
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::None);
+    // Every file spans all due times, so leveled compaction would keep rewriting all keys.
+    options.set_compaction_style(DBCompactionStyle::Universal);
+    options.set_level_zero_file_num_compaction_trigger(8);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(0.02);
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(MIN_BLOB_BYTES);
+    options.set_max_open_files(MAX_OPEN_FILES);
+    options.set_table_cache_num_shard_bits(0);
+    options.set_bytes_per_sync(1 << 20);
+    limit_log(&mut options);
+    options.set_compaction_filter("expiry", move |_, key, value| {
+        if is_expired(key, value, clock.wall_ms()) { Decision::Remove } else { Decision::Keep }
+    });
+    Ok(options)
+}

@@ -1,0 +1,158 @@
+//! The journal's environment: the store, its files, the brokers and a random source.
+//!
+//! The program implements these traits with the disk and the network. The simulation implements
+//! them in memory, and so runs the same workers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use rand::rngs::StdRng;
+use tokio::time::Instant;
+
+use super::broker_facts::BrokerFacts;
+use super::owner_state::{OwnerState, Urgency};
+use crate::clock::EpochMs;
+use crate::store::{
+    BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
+    Lsn, MessageKey, MessagePage, Outcome, PageOrder, TimerId,
+};
+
+pub(super) struct Host {
+    pub(super) store: Box<dyn JournalStore>,
+    pub(super) files: Box<dyn JournalFiles>,
+    pub(super) brokers: Box<dyn Connector>,
+    pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
+}
+
+pub(super) type StoreFuture<'a, T> = BoxFuture<'a, Result<T, HoldError>>;
+pub(super) type LookupFuture<'a, T> = BoxFuture<'a, Result<T, LookupError>>;
+/// Selects a message by the broker field of its lane, and its position.
+pub(super) type MessageFilter = Box<dyn Fn(&str, Lsn) -> bool + Send>;
+pub(super) type CancelFilter = Box<dyn Fn(&CancelRecord) -> bool + Send>;
+
+/// The methods without a comment are those of [`crate::store::Store`].
+pub(super) trait JournalStore: Send + Sync {
+    /// Whether the store rejects all writes until a restart.
+    fn has_failed(&self) -> bool;
+    fn rejection(&self) -> Option<HoldError>;
+    fn recovered_end(&self) -> Option<Lsn>;
+    fn wait_ready(&self, deadline: Instant) -> LookupFuture<'_, ()>;
+    fn sync(&self) -> StoreFuture<'_, ()>;
+
+    /// The message is queued when this returns. `None` if the store has closed.
+    fn submit(&self, hold: Hold) -> BoxFuture<'_, Option<Outcome>>;
+    /// A page of one queue's pending messages. Fails if it lacks one that may be delivered.
+    fn list(
+        &self,
+        lane_broker: &str,
+        order: PageOrder,
+        with_bodies: bool,
+    ) -> LookupFuture<'_, MessagePage>;
+    /// Fails if the store has set any messages aside.
+    fn check_none_set_aside(&self) -> Result<(), LookupError>;
+    fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>>;
+    /// Whether the record is certain to be neither pending nor withdrawn.
+    fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool>;
+    fn totals_by_broker(
+        &self,
+        select: MessageFilter,
+    ) -> LookupFuture<'_, BTreeMap<String, BrokerTotals>>;
+
+    fn discard(&self, found: &Found, record: HistoryRecord) -> StoreFuture<'_, Changed>;
+    fn discard_all<'a>(
+        &'a self,
+        completions: &'a [(MessageKey, HistoryRecord)],
+    ) -> LookupFuture<'a, Vec<TimerId>>;
+    fn insert_history(&self, record: &HistoryRecord);
+    fn flush_history(&self) -> BoxFuture<'_, ()>;
+
+    fn add_cancels(&self, records: Vec<CancelRecord>) -> StoreFuture<'_, ()>;
+    /// Searches all cancel records.
+    fn find_cancels(&self, select: CancelFilter) -> LookupFuture<'_, Vec<CancelRecord>>;
+    fn list_cancels<'a>(
+        &'a self,
+        lane_broker: &'a str,
+        from_ms: EpochMs,
+    ) -> LookupFuture<'a, (Vec<CancelRecord>, Option<EpochMs>)>;
+    fn cancel_bytes(&self) -> u64;
+}
+
+/// The files in `journal/`.
+pub(super) trait JournalFiles: Send + Sync {
+    fn save_state(&self, state: OwnerState, urgency: Urgency) -> BoxFuture<'_, io::Result<()>>;
+    fn remove_state<'a>(&'a self, state: &'a OwnerState) -> BoxFuture<'a, io::Result<()>>;
+    /// An empty table for a standby's copies. It is deleted when it is dropped.
+    fn create_table(&self, id: u64) -> BoxFuture<'_, anyhow::Result<Box<dyn Table>>>;
+    fn set_aside_dir(&self) -> &Path;
+    /// Writes the messages to a new export file in [`Self::set_aside_dir`].
+    fn set_aside(&self, file_name: &str, messages: Vec<Held>) -> BoxFuture<'_, anyhow::Result<()>>;
+    fn has_set_aside_files(&self) -> BoxFuture<'_, bool>;
+}
+
+/// Gets each key and value. Returns whether the scan continues.
+pub(super) type TableVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> anyhow::Result<bool>;
+
+/// An ordered map of byte strings.
+pub(super) trait Table: Send + Sync {
+    /// Whether the other methods may wait for a disk.
+    fn may_block(&self) -> bool;
+    fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>>;
+    fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()>;
+    fn batch(&self) -> Box<dyn TableBatch + '_>;
+}
+
+/// Changes that are not readable until they are committed.
+pub(super) trait TableBatch {
+    fn put(&mut self, key: &[u8], value: &[u8]);
+    fn delete(&mut self, key: &[u8]);
+    fn commit(self: Box<Self>) -> anyhow::Result<()>;
+}
+
+/// Consecutive message bodies, and the offsets that the queue has.
+pub(super) struct Pulled {
+    pub(super) bodies: Vec<Bytes>,
+    pub(super) min: u64,
+    pub(super) max: u64,
+}
+
+pub(super) type BrokerFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;
+
+/// A connection of its own to one journal queue. Clones share it.
+pub(super) type Connection = Arc<dyn BrokerQueue>;
+
+/// Where to connect to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct QueueAddress<'a> {
+    pub(super) topic: &'a str,
+    /// The queue's own broker name.
+    pub(super) broker: &'a str,
+    /// The broker to connect to, if that is another one.
+    pub(super) other_broker: Option<&'a str>,
+}
+
+pub(super) trait Connector: Send + Sync {
+    /// Fails if the broker has no master, or cannot have a journal.
+    fn connect<'a>(&'a self, address: QueueAddress<'a>) -> BrokerFuture<'a, Connection>;
+}
+
+/// The requests to queue 0 of a journal's topic on one master.
+pub(super) trait BrokerQueue: Send + Sync {
+    fn topic(&self) -> &str;
+    fn facts(&self) -> BrokerFacts;
+    /// Returns the response code (0, 10, 11 or 12) and the offset. After an error the entry may
+    /// still be stored. `wait`: whether the broker waits for its slave.
+    fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)>;
+    /// Reads up to `count` messages. An entry becomes readable shortly after its acknowledgment.
+    fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled>;
+    /// The first offset, and the one after the last. Works without the topic's configuration.
+    fn bounds(&self) -> BrokerFuture<'_, (u64, u64)>;
+    fn has_topic(&self, max_offset: u64) -> BrokerFuture<'_, bool>;
+    fn create_topic(&self) -> BrokerFuture<'_, ()>;
+    fn topic_names(&self) -> BrokerFuture<'_, Vec<String>>;
+    /// The used fraction of the broker's disk, if it reports one.
+    fn disk_usage(&self) -> BrokerFuture<'_, Option<f64>>;
+}
