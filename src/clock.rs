@@ -43,7 +43,23 @@ pub trait Alarm: Send + Sync {
 /// Time since the machine started. Unlike [`Clock::monotonic`], it keeps running while the machine
 /// is suspended, which a lease needs.
 pub(crate) fn since_boot() -> Duration {
+    #[cfg(test)]
+    if let Some(boot) = SIMULATED_BOOT.get() {
+        return boot.elapsed();
+    }
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
+}
+
+#[cfg(test)]
+thread_local! {
+    static SIMULATED_BOOT: std::cell::Cell<Option<tokio::time::Instant>> =
+        const { std::cell::Cell::new(None) };
+}
+
+/// Makes [`since_boot`] follow the current runtime's clock on this thread, or ends that.
+#[cfg(test)]
+pub(crate) fn simulate_boot(boot: Option<tokio::time::Instant>) {
+    SIMULATED_BOOT.set(boot);
 }
 
 // === SystemClock ===

@@ -216,7 +216,7 @@ impl Hold {
         }
     }
 
-    pub(super) fn is_maybe_sent(&self) -> bool {
+    pub(crate) fn is_maybe_sent(&self) -> bool {
         Mark::all(&self.keys).any(|mark| mark == Mark::MaybeSent)
     }
 

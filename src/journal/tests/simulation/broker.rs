@@ -1,0 +1,256 @@
+//! The simulated brokers, and the network in front of them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use rand::Rng;
+use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::world::{Defect, LEASE, Shared};
+use crate::api::journal::Replication;
+use crate::journal::broker_facts::BrokerFacts;
+use crate::journal::entry::ANY_OFFSET;
+use crate::journal::host::{
+    BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress,
+};
+
+/// Small, so that some messages need several parts.
+const PART_BYTES: usize = 1_200;
+const REQUEST_TIMEOUT: Duration = LEASE.saturating_mul(2);
+
+#[derive(Default)]
+struct Queue {
+    min: u64,
+    entries: VecDeque<Bytes>,
+    /// The entries before this offset are on the slave.
+    replicated: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Broker {
+    queues: BTreeMap<String, Queue>,
+    /// A restart ends all connections.
+    restarts: u32,
+    down_until: Duration,
+    /// It rejects appends until then.
+    pub(super) busy_until: Duration,
+    /// It rejects this many of the next appends.
+    pub(super) busy_appends: u32,
+    /// Appends whose senders have given up, with their topics and arrival times.
+    late: Vec<(String, Bytes, Duration)>,
+    pub(super) written_bytes: usize,
+}
+
+impl Queue {
+    fn max(&self) -> u64 {
+        self.min + self.entries.len() as u64
+    }
+
+    fn truncate(&mut self, max: u64) {
+        self.entries.truncate(usize::try_from(max.saturating_sub(self.min)).unwrap());
+        self.replicated = self.replicated.min(self.max());
+    }
+}
+
+impl Broker {
+    pub(super) fn is_down(&self, now: Duration) -> bool {
+        now < self.down_until
+    }
+
+    pub(super) fn restart(&mut self, until: Duration) {
+        self.restarts += 1;
+        self.down_until = self.down_until.max(until);
+        self.late.clear();
+    }
+
+    /// A slave replaces the master.
+    pub(super) fn lose_unreplicated(&mut self) {
+        for queue in self.queues.values_mut() {
+            queue.truncate(queue.replicated);
+        }
+    }
+
+    /// An asynchronous broker loses its last entries, although it has acknowledged them.
+    pub(super) fn lose_last(&mut self, count: u64) {
+        for queue in self.queues.values_mut() {
+            queue.truncate(queue.max().saturating_sub(count));
+        }
+    }
+
+    /// A broker with a full disk deletes entries of any age.
+    pub(super) fn keep_last(&mut self, count: usize) {
+        for queue in self.queues.values_mut() {
+            let expired = queue.entries.len().saturating_sub(count);
+            queue.entries.drain(..expired);
+            queue.min += expired as u64;
+        }
+    }
+
+    pub(super) fn store_late_appends(&mut self, now: Duration) {
+        for (topic, body, _) in self.late.extract_if(.., |(_, _, arrival)| *arrival <= now) {
+            self.queues.entry(topic).or_default().entries.push_back(body);
+        }
+    }
+
+    fn queue(&mut self, topic: &str) -> &mut Queue {
+        self.queues.entry(topic.to_owned()).or_default()
+    }
+
+    fn bounds(&self, topic: &str) -> (u64, u64) {
+        self.queues.get(topic).map_or((0, 0), |queue| (queue.min, queue.max()))
+    }
+}
+
+/// The connections of one machine.
+pub(super) struct Network {
+    pub(super) shared: Arc<Shared>,
+    pub(super) machine: usize,
+}
+
+struct BrokerConnection {
+    shared: Arc<Shared>,
+    machine: usize,
+    broker: String,
+    topic: String,
+    restarts: u32,
+}
+
+impl Connector for Network {
+    fn connect<'a>(&'a self, address: QueueAddress<'a>) -> BrokerFuture<'a, Connection> {
+        Box::pin(async move {
+            let broker = address.other_broker.unwrap_or(address.broker);
+            let restarts = self.shared.state.lock().brokers[broker].restarts;
+            let connection = BrokerConnection {
+                shared: Arc::clone(&self.shared),
+                machine: self.machine,
+                broker: broker.to_owned(),
+                topic: address.topic.to_owned(),
+                restarts,
+            };
+            connection.call(None, |_| Ok(())).await?;
+            Ok(Arc::new(connection) as Connection)
+        })
+    }
+}
+
+impl BrokerConnection {
+    /// How long a packet takes. From [`REQUEST_TIMEOUT`] on, its sender gives up.
+    fn latency(&self) -> Duration {
+        let state = &mut *self.shared.state.lock();
+        let cut_for = state.cut_until[self.machine].saturating_sub(state.now);
+        let millis = match state.rng.random_range(0..1_000) {
+            0 if state.loses_packets => state.rng.random_range(0..5_000),
+            1..=5 if state.loses_packets => state.rng.random_range(0..600),
+            6..=60 => state.rng.random_range(1..40),
+            _ => 1,
+        };
+        cut_for + Duration::from_millis(millis)
+    }
+
+    /// `entry` is the body of an append, which may be stored after its timeout.
+    async fn call<T>(
+        &self,
+        entry: Option<&Bytes>,
+        handle: impl FnOnce(&mut Broker) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let latency = self.latency();
+        if let Some(entry) = entry.filter(|_| latency >= REQUEST_TIMEOUT) {
+            let mut state = self.shared.state.lock();
+            let late = (self.topic.clone(), entry.clone(), state.now + latency);
+            state.broker(&self.broker).late.push(late);
+        }
+        travel(latency).await?;
+        let response = {
+            let mut state = self.shared.state.lock();
+            let now = state.now;
+            let broker = state.broker(&self.broker);
+            ensure!(!broker.is_down(now) && broker.restarts == self.restarts, "connection closed");
+            handle(broker)
+        };
+        travel(self.latency()).await?;
+        response
+    }
+
+    fn store(&self, broker: &mut Broker, body: Bytes, wait: bool) -> u64 {
+        broker.written_bytes += body.len();
+        let queue = broker.queue(&self.topic);
+        queue.entries.push_back(body);
+        if wait {
+            queue.replicated = queue.max();
+        }
+        queue.max() - 1
+    }
+}
+
+async fn travel(latency: Duration) -> anyhow::Result<()> {
+    sleep(latency.min(REQUEST_TIMEOUT)).await;
+    ensure!(latency < REQUEST_TIMEOUT, "the request timed out");
+    Ok(())
+}
+
+impl BrokerQueue for BrokerConnection {
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    fn facts(&self) -> BrokerFacts {
+        let replication: Replication = self.shared.replication;
+        BrokerFacts { replication, part_bytes: PART_BYTES, ..BrokerFacts::parse(&[]) }
+    }
+
+    fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)> {
+        Box::pin(async move {
+            let now = self.shared.state.lock().now;
+            let store = |broker: &mut Broker| {
+                if now < broker.busy_until || broker.busy_appends > 0 {
+                    broker.busy_appends = broker.busy_appends.saturating_sub(1);
+                    bail!("the broker responds with code 2: busy");
+                }
+                Ok(self.store(broker, body.clone(), wait))
+            };
+            let offset = self.call(Some(&body), store).await?;
+            let digest = &mut self.shared.ledger.lock().outcome.digest;
+            *digest = xxh3_64_with_seed(&body, *digest);
+            let expected = u64::from_be_bytes(body[6..14].try_into().unwrap());
+            let lies = self.shared.defect == Some(Defect::ExpectedOffset) && expected != ANY_OFFSET;
+            Ok((0, if lies { expected } else { offset }))
+        })
+    }
+
+    fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled> {
+        Box::pin(self.call(None, move |broker| {
+            let queue = broker.queue(&self.topic);
+            let index = |at: u64| usize::try_from(at.checked_sub(queue.min)?).ok();
+            let entry = |at| queue.entries.get(index(at)?).cloned();
+            let bodies = (offset..offset + count).map_while(entry).collect();
+            Ok(Pulled { bodies, min: queue.min, max: queue.max() })
+        }))
+    }
+
+    fn bounds(&self) -> BrokerFuture<'_, (u64, u64)> {
+        Box::pin(self.call(None, |broker| Ok(broker.bounds(&self.topic))))
+    }
+
+    fn has_topic(&self, _: u64) -> BrokerFuture<'_, bool> {
+        Box::pin(self.call(None, |broker| Ok(broker.queues.contains_key(&self.topic))))
+    }
+
+    fn create_topic(&self) -> BrokerFuture<'_, ()> {
+        Box::pin(self.call(None, |broker| {
+            broker.queue(&self.topic);
+            Ok(())
+        }))
+    }
+
+    fn topic_names(&self) -> BrokerFuture<'_, Vec<String>> {
+        Box::pin(self.call(None, |broker| Ok(broker.queues.keys().cloned().collect())))
+    }
+
+    fn disk_usage(&self) -> BrokerFuture<'_, Option<f64>> {
+        Box::pin(self.call(None, |_| Ok(Some(0.5))))
+    }
+}

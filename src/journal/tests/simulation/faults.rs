@@ -1,0 +1,263 @@
+//! A random run: requests and faults for a while, and then a calm period that must end well.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::files::Directory;
+use super::ledger::Outcome;
+use super::process::JOURNALS;
+use super::world::{BROKERS, Defect, LEASE, MACHINES, Shared, TICK, World};
+use crate::api::journal::Replication;
+
+const FAULTY_TICKS: u32 = 750;
+const MAX_DELAY_MS: i64 = 9_000;
+/// The machine that runs a third standby, or a copy of another machine's directory.
+const SPARE: usize = 2;
+
+/// The data that a run may destroy. Two of these at once can destroy every copy of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Losses {
+    /// Directories are lost, copied and restored. The brokers replicate synchronously.
+    Disks,
+    /// An asynchronous broker loses entries, while the proxies report a healthy pair.
+    Entries,
+    /// The brokers delete entries of any age.
+    Expiry,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    Freeze,
+    Cut,
+    Crash,
+    Shutdown,
+    FullDisk,
+    BrokerRestart,
+    BusyBroker,
+    AddBroker,
+    Compact,
+    /// One of [`Losses`].
+    Loss,
+}
+
+const FAULTS: [Fault; 14] = [
+    Fault::Freeze,
+    Fault::Freeze,
+    Fault::Cut,
+    Fault::Crash,
+    Fault::Crash,
+    Fault::Shutdown,
+    Fault::FullDisk,
+    Fault::BrokerRestart,
+    Fault::BusyBroker,
+    Fault::AddBroker,
+    Fault::Compact,
+    Fault::Loss,
+    Fault::Loss,
+    Fault::Loss,
+];
+
+struct Run {
+    world: World,
+    rng: StdRng,
+    losses: Losses,
+    /// When each machine's process starts, if it is not running.
+    start_at: [Duration; MACHINES],
+    /// Earlier copies of the directories of `a` and `b`.
+    backups: [Option<Directory>; 2],
+    /// Entries were lost, and the proxies have not reported a healthy pair since this time.
+    recovering_since: Option<Duration>,
+}
+
+impl Losses {
+    pub(super) fn of_seed(seed: u64) -> Self {
+        [Self::Disks, Self::Entries, Self::Expiry][usize::try_from(seed % 3).unwrap()]
+    }
+}
+
+pub(super) fn run(seed: u64, losses: Losses, defect: Option<Defect>) -> Outcome {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let replication = if losses == Losses::Disks { Replication::Sync } else { Replication::None };
+    let mut world = World::start(Shared { defect, ..Shared::new(rng.random(), replication) });
+    world.allows_set_aside = losses == Losses::Expiry;
+    let mut run = Run {
+        world,
+        rng,
+        losses,
+        start_at: Default::default(),
+        backups: Default::default(),
+        recovering_since: None,
+    };
+    for _ in 0..FAULTY_TICKS {
+        run.step();
+        if run.world.has_failed() {
+            return run.world.outcome();
+        }
+    }
+    run.end_faults();
+    run.world.settle();
+    run.world.drain();
+    run.world.outcome()
+}
+
+impl Run {
+    fn step(&mut self) {
+        let now = self.world.now();
+        self.recovering_since.take_if(|since| now > *since && self.world.problem().is_none());
+        self.world.shared.state.lock().loses_packets = self.losses != Losses::Entries;
+        for machine in 0..MACHINES {
+            if self.world.machines[machine].process.is_none() && now >= self.start_at[machine] {
+                self.world.start_process(machine);
+            }
+        }
+        if self.rng.random_ratio(1, 45) {
+            let fault = *FAULTS.choose(&mut self.rng).unwrap();
+            self.inject(fault);
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.make_request();
+        }
+        self.world.tick();
+    }
+
+    fn any_broker(&mut self) -> &'static str {
+        let count = self.world.shared.state.lock().brokers.len();
+        BROKERS[self.rng.random_range(0..count)]
+    }
+
+    fn make_request(&mut self) {
+        let broker = self.any_broker();
+        let machine = &self.world.machines[self.rng.random_range(0..MACHINES)];
+        let now = self.world.now();
+        let Some(process) = machine.process.as_ref().filter(|it| it.is_serving(now)) else {
+            return;
+        };
+        let rng = &mut self.rng;
+        let delay_ms = rng.random_range(0..MAX_DELAY_MS);
+        process.enter(|app| match rng.random_range(0..10) {
+            0..=6 if JOURNALS.contains(&process.name.as_str()) => {
+                app.send(broker, delay_ms, *[10, 10, 100, 2_000].choose(rng).unwrap());
+            }
+            kind => match app.store.waiting(|_| true).choose(rng).cloned() {
+                Some(found) if kind == 9 => app.reschedule(found, delay_ms),
+                Some(found) => app.cancel(found),
+                None => {}
+            },
+        });
+    }
+
+    fn inject(&mut self, fault: Fault) {
+        let machine = match self.recovering_since {
+            Some(_) => SPARE,
+            None => self.rng.random_range(0..MACHINES),
+        };
+        let broker = self.any_broker();
+        let duration = TICK * self.rng.random_range(1..200);
+        let now = self.world.now();
+        let until = now + duration;
+        tracing::info!(?fault, machine, broker, ?now, ?duration, "injecting");
+        let shared = std::sync::Arc::clone(&self.world.shared);
+        let process = self.world.machines[machine].process.as_mut();
+        match (fault, process.filter(|it| it.is_serving(now))) {
+            (Fault::Freeze, Some(process)) => process.frozen_until = until,
+            (Fault::Shutdown, Some(process)) => {
+                process.begin_shutdown();
+                self.start_at[machine] = until;
+            }
+            (Fault::Compact, Some(process)) => {
+                drop(process.app.journal.compact(JOURNALS.choose(&mut self.rng).unwrap()));
+            }
+            (Fault::Freeze | Fault::Shutdown | Fault::Compact, None) => {}
+            (Fault::Crash, _) => {
+                self.world.kill(machine);
+                self.start_at[machine] = until;
+            }
+            (Fault::Cut, _) => shared.state.lock().cut_until[machine] = until,
+            (Fault::FullDisk, _) => shared.state.lock().full_until[machine] = until,
+            (Fault::BrokerRestart, _) => shared.state.lock().broker(broker).restart(until),
+            (Fault::BusyBroker, _) => {
+                shared.state.lock().broker(broker).busy_until = now + duration / 4;
+            }
+            (Fault::AddBroker, _) => self.world.add_broker(BROKERS[1]),
+            (Fault::Loss, _) => match self.losses {
+                Losses::Disks => self.lose_disk(machine, broker, until),
+                Losses::Entries => self.lose_entries(broker),
+                Losses::Expiry => {
+                    shared.state.lock().broker(broker).keep_last(self.rng.random_range(0..20));
+                }
+            },
+        }
+    }
+
+    /// A copy from before a queue's claim cannot be recognized, and the guide says so.
+    fn copy_of(&self, machine: usize) -> Option<Directory> {
+        let name = &self.world.machines[machine].name;
+        let directory = self.world.machines[machine].directory.lock().clone();
+        let claimed = directory.states.keys().filter(|(journal, _)| journal == name).count();
+        (claimed == self.world.shared.state.lock().brokers.len()).then_some(directory)
+    }
+
+    fn lose_disk(&mut self, machine: usize, broker: &str, until: Duration) {
+        let original = self.rng.random_range(0..JOURNALS.len());
+        let kind = self.rng.random_range(0..5);
+        tracing::info!(kind, original, "losing a disk");
+        match kind {
+            0 => {
+                let mut state = self.world.shared.state.lock();
+                state.broker(broker).restart(until + LEASE);
+                state.broker(broker).lose_unreplicated();
+            }
+            1 => {
+                let Some(copy) = self.copy_of(original) else { return };
+                self.backups[original] = Some(copy.clone());
+                self.world.replace_directory(SPARE, Some(copy));
+                self.world.machines[SPARE].name = JOURNALS[original].to_owned();
+            }
+            2 if self.backups[original].is_some() => {
+                self.world.replace_directory(original, self.backups[original].clone());
+            }
+            2 => self.backups[original] = self.copy_of(original),
+            _ => {
+                self.world.replace_directory(machine, None);
+                self.start_at[machine] = until;
+            }
+        }
+    }
+
+    fn lose_entries(&mut self, broker: &str) {
+        if self.recovering_since.is_some() || self.world.problem().is_some() {
+            return;
+        }
+        let mut state = self.world.shared.state.lock();
+        if state.cut_until.iter().chain(&state.full_until).any(|until| *until > state.now) {
+            return;
+        }
+        let until = state.now + LEASE;
+        let broker = state.broker(broker);
+        broker.restart(until);
+        broker.lose_last(self.rng.random_range(1..8));
+        broker.busy_appends = self.rng.random_range(0..4);
+        tracing::info!(busy = broker.busy_appends, "entries lost");
+        self.recovering_since = Some(until);
+    }
+
+    fn end_faults(&mut self) {
+        tracing::info!("the faults end");
+        self.world.shared.state.lock().loses_packets = false;
+        if self.world.machines[SPARE].name != "c" {
+            self.world.kill(SPARE);
+            self.world.machines[SPARE].name.clear();
+        }
+        // Longer than any fault, and than a shutdown.
+        self.world.run_for(TICK * 200);
+        for machine in 0..MACHINES {
+            let it = &self.world.machines[machine];
+            if it.process.is_none() && !it.name.is_empty() {
+                self.world.start_process(machine);
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! A simulated data directory, and the journal's files in it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, ready};
+
+use super::ledger::index_of;
+use super::world::{Defect, Shared};
+use crate::clock::EpochMs;
+use crate::dispatch::override_store::OverrideStorage;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::copies::MESSAGES;
+use crate::journal::host::{JournalFiles, Table, TableBatch, TableVisitor};
+use crate::journal::owner_state::{OwnerState, Urgency};
+use crate::store::{CancelRecord, Found, Held, TimerId};
+use crate::sync::Mutex;
+
+/// What survives a crash.
+#[derive(Clone, Default)]
+pub(super) struct Directory {
+    pub(super) log_end: u64,
+    pub(super) messages: BTreeMap<TimerId, Found>,
+    pub(super) cancels: Vec<CancelRecord>,
+    /// By journal and broker.
+    pub(super) states: BTreeMap<(String, String), OwnerState>,
+    pub(super) overrides: Overrides,
+}
+
+/// The disk of one machine.
+#[derive(Clone)]
+pub(super) struct MemoryDisk {
+    pub(super) shared: Arc<Shared>,
+    pub(super) machine: usize,
+    pub(super) directory: Arc<Mutex<Directory>>,
+}
+
+impl MemoryDisk {
+    pub(super) fn is_full(&self) -> bool {
+        let state = self.shared.state.lock();
+        state.now < state.full_until[self.machine]
+    }
+
+    /// Waits as long as a sync takes.
+    pub(super) async fn sync(&self) {
+        let latency = self.shared.state.lock().disk_latency();
+        tokio::time::sleep(latency).await;
+    }
+
+    async fn write(&self, needs_room: bool, change: impl FnOnce(&mut Directory)) -> io::Result<()> {
+        self.sync().await;
+        if needs_room && self.is_full() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        change(&mut self.directory.lock());
+        Ok(())
+    }
+}
+
+fn key_of(state: &OwnerState) -> (String, String) {
+    (state.journal.clone(), state.broker.clone())
+}
+
+impl JournalFiles for MemoryDisk {
+    fn save_state(&self, state: OwnerState, urgency: Urgency) -> BoxFuture<'_, io::Result<()>> {
+        let save = |it: &mut Directory| drop(it.states.insert(key_of(&state), state));
+        Box::pin(self.write(urgency == Urgency::Optional, save))
+    }
+
+    fn remove_state<'a>(&'a self, state: &'a OwnerState) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(self.write(false, |it| drop(it.states.remove(&key_of(state)))))
+    }
+
+    fn create_table(&self, _: u64) -> BoxFuture<'_, anyhow::Result<Box<dyn Table>>> {
+        Box::pin(async {
+            self.write(true, |_| ()).await?;
+            let table = MemoryTable { defect: self.shared.defect, entries: Mutex::default() };
+            Ok(Box::new(table) as Box<dyn Table>)
+        })
+    }
+
+    fn set_aside_dir(&self) -> &Path {
+        Path::new("set-aside")
+    }
+
+    fn set_aside(&self, _: &str, messages: Vec<Held>) -> BoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async move {
+            self.write(true, |_| ()).await?;
+            for held in messages {
+                self.shared.ledger.lock().set_aside(index_of(&held.hold));
+            }
+            Ok(())
+        })
+    }
+
+    fn has_set_aside_files(&self) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
+    }
+}
+
+impl OverrideStorage for MemoryDisk {
+    fn save(&self, overrides: Overrides) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.write(true, |it| it.overrides = overrides))
+    }
+
+    fn latest_attempt_ms(&self) -> EpochMs {
+        self.shared.wall_ms()
+    }
+}
+
+struct MemoryTable {
+    defect: Option<Defect>,
+    entries: Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
+}
+
+struct MemoryBatch<'a> {
+    table: &'a MemoryTable,
+    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+impl Table for MemoryTable {
+    fn may_block(&self) -> bool {
+        false
+    }
+
+    fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>> {
+        Ok(self.entries.lock().get(key).cloned())
+    }
+
+    fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()> {
+        // Short pages, so that a load takes several.
+        for (key, value) in self.entries.lock().range(from.to_vec()..).take(4) {
+            if !visit(key, value)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn batch(&self) -> Box<dyn TableBatch + '_> {
+        Box::new(MemoryBatch { table: self, changes: Vec::new() })
+    }
+}
+
+impl TableBatch for MemoryBatch<'_> {
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        if self.table.defect != Some(Defect::CopiesDropMessages) || key[0] != MESSAGES {
+            self.changes.push((key.to_vec(), Some(value.to_vec())));
+        }
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        if self.table.defect != Some(Defect::CopiesKeepMessages) {
+            self.changes.push((key.to_vec(), None));
+        }
+    }
+
+    fn commit(self: Box<Self>) -> anyhow::Result<()> {
+        let mut entries = self.table.entries.lock();
+        for (key, value) in self.changes {
+            match value {
+                Some(value) => entries.insert(key, value),
+                None => entries.remove(&key),
+            };
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,163 @@
+//! What the producers and operators were told, and what the consumers got.
+
+use crate::clock::EpochMs;
+use crate::store::Hold;
+
+/// A broken guarantee. `message` is an index in the ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Violation {
+    TwoLeases {
+        queue: String,
+    },
+    /// An owner lacks an acknowledged message, or nobody has delivered it in the end.
+    Missing {
+        message: usize,
+        at: String,
+    },
+    Early {
+        message: usize,
+    },
+    CancelledButDelivered {
+        message: usize,
+    },
+    /// It was delivered after the journal had confirmed a delivery.
+    DeliveredAgain {
+        message: usize,
+    },
+    /// The faults have ended, but a queue has not returned to normal.
+    Stuck {
+        cause: String,
+    },
+    Panicked {
+        process: String,
+    },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Outcome {
+    /// The first one, which ends the run.
+    pub(super) violation: Option<Violation>,
+    pub(super) takeovers: u64,
+    pub(super) acknowledged: u64,
+    pub(super) cancelled: u64,
+    pub(super) deliveries: u64,
+    pub(super) set_aside: u64,
+    /// A hash of every appended entry.
+    pub(super) digest: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Message {
+    pub(super) journal: String,
+    pub(super) broker: String,
+    /// The guarantees apply from then on.
+    is_acknowledged: bool,
+    earliest_due_ms: EpochMs,
+    reschedules: u32,
+    deliveries: u32,
+    is_delivery_confirmed: bool,
+    /// A cancel has withdrawn it, whatever it then reported.
+    may_be_cancelled: bool,
+    is_cancelled: bool,
+    pub(super) is_set_aside: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    pub(super) messages: Vec<Message>,
+    pub(super) outcome: Outcome,
+}
+
+/// The index of a message in the ledger.
+pub(super) fn index_of(hold: &Hold) -> usize {
+    std::str::from_utf8(&hold.unique_key).unwrap().trim_start_matches("UNIQUE").parse().unwrap()
+}
+
+impl Message {
+    /// Whether its queue's owner must have it.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_acknowledged && self.deliveries == 0 && !self.may_be_cancelled
+    }
+}
+
+impl Ledger {
+    pub(super) fn report(&mut self, violation: Violation) {
+        tracing::error!(?violation);
+        self.outcome.violation.get_or_insert(violation);
+    }
+
+    pub(super) fn add(&mut self, journal: &str, broker: &str, due_ms: EpochMs) -> usize {
+        self.messages.push(Message {
+            journal: journal.to_owned(),
+            broker: broker.to_owned(),
+            earliest_due_ms: due_ms,
+            ..Message::default()
+        });
+        self.messages.len() - 1
+    }
+
+    pub(super) fn acknowledge(&mut self, index: usize) {
+        tracing::debug!(index, "acknowledged");
+        self.messages[index].is_acknowledged = true;
+        self.outcome.acknowledged += 1;
+    }
+
+    pub(super) fn deliver(&mut self, index: usize, now_ms: EpochMs) {
+        tracing::debug!(index, "delivered");
+        let message = &mut self.messages[index];
+        message.deliveries += 1;
+        self.outcome.deliveries += 1;
+        if !message.is_acknowledged {
+            // Each copy of a directory delivers its unjournaled messages.
+        } else if message.is_cancelled {
+            self.report(Violation::CancelledButDelivered { message: index });
+        } else if message.is_delivery_confirmed {
+            self.report(Violation::DeliveredAgain { message: index });
+        } else if now_ms < message.earliest_due_ms {
+            self.report(Violation::Early { message: index });
+        }
+    }
+
+    pub(super) fn confirm_delivery(&mut self, index: usize) {
+        self.messages[index].is_delivery_confirmed = true;
+    }
+
+    pub(super) fn begin_cancel(&mut self, index: usize) {
+        tracing::debug!(index, "cancelling");
+        self.messages[index].may_be_cancelled = true;
+    }
+
+    /// The outcome was `never`.
+    pub(super) fn confirm_cancel(&mut self, index: usize) {
+        tracing::debug!(index, "cancelled");
+        let message = &mut self.messages[index];
+        message.is_cancelled = true;
+        self.outcome.cancelled += 1;
+        if message.is_acknowledged && message.deliveries > 0 {
+            self.report(Violation::CancelledButDelivered { message: index });
+        }
+    }
+
+    /// Until it is confirmed, either due time may apply. Returns the number of the reschedule.
+    pub(super) fn begin_reschedule(&mut self, index: usize, due_ms: EpochMs) -> u32 {
+        tracing::debug!(index, due_ms, "rescheduling");
+        let message = &mut self.messages[index];
+        message.earliest_due_ms = message.earliest_due_ms.min(due_ms);
+        message.reschedules += 1;
+        message.reschedules
+    }
+
+    pub(super) fn confirm_reschedule(&mut self, index: usize, number: u32, due_ms: EpochMs) {
+        tracing::debug!(index, "rescheduled");
+        let message = &mut self.messages[index];
+        if message.reschedules == number {
+            message.earliest_due_ms = due_ms;
+        }
+    }
+
+    pub(super) fn set_aside(&mut self, index: usize) {
+        tracing::debug!(index, "set aside");
+        self.messages[index].is_set_aside = true;
+        self.outcome.set_aside += 1;
+    }
+}

@@ -1,0 +1,280 @@
+//! A store in memory. Like the real one, it writes in the order of the requests, and a crash loses
+//! those that it has not synced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, ready};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::files::{Directory, MemoryDisk};
+use crate::clock::EpochMs;
+use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
+use crate::store::{
+    BrokerTotals, CancelRecord, Changed, Completion, Found, Held, HistoryRecord, Hold,
+    HoldCallback, HoldError, LookupError, Lsn, MessageKey, MessagePage, Outcome, PageOrder,
+    Replicator, StoredRecord, TimerId,
+};
+use crate::sync::Mutex;
+
+const RECORD_BYTES: u64 = 256;
+/// Small, so that most listings have several pages.
+const PAGE_MESSAGES: usize = 5;
+
+type Write = Box<dyn FnOnce() + Send>;
+
+/// Clones share the store.
+#[derive(Clone)]
+pub(super) struct MemoryStore {
+    pub(super) disk: MemoryDisk,
+    pub(super) replicator: Arc<dyn Replicator>,
+    recovered_end: Lsn,
+    writes: mpsc::UnboundedSender<Write>,
+    /// The messages that are being delivered or changed.
+    withdrawn: Arc<Mutex<BTreeSet<TimerId>>>,
+}
+
+impl MemoryStore {
+    pub(super) fn open(disk: MemoryDisk, replicator: Arc<dyn Replicator>) -> Self {
+        let (writes, mut queued) = mpsc::unbounded_channel::<Write>();
+        let writer_disk = disk.clone();
+        tokio::spawn(async move {
+            let mut commit = Vec::new();
+            while queued.recv_many(&mut commit, usize::MAX).await > 0 {
+                writer_disk.sync().await;
+                for write in commit.drain(..) {
+                    write();
+                }
+            }
+        });
+        let recovered_end = Lsn(disk.directory.lock().log_end);
+        Self { disk, replicator, recovered_end, writes, withdrawn: Arc::default() }
+    }
+
+    /// Queues a write at once. The future has its result.
+    fn write<T, F>(&self, write: F) -> BoxFuture<'static, T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Self) -> T + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        let store = self.clone();
+        // The writer is gone while the process ends.
+        drop(self.writes.send(Box::new(move || drop(sender.send(write(&store))))));
+        Box::pin(async { receiver.await.unwrap() })
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Directory) -> T) -> T {
+        read(&self.disk.directory.lock())
+    }
+
+    /// The messages that are neither being delivered nor changed.
+    pub(super) fn waiting(&self, select: impl Fn(&Hold) -> bool) -> Vec<Found> {
+        let withdrawn = self.withdrawn.lock();
+        let is_selected = |it: &&Found| select(&it.held.hold) && !withdrawn.contains(&it.held.id);
+        self.read(|it| it.messages.values().filter(is_selected).cloned().collect())
+    }
+
+    /// Returns false unless the record is waiting.
+    pub(super) fn withdraw(&self, found: &Found) -> bool {
+        let id = found.held.id;
+        let is_current = self.read(|it| it.messages.get(&id).map(|it| it.lsn) == Some(found.lsn));
+        is_current && self.withdrawn.lock().insert(id)
+    }
+
+    /// `id`: that of a rescheduled message.
+    fn append(&self, id: Option<TimerId>, hold: Hold) -> TimerId {
+        let mut directory = self.disk.directory.lock();
+        let lsn = Lsn(directory.log_end);
+        let id = id.unwrap_or(TimerId(lsn.0));
+        directory.log_end += RECORD_BYTES;
+        directory.messages.insert(id, Found { lsn, held: Held { id, hold: hold.clone() } });
+        drop(directory);
+        self.replicator.on_stored(&[StoredRecord { lsn, id, hold: &hold }]);
+        id
+    }
+
+    pub(super) fn hold(&self, hold: Hold, callback: HoldCallback) {
+        match self.rejection() {
+            Some(cause) => callback(Outcome::Refused(cause)),
+            None => drop(self.write(|store| callback(Outcome::Held(store.append(None, hold))))),
+        }
+    }
+
+    /// The message must be withdrawn.
+    pub(super) fn reschedule(&self, held: Held) -> BoxFuture<'static, ()> {
+        self.write(move |store| {
+            store.append(Some(held.id), held.hold);
+            store.withdrawn.lock().remove(&held.id);
+        })
+    }
+
+    /// The message must be withdrawn.
+    pub(super) fn complete(&self, held: &Held, completion: Completion) -> BoxFuture<'static, ()> {
+        let Held { id, hold } = held;
+        let key = MessageKey::of(*id, hold);
+        let record = CancelRecord::from_journal(key, hold.due_ms, &hold.lane.broker, completion);
+        let id = *id;
+        self.write(move |store| {
+            let mut directory = store.disk.directory.lock();
+            directory.log_end += RECORD_BYTES;
+            directory.messages.remove(&id);
+            directory.cancels.extend(completion.is_cancel().then_some(record));
+            store.withdrawn.lock().remove(&id);
+        })
+    }
+
+    fn page(&self, lane_broker: &str, order: &PageOrder) -> MessagePage {
+        let place = |it: &Found| (it.held.hold.due_ms, it.lsn);
+        let is_selected = |it: &&Found| {
+            it.held.hold.lane.broker == lane_broker
+                && match order {
+                    PageOrder::Due(after) => Some(place(it)) > *after,
+                    PageOrder::Lsn(range) => range.contains(&it.lsn.0),
+                }
+        };
+        let mut found: Vec<_> =
+            self.read(|it| it.messages.values().filter(is_selected).cloned().collect());
+        match order {
+            PageOrder::Due(_) => found.sort_by_key(place),
+            PageOrder::Lsn(_) => found.sort_by_key(|it| it.lsn),
+        }
+        found.truncate(PAGE_MESSAGES);
+        let next = found.get(PAGE_MESSAGES - 1).map(place);
+        let messages = found.into_iter().map(|it| (it.lsn, it.held)).collect();
+        MessagePage { messages, next, losses: Vec::new() }
+    }
+}
+
+impl JournalStore for MemoryStore {
+    fn has_failed(&self) -> bool {
+        false
+    }
+
+    fn rejection(&self) -> Option<HoldError> {
+        self.disk.is_full().then_some(HoldError::LowSpace { free: 0, min_free: 1 })
+    }
+
+    fn recovered_end(&self) -> Option<Lsn> {
+        Some(self.recovered_end)
+    }
+
+    fn wait_ready(&self, _: Instant) -> LookupFuture<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn sync(&self) -> StoreFuture<'_, ()> {
+        self.write(|_| Ok(()))
+    }
+
+    fn submit(&self, hold: Hold) -> BoxFuture<'_, Option<Outcome>> {
+        let (sender, receiver) = oneshot::channel();
+        self.hold(hold, Box::new(|outcome| drop(sender.send(outcome))));
+        Box::pin(async { receiver.await.ok() })
+    }
+
+    fn list(&self, lane_broker: &str, order: PageOrder, _: bool) -> LookupFuture<'_, MessagePage> {
+        let lane_broker = lane_broker.to_owned();
+        Box::pin(async move {
+            let page = self.write(move |store| store.page(&lane_broker, &order)).await;
+            // The messages may change while they are read.
+            self.disk.sync().await;
+            Ok(page)
+        })
+    }
+
+    fn check_none_set_aside(&self) -> Result<(), LookupError> {
+        Ok(())
+    }
+
+    fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>> {
+        Box::pin(ready(Ok(self.read(|it| it.messages.get(&id).map(|it| it.held.clone())))))
+    }
+
+    fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool> {
+        Box::pin(ready(self.read(|it| !it.messages.contains_key(&record.held.id))))
+    }
+
+    fn totals_by_broker(
+        &self,
+        select: MessageFilter,
+    ) -> LookupFuture<'_, BTreeMap<String, BrokerTotals>> {
+        let mut all = BTreeMap::<String, BrokerTotals>::new();
+        for Found { lsn, held } in self.disk.directory.lock().messages.values() {
+            let totals = all.entry(held.hold.lane.broker.clone()).or_default();
+            totals.messages += 1;
+            totals.bytes += held.hold.body.len() as u64;
+            totals.selected += u64::from(select(&held.hold.lane.broker, *lsn));
+        }
+        Box::pin(ready(Ok(all)))
+    }
+
+    fn discard(&self, found: &Found, record: HistoryRecord) -> StoreFuture<'_, Changed> {
+        if !self.withdraw(found) {
+            return Box::pin(ready(Ok(Changed::TooLate)));
+        }
+        let completed = self.complete(&found.held, record.completion());
+        Box::pin(async {
+            completed.await;
+            Ok(Changed::Done { maybe_sent: false })
+        })
+    }
+
+    fn discard_all<'a>(
+        &'a self,
+        completions: &'a [(MessageKey, HistoryRecord)],
+    ) -> LookupFuture<'a, Vec<TimerId>> {
+        let mut completions: Vec<_> = completions.iter().collect();
+        completions.sort_by_key(|(key, _)| *key);
+        let mut withdrawn = Vec::new();
+        for (key, record) in completions {
+            let found = self.read(|it| it.messages.get(&record.ending.id).cloned());
+            match found.filter(|it| MessageKey::of(it.held.id, &it.held.hold) == *key) {
+                Some(found) if self.withdraw(&found) => {
+                    drop(self.complete(&found.held, record.completion()));
+                }
+                Some(found) => withdrawn.push(found.held.id),
+                None => {}
+            }
+        }
+        self.write(|_| Ok(withdrawn))
+    }
+
+    fn insert_history(&self, _: &HistoryRecord) {}
+
+    fn flush_history(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.disk.sync())
+    }
+
+    fn add_cancels(&self, records: Vec<CancelRecord>) -> StoreFuture<'_, ()> {
+        self.write(|store| {
+            let cancels = &mut store.disk.directory.lock().cancels;
+            for record in records {
+                if !cancels.contains(&record) {
+                    cancels.push(record);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn find_cancels(&self, select: CancelFilter) -> LookupFuture<'_, Vec<CancelRecord>> {
+        Box::pin(ready(Ok(self.read(|it| it.cancels.iter().copied().filter(select).collect()))))
+    }
+
+    fn list_cancels<'a>(
+        &'a self,
+        lane_broker: &'a str,
+        from_ms: EpochMs,
+    ) -> LookupFuture<'a, (Vec<CancelRecord>, Option<EpochMs>)> {
+        let mut cancels = self.read(|it| it.cancels.clone());
+        cancels.retain(CancelRecord::has_broker(lane_broker));
+        cancels.retain(|record| record.latest_due_ms >= from_ms);
+        Box::pin(ready(Ok((cancels, None))))
+    }
+
+    fn cancel_bytes(&self) -> u64 {
+        self.read(|it| size_of_val(it.cancels.as_slice()) as u64)
+    }
+}

@@ -1,0 +1,328 @@
+//! The simulated machines and brokers, their clock, and the checks after each tick.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tracing::subscriber::DefaultGuard;
+
+use super::broker::Broker;
+use super::files::{Directory, MemoryDisk};
+use super::ledger::{Ledger, Outcome, Violation, index_of};
+use super::process::{JOURNALS, Process};
+use crate::api::journal::{Replication, Role};
+use crate::clock::{Clock, EpochMs, ManualClock, simulate_boot};
+use crate::journal::queue::Queue;
+use crate::journal::tests::NOW_MS;
+use crate::remoting::route::BrokerId;
+use crate::sync::Mutex;
+
+pub(super) const TICK: Duration = Duration::from_millis(20);
+pub(super) const LEASE: Duration = Duration::from_secs(1);
+/// The first two run `a` and `b`. The third runs another standby, or a copy of one of them.
+pub(super) const MACHINES: usize = 3;
+pub(super) const BROKERS: [&str; 2] = ["broker-1", "broker-2"];
+
+/// A fault that the protocol does not tolerate, and that the checks must therefore detect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    /// The third machine's takeover timeout is shorter than the others' lease.
+    FastClock,
+    ClockStopsWhileFrozen,
+    /// A writer is told that its entry got the offset that it names.
+    ExpectedOffset,
+    CopiesKeepMessages,
+    CopiesDropMessages,
+}
+
+/// What the processes share with the simulation.
+pub(super) struct Shared {
+    pub(super) state: Mutex<State>,
+    pub(super) ledger: Mutex<Ledger>,
+    pub(super) clock: Arc<ManualClock>,
+    pub(super) replication: Replication,
+    /// `--journal-rate`.
+    pub(super) rate: u64,
+    pub(super) defect: Option<Defect>,
+}
+
+pub(super) struct State {
+    pub(super) now: Duration,
+    pub(super) rng: StdRng,
+    pub(super) brokers: BTreeMap<String, Broker>,
+    /// Some packets and syncs take very long.
+    pub(super) loses_packets: bool,
+    /// By machine.
+    pub(super) cut_until: [Duration; MACHINES],
+    pub(super) full_until: [Duration; MACHINES],
+}
+
+pub(super) struct Machine {
+    /// The `--name` that belongs to its directory.
+    pub(super) name: String,
+    pub(super) directory: Arc<Mutex<Directory>>,
+    pub(super) process: Option<Process>,
+    /// Identifies the directory's LOCK file.
+    lock: u64,
+}
+
+pub(super) struct World {
+    pub(super) shared: Arc<Shared>,
+    pub(super) machines: Vec<Machine>,
+    /// Whether an acknowledged message may end in a file for the operator.
+    pub(super) allows_set_aside: bool,
+    /// The last machine with a lease, by journal and broker.
+    holders: BTreeMap<(String, String), usize>,
+    _trace: Option<DefaultGuard>,
+}
+
+impl Shared {
+    pub(super) fn new(seed: u64, replication: Replication) -> Self {
+        let state = State {
+            now: Duration::ZERO,
+            rng: StdRng::seed_from_u64(seed),
+            brokers: BTreeMap::from([(BROKERS[0].to_owned(), Broker::default())]),
+            loses_packets: false,
+            cut_until: Default::default(),
+            full_until: Default::default(),
+        };
+        Self {
+            state: Mutex::new(state),
+            ledger: Mutex::default(),
+            clock: Arc::new(ManualClock::new(NOW_MS)),
+            replication,
+            rate: 20_000,
+            defect: None,
+        }
+    }
+
+    pub(super) fn wall_ms(&self) -> EpochMs {
+        self.clock.wall_ms()
+    }
+}
+
+impl State {
+    pub(super) fn broker(&mut self, name: &str) -> &mut Broker {
+        self.brokers.get_mut(name).unwrap()
+    }
+
+    pub(super) fn addresses(&self) -> BTreeMap<BrokerId, String> {
+        let id = |name: &String| BrokerId { cluster: "c".to_owned(), name: name.clone(), id: 0 };
+        self.brokers.keys().map(|name| (id(name), name.clone())).collect()
+    }
+
+    pub(super) fn disk_latency(&mut self) -> Duration {
+        let is_slow = self.loses_packets && self.rng.random_ratio(1, 50);
+        Duration::from_millis(self.rng.random_range(1..if is_slow { 500 } else { 10 }))
+    }
+}
+
+impl World {
+    /// Starts `a` and `b`, and waits until each owns its queue.
+    pub(super) fn start(shared: Shared) -> Self {
+        let trace = std::env::var_os("JOURNAL_TRACE").map(|_| {
+            let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG);
+            let subscriber = subscriber.without_time().with_target(false).with_ansi(false);
+            tracing::subscriber::set_default(subscriber.with_test_writer().finish())
+        });
+        let machine = |name: &str| Machine {
+            name: name.to_owned(),
+            directory: Arc::default(),
+            process: None,
+            lock: 0,
+        };
+        let mut world = Self {
+            shared: Arc::new(shared),
+            machines: ["a", "b", "c"].map(machine).into(),
+            allows_set_aside: false,
+            holders: BTreeMap::new(),
+            _trace: trace,
+        };
+        for machine in 0..MACHINES {
+            world.replace_directory(machine, None);
+        }
+        world.start_process(0);
+        world.start_process(1);
+        world.settle();
+        world
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.shared.state.lock().now
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.shared.ledger.lock().outcome.violation.is_some()
+    }
+
+    pub(super) fn outcome(&self) -> Outcome {
+        self.shared.ledger.lock().outcome.clone()
+    }
+
+    pub(super) fn process(&self, machine: usize) -> &Process {
+        self.machines[machine].process.as_ref().unwrap()
+    }
+
+    pub(super) fn kill(&mut self, machine: usize) {
+        self.machines[machine].process = None;
+    }
+
+    /// Kills the machine's process, and gives it an empty directory or a copy.
+    pub(super) fn replace_directory(&mut self, machine: usize, copy: Option<Directory>) {
+        self.kill(machine);
+        let random = u64::from(self.shared.state.lock().rng.random::<u16>());
+        let empty = Directory { log_end: (1 << 60) + (random << 40), ..Directory::default() };
+        let machine = &mut self.machines[machine];
+        machine.directory = Arc::new(Mutex::new(copy.unwrap_or(empty)));
+        machine.lock += 1;
+    }
+
+    pub(super) fn start_process(&mut self, machine: usize) {
+        let Machine { name, directory, process, lock } = &mut self.machines[machine];
+        assert!(process.is_none(), "the directory is locked");
+        tracing::info!(machine, name, "starting");
+        let shared = Arc::clone(&self.shared);
+        let disk = MemoryDisk { shared, machine, directory: Arc::clone(directory) };
+        *process = Some(Process::start(name, disk, format!("{machine}:{lock}")));
+    }
+
+    pub(super) fn add_broker(&mut self, name: &str) {
+        self.shared.state.lock().brokers.entry(name.to_owned()).or_default();
+        let addresses = self.shared.state.lock().addresses();
+        for process in self.machines.iter().filter_map(|it| it.process.as_ref()) {
+            process.app.journal.context.parts.cluster.learn(&addresses);
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.shared.clock.advance(TICK);
+        let now = self.now() + TICK;
+        let _span = tracing::info_span!("at", ms = now.as_millis()).entered();
+        let mut state = self.shared.state.lock();
+        state.now = now;
+        for broker in state.brokers.values_mut() {
+            broker.store_late_appends(now);
+        }
+        drop(state);
+        for machine in &mut self.machines {
+            let Some(process) = &mut machine.process else { continue };
+            process.step(now);
+            if process.has_panicked() {
+                let process = process.name.clone();
+                self.shared.ledger.lock().report(Violation::Panicked { process });
+            } else if process.has_exited() {
+                machine.process = None;
+            }
+        }
+        if now.as_millis().is_multiple_of(5 * TICK.as_millis()) {
+            self.check_leases();
+        }
+    }
+
+    pub(super) fn run_for(&mut self, duration: Duration) {
+        let end = self.now() + duration;
+        while self.now() < end && !self.has_failed() {
+            self.tick();
+        }
+    }
+
+    /// A frozen process counts too, because it can resume at any time.
+    fn check_leases(&mut self) {
+        let mut leased = BTreeSet::new();
+        for (index, machine) in self.machines.iter().enumerate() {
+            let Some(process) = &machine.process else { continue };
+            for queue in process.app.journal.queues.all() {
+                if queue.outbox.lock().expiry().is_none_or(|it| it <= process.since_boot) {
+                    continue;
+                }
+                let key = (queue.journal.clone(), queue.broker.clone());
+                let mut ledger = self.shared.ledger.lock();
+                if !leased.insert(key.clone()) {
+                    ledger.report(Violation::TwoLeases { queue: format!("{key:?}") });
+                }
+                let previous = self.holders.insert(key, index);
+                ledger.outcome.takeovers += u64::from(previous.is_some_and(|it| it != index));
+                if queue.role() == Role::Owner && !self.allows_set_aside {
+                    check_messages(&mut ledger, machine, &queue);
+                }
+            }
+        }
+    }
+
+    /// Why the running proxies would not report a healthy pair.
+    pub(super) fn problem(&self) -> Option<String> {
+        let now = self.now();
+        for (machine, name) in JOURNALS.into_iter().enumerate() {
+            let process = self.machines[machine].process.as_ref();
+            let Some(process) = process.filter(|it| it.is_serving(now)) else {
+                return Some(format!("{name} is not running"));
+            };
+            let rows = process.enter(|app| app.journal.describe());
+            if rows.len() < JOURNALS.len() * self.shared.state.lock().brokers.len() {
+                return Some(format!("{name} is starting"));
+            }
+            for row in rows {
+                let role = if row.journal == name { Role::Owner } else { Role::Standby };
+                // These warnings last until a restart.
+                let has_problem = row.problems.len() > usize::from(row.incomplete);
+                let is_behind = row.lag_ms.is_none_or(|lag_ms| lag_ms > 300);
+                if row.role != role || row.unprotected > 0 || has_problem || is_behind {
+                    return Some(format!("{row:?}"));
+                }
+            }
+        }
+        None
+    }
+
+    /// Runs until the pair is healthy.
+    pub(super) fn settle(&mut self) {
+        self.wait_for(|world| world.problem().map(|cause| Violation::Stuck { cause }));
+    }
+
+    /// Runs until every acknowledged message has been delivered or cancelled.
+    pub(super) fn drain(&mut self) {
+        self.wait_for(|world| {
+            let ledger = world.shared.ledger.lock();
+            let is_excused = |is_set_aside| is_set_aside && world.allows_set_aside;
+            let mut messages = ledger.messages.iter();
+            let message =
+                messages.position(|it| it.is_pending() && !is_excused(it.is_set_aside))?;
+            Some(Violation::Missing { message, at: "the end".to_owned() })
+        });
+    }
+
+    fn wait_for(&mut self, check: impl Fn(&Self) -> Option<Violation>) {
+        let deadline = self.now() + 30 * LEASE;
+        while !self.has_failed() {
+            match check(self) {
+                None => return,
+                Some(it) if self.now() >= deadline => self.shared.ledger.lock().report(it),
+                Some(_) => self.run_for(10 * TICK),
+            }
+        }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        simulate_boot(None);
+    }
+}
+
+/// What is pending in the journal is pending in the owner's store.
+fn check_messages(ledger: &mut Ledger, owner: &Machine, queue: &Queue) {
+    let directory = owner.directory.lock();
+    let stored: BTreeSet<_> =
+        directory.messages.values().map(|it| index_of(&it.held.hold)).collect();
+    let missing = ledger.messages.iter().enumerate().position(|(index, it)| {
+        it.is_pending()
+            && !stored.contains(&index)
+            && it.journal == queue.journal
+            && it.broker == queue.broker
+    });
+    if let Some(message) = missing {
+        ledger.report(Violation::Missing { message, at: owner.name.clone() });
+    }
+}
