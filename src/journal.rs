@@ -28,6 +28,7 @@ mod location;
 mod name_search;
 mod outbox;
 mod owner_state;
+mod peer_adapter;
 mod queue;
 mod record;
 mod service;
@@ -37,6 +38,7 @@ mod store_adapter;
 mod supervisor;
 mod twins;
 mod view;
+mod waiting_cancels;
 mod worker;
 
 pub(crate) use self::broker_facts::{BrokerFacts, disk_usage};

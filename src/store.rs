@@ -53,6 +53,7 @@ mod startup;
 mod thread;
 mod topic_counts;
 mod transfer;
+mod unconfirmed_cancels;
 mod withdrawn;
 mod writer;
 
@@ -92,7 +93,7 @@ pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
-    ChangeConfirmation, Replicated, ReplicatedCallback, Replicator, StoredRecord,
+    ChangeConfirmation, DelayCallback, Replicated, ReplicatedCallback, Replicator, StoredRecord,
 };
 pub(crate) use self::topic_counts::TopicCount;
 pub(crate) use self::transfer::WithdrawnMessage;

@@ -7,6 +7,7 @@ mod bulk_cancel;
 mod copies;
 mod describe;
 pub(crate) mod export_format;
+mod pass_on;
 mod pending_commits;
 mod range_cancel;
 mod recall;
@@ -148,8 +149,9 @@ impl TimerService {
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 
-    /// Fails if a damaged history file may have had a match, so that finding none proves nothing.
+    /// Fails if the history may lack a match, so that finding none proves nothing.
     async fn check_history_intact(&self, query: HistoryQuery) -> Result<(), LookupError> {
+        self.store.check_confirmed(&query)?;
         match self.store.search_history(query, usize::MAX).await?.gap {
             Some(gap) => Err(LookupError::Io(gap.to_string())),
             None => Ok(()),

@@ -25,8 +25,8 @@ impl AppContext {
             stopping: self.stopping.clone(),
         };
         let data_dir = &self.settings.config.data_dir;
-        let store = self.services.timers.store.clone();
-        let (journal, task) = setup.start(data_dir, store, self.broker_pool.clone(), parts)?;
+        let timers = Arc::clone(&self.services.timers);
+        let (journal, task) = setup.start(data_dir, timers, self.broker_pool.clone(), parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())

@@ -25,6 +25,8 @@ pub(super) struct Host {
     pub(super) store: Box<dyn JournalStore>,
     pub(super) files: Box<dyn JournalFiles>,
     pub(super) brokers: Box<dyn Connector>,
+    /// `None` without peers.
+    pub(super) peer_cancels: Option<Box<dyn PeerCancels>>,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
 }
 
@@ -79,6 +81,17 @@ pub(super) trait JournalStore: Send + Sync {
         from_ms: EpochMs,
     ) -> LookupFuture<'a, (Vec<CancelRecord>, Option<EpochMs>)>;
     fn cancel_bytes(&self) -> u64;
+    fn resume_cancels<'a>(
+        &'a self,
+        lane_broker: &'a str,
+        last_entry_ms: EpochMs,
+    ) -> LookupFuture<'a, usize>;
+}
+
+/// Carries cancels between this proxy and its peers. The methods are those of
+/// [`crate::timers::TimerService`].
+pub(super) trait PeerCancels: Send + Sync {
+    fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
 }
 
 /// The files in `journal/`.

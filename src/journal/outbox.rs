@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
+use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::store::{
-    CancelRecord, Completion, HistoryRecord, MessageKey, Replicated, ReplicatedCallback,
-    StoredRecord,
+    CancelRecord, Completion, DelayCallback, HistoryRecord, MessageKey, Replicated,
+    ReplicatedCallback, StoredRecord,
 };
 
 /// Beyond this, holds are dropped from memory and later read from the store.
@@ -101,6 +102,7 @@ pub(super) struct Outbox {
     pub(super) permit: Arc<DeliveryPermit>,
     lease: Option<Duration>,
     changes: VecDeque<Change>,
+    pub(super) cancels: WaitingCancels,
     last_number: u64,
     buffered_bytes: usize,
     /// Every record of this process from here on is in `changes`, or is confirmed.
@@ -229,6 +231,28 @@ impl Outbox {
         self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
     }
 
+    /// See [`crate::store::Replicator::on_cancel`].
+    pub(super) fn add_cancel(
+        &mut self,
+        tombstone: (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
+        on_delay: DelayCallback,
+        then: ReplicatedCallback,
+    ) {
+        match self.mode {
+            Mode::Journaled => {
+                self.cancels.push(self.last_number + 1, tombstone.0.id, on_delay, since_boot());
+                if !self.is_writable() {
+                    self.cancels.delay_all();
+                }
+            }
+            // A handback finds the record of an unconfirmed cancel, and applies it.
+            Mode::Removing(_) => on_delay(),
+            Mode::Local | Mode::Forced | Mode::Retired => {}
+        }
+        self.add_completion(tombstone, transaction, then);
+    }
+
     /// Adds cancels of messages that the queue has never had.
     pub(super) fn add_cancels(&mut self, cancels: &[CancelRecord], then: ReplicatedCallback) {
         if let Some(replicated) = self.completion_without_queue() {
@@ -303,6 +327,7 @@ impl Outbox {
     }
 
     pub(super) fn expire_waiters(&mut self, now: Duration) {
+        self.cancels.delay_overdue(now);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.deadline <= now) {
             // An older record waits for the backfill, which says nothing about new ones.
             self.is_stalled |= waiter.lsn >= self.coverage.end;
@@ -326,6 +351,7 @@ impl Outbox {
         (self.coverage, self.replicated) = Default::default();
         self.mode_changes += 1;
         if let Some(replicated) = self.completion_without_queue() {
+            std::mem::take(&mut self.cancels).delay_all();
             for change in std::mem::take(&mut self.changes) {
                 if let ChangeKind::Completion { then, .. } = change.kind {
                     then(replicated.clone());
@@ -378,6 +404,7 @@ impl Outbox {
     }
 
     pub(super) fn confirm(&mut self, ack: &Acknowledgment) {
+        self.cancels.confirm(ack.last_number, since_boot());
         while let Some(change) = self.changes.pop_front_if(|it| it.number <= ack.last_number) {
             self.buffered_bytes -= change.records.len();
             match change.kind {

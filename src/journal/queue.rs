@@ -17,8 +17,8 @@ use super::outbox::{Confirmation, Mode, Outbox};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::store::{
-    BrokerTotals, CancelRecord, ChangeConfirmation, HistoryRecord, LaneKey, MessageKey,
-    ReplicatedCallback, Replicator, StoredRecord,
+    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, HistoryRecord, LaneKey,
+    MessageKey, ReplicatedCallback, Replicator, StoredRecord,
 };
 use crate::sync::Mutex;
 
@@ -218,6 +218,19 @@ impl Replicator for Queues {
     ) {
         let queue = self.of_lane(&lane.broker);
         queue.outbox.lock().add_completion(completion, transaction, then);
+        queue.wakeup.notify_one();
+    }
+
+    fn on_cancel(
+        &self,
+        lane: &LaneKey,
+        completion: (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
+        on_delay: DelayCallback,
+        then: ReplicatedCallback,
+    ) {
+        let queue = self.of_lane(&lane.broker);
+        queue.outbox.lock().add_cancel(completion, transaction, on_delay, then);
         queue.wakeup.notify_one();
     }
 

@@ -13,6 +13,7 @@ use super::directory::JournalDirectory;
 use super::host::Host;
 use super::keys::Keyring;
 use super::owner_state::{OwnerState, lock_identity};
+use super::peer_adapter::PeerAdapter;
 use super::queue::Queues;
 use super::service::Journal;
 use super::store_adapter::StoreAdapter;
@@ -20,7 +21,8 @@ use super::supervisor::Supervisor;
 use crate::acl::ProxyAccount;
 use crate::config::Settings;
 use crate::config::journal::JournalSettings;
-use crate::store::{Replicator, Store};
+use crate::store::Replicator;
+use crate::timers::TimerService;
 use crate::upstream::pool::Pool;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
@@ -81,7 +83,7 @@ impl JournalSetup {
     pub(crate) fn start(
         self,
         data_dir: &Path,
-        store: Store,
+        timers: Arc<TimerService>,
         pool: Pool,
         parts: JournalParts,
     ) -> anyhow::Result<(Arc<Journal>, impl Future<Output = anyhow::Result<()>> + use<>)> {
@@ -92,6 +94,8 @@ impl JournalSetup {
                  the message at that moment"
             );
         }
+        let store = timers.store.clone();
+        let peer_cancels = PeerAdapter { timers, peers: Arc::clone(&parts.peers) };
         let clock = Arc::clone(&parts.clock);
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
@@ -100,6 +104,7 @@ impl JournalSetup {
             store: Box::new(StoreAdapter(store)),
             files: Box::new(files),
             brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
+            peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));

@@ -111,4 +111,12 @@ impl JournalStore for StoreAdapter {
     fn cancel_bytes(&self) -> u64 {
         self.0.cancel_bytes()
     }
+
+    fn resume_cancels<'a>(
+        &'a self,
+        lane_broker: &'a str,
+        last_entry_ms: EpochMs,
+    ) -> LookupFuture<'a, usize> {
+        self.0.resume_cancels(lane_broker, last_entry_ms).boxed()
+    }
 }

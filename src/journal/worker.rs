@@ -8,6 +8,7 @@
 //! ```
 
 mod append;
+mod cancels;
 mod load;
 mod moves;
 mod old_copies;
@@ -125,6 +126,7 @@ impl Worker {
             // An error recurs, and is reported, before the first append.
             self.save_if_possible().await;
         }
+        self.resume_cancels().await;
         while !self.is_done() {
             let Err(err) = self.run_connection().await else { continue };
             self.queue.outbox.lock().revoke_lease();

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
-//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded
+//! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
+//!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled
 //! 45 u8 origins │ 46 u16 zero
 //! ```
 
@@ -51,6 +52,11 @@ pub(crate) enum CancelCause {
     /// an id of one store before the key's id. If that is zero, it may have cancelled any message
     /// that was accepted before the time in the key's hash.
     Unrecorded,
+    /// The message was cancelled here before its journal had the tombstone, so a takeover may undo
+    /// that. A later record of [`Self::Completed`] has the result.
+    Unconfirmed { maybe_sent: bool },
+    /// The unconfirmed cancel of the record at this place has its result.
+    Settled,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -220,6 +226,23 @@ impl CancelRecord {
         }
     }
 
+    /// Like [`Self::as_cancel`], but also for a cancel that was not confirmed.
+    pub(crate) fn as_requested_cancel(&self) -> Option<Completion> {
+        match self.cause {
+            CancelCause::Unconfirmed { maybe_sent } => Some(Completion::of_cancel(maybe_sent)),
+            _ => self.as_cancel(),
+        }
+    }
+
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        matches!(self.cause, CancelCause::Unconfirmed { .. })
+    }
+
+    /// A copy that is kept until `extra_ms` after `from_ms` or after this one, whichever is later.
+    pub(super) fn kept_longer(self, from_ms: EpochMs, extra_ms: i64) -> Self {
+        Self { latest_due_ms: self.latest_due_ms.max(from_ms).saturating_add(extra_ms), ..self }
+    }
+
     /// Whether a store passes the record on to its journal and to the target of an evacuation.
     pub(super) fn is_passed_on(&self) -> bool {
         self.as_cancel().is_some()
@@ -268,6 +291,8 @@ impl CancelRecord {
             CancelCause::Forgotten => 6,
             CancelCause::Transaction => 7,
             CancelCause::Unrecorded => 8,
+            CancelCause::Unconfirmed { maybe_sent } => 9 + u8::from(maybe_sent),
+            CancelCause::Settled => 11,
         };
         out.extend([cause, self.origins, 0, 0]);
     }
@@ -279,6 +304,9 @@ impl CancelRecord {
             6 => CancelCause::Forgotten,
             7 => CancelCause::Transaction,
             8 => CancelCause::Unrecorded,
+            9 => CancelCause::Unconfirmed { maybe_sent: false },
+            10 => CancelCause::Unconfirmed { maybe_sent: true },
+            11 => CancelCause::Settled,
             code => CancelCause::Completed(Completion::from_code(code)?),
         };
         Some(Self {

@@ -161,26 +161,27 @@ impl Store {
     }
 
     /// Cancels a message that was already looked up. The request is queued when this returns.
+    /// [`Changed::TooLate`] also stands for a cancel that [`Store::is_unconfirmed`].
     pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
         let removal = self.removal(&found.held, found.lsn);
         let hold = &found.held.hold;
         let (report, mut replicated) = oneshot::channel();
         let complete = move |_: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
             // A repeated cancel must report this too.
-            let completion =
-                if maybe_sent { Completion::MaybeDelivered } else { Completion::Cancelled };
-            removal.complete(due, completion, move |outcome, replicated| {
+            let completion = Completion::of_cancel(maybe_sent);
+            let done = move |outcome, replicated| {
                 drop(report.send(replicated));
                 reply(outcome);
-            });
+            };
+            removal.cancel(due, completion, Box::new(done));
         };
         let target = (found.held.id, (hold.due_ms, found.lsn));
         let maybe_sent = maybe_sent || hold.is_maybe_sent();
         let changed = self.withdraw_then(target, hold.lane.topic.clone(), maybe_sent, complete);
         let adjust = move |changed| match replicated.try_recv() {
-            Ok(Replicated::Bypassed) => Changed::Done { maybe_sent: true },
-            Ok(Replicated::OwnerChanged(_)) => Changed::TooLate,
-            Ok(Replicated::Done) | Err(_) => changed,
+            Ok(Some(Replicated::Bypassed)) => Changed::Done { maybe_sent: true },
+            Ok(Some(Replicated::OwnerChanged(_)) | None) => Changed::TooLate,
+            Ok(Some(Replicated::Done)) | Err(_) => changed,
         };
         changed.map_ok(adjust).boxed()
     }

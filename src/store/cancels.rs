@@ -5,7 +5,6 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
-use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
@@ -81,12 +80,12 @@ impl Store {
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
     }
 
-    /// Finds how these records were cancelled, by their position. Reads the cancel files of their
+    /// Finds how these records were withdrawn, by their position. Reads the cancel files of their
     /// due times.
     pub(crate) async fn find_cancelled(
         &self,
         records: &[&Found],
-    ) -> Result<HashMap<Lsn, Completion>, LookupError> {
+    ) -> Result<HashMap<Lsn, CancelCause>, LookupError> {
         let due_times: HashMap<_, _> =
             records.iter().map(|it| (it.lsn, it.held.hold.latest_due_ms())).collect();
         let (Some(first_ms), Some(last_ms)) = (due_times.values().min(), due_times.values().max())
@@ -94,9 +93,14 @@ impl Store {
             return Ok(HashMap::new());
         };
         let due_ms = *first_ms..last_ms.saturating_add(1);
-        let is_wanted = move |it: &CancelRecord| due_times.contains_key(&it.place.1);
-        let (records, _) = self.scan_cancels(due_ms, is_wanted).await?;
-        Ok(records.iter().filter_map(|it| Some((it.place.1, it.as_cancel()?))).collect())
+        let is_wanted = move |it: &CancelRecord| {
+            let has_result = matches!(it.cause, CancelCause::Completed(_));
+            (has_result || it.is_unconfirmed()) && due_times.contains_key(&it.place.1)
+        };
+        let (mut records, _) = self.scan_cancels(due_ms, is_wanted).await?;
+        // A result replaces the unconfirmed cancel.
+        records.sort_by_key(|record| !record.is_unconfirmed());
+        Ok(records.iter().map(|record| (record.place.1, record.cause)).collect())
     }
 
     /// Whether a release without cancel records may have held messages in this store.

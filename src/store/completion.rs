@@ -20,6 +20,10 @@ impl Completion {
             .find(|completion| *completion as u8 == code)
     }
 
+    pub(crate) fn of_cancel(maybe_sent: bool) -> Self {
+        if maybe_sent { Self::MaybeDelivered } else { Self::Cancelled }
+    }
+
     pub(crate) fn is_cancel(self) -> bool {
         matches!(self, Self::Cancelled | Self::MaybeDelivered)
     }

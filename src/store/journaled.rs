@@ -41,7 +41,7 @@ impl Store {
     ) -> BoxFuture<'static, Result<Changed, HoldError>> {
         let removal = self.removal(&found.held, found.lsn);
         let complete = move |_: &CommitQueue, due, _, reply: DurableCallback| {
-            removal.complete_locally(due, record, reply);
+            removal.complete_locally(Some(due), record, reply);
         };
         let hold = &found.held.hold;
         let target = (found.held.id, (hold.due_ms, found.lsn));

@@ -49,6 +49,8 @@ pub(crate) enum LookupError {
     /// The result would be incomplete.
     #[error("too many messages match")]
     TooMany,
+    #[error("a matching message is withdrawn, but its journal does not have the cancel yet")]
+    Unconfirmed,
 }
 
 impl From<NotReady> for LookupError {

@@ -1,5 +1,8 @@
 //! Completes a withdrawn message: first in the journal, then on disk, then in the history. This is
 //! the only way to do so, which gives every such message a cancel record.
+//!
+//! A cancel does not wait long for the journal. It then completes the message on disk as
+//! unconfirmed, and adds its result and its history when the journal has responded.
 
 use std::sync::Arc;
 
@@ -10,100 +13,215 @@ use super::handle::Store;
 use super::message::{Due, Held, LaneKey, Lsn};
 use super::message_key::{KeyFields, MessageKey};
 use super::query::history::{History, HistoryRecord, Identity};
-use super::queues::to_writer::{CommitQueue, QueuedCancel};
+use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
 use super::replication::{Replicated, Replicator};
+use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
+use crate::sync::Mutex;
+
+const DAY_MS: i64 = 86_400_000;
+/// How long after its due time an unconfirmed cancel is still resumed by a restart.
+pub(super) const REMINDER_MS: i64 = 7 * DAY_MS;
+/// A cancel file lasts up to a day longer than its records need.
+const SETTLED_MARGIN_MS: i64 = 2 * DAY_MS;
+
+/// Gets the outcome of the write, and that in the journal unless the cancel is unconfirmed.
+type CancelCallback = Box<dyn FnOnce(Result<(), HoldError>, Option<Replicated>) + Send>;
 
 pub(super) struct Removal {
     identity: Identity,
-    /// Their cause is set when they are written.
+    /// Their cause is set when they are written. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
+    withdrawn: Arc<WithdrawnSet>,
     journal: Option<(Arc<dyn Replicator>, LaneKey)>,
+    /// For an unconfirmed cancel: the long-lived record by which a restart finds it.
+    reminder: Option<(CancelRecord, UnconfirmedGuard)>,
+}
+
+/// A cancel whose tombstone is not in the journal yet.
+struct WaitingCancel {
+    removal: Removal,
+    completion: Completion,
+    /// `None` once the message has completed on disk.
+    request: Option<(Due, CancelCallback)>,
 }
 
 impl Store {
     /// Prepares the removal of the message whose record is at `lsn`.
     pub(super) fn removal(&self, held: &Held, lsn: Lsn) -> Removal {
-        let shared = &self.shared;
         let hold = &held.hold;
         let message = KeyFields::of(held.id, hold);
         let place = (hold.due_ms, lsn);
         let cancels = CancelRecord::all_of(message, place, &hold.lane.broker, CancelCause::Unknown);
-        let now_ms = shared.history.now_ms();
+        let now_ms = self.shared.history.now_ms();
         Removal {
-            identity: Identity::of(held),
-            cancels: cancels.collect(),
             transaction: CancelRecord::of_transaction(message, &hold.lane.broker, now_ms),
+            ..self.removal_of(Identity::of(held), cancels.collect(), &hold.lane)
+        }
+    }
+
+    pub(super) fn removal_of(
+        &self,
+        identity: Identity,
+        cancels: Vec<CancelRecord>,
+        lane: &LaneKey,
+    ) -> Removal {
+        let shared = &self.shared;
+        Removal {
+            identity,
+            cancels,
+            transaction: None,
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
-            journal: shared.replicator.clone().map(|it| (it, hold.lane.clone())),
+            withdrawn: Arc::clone(&shared.withdrawn),
+            journal: shared.replicator.clone().map(|it| (it, lane.clone())),
+            reminder: None,
         }
     }
 }
 
 impl Removal {
-    /// Sets the new owner for [`Completion::Transferred`].
-    pub(super) fn set_new_owner(&mut self, proxy: &str) {
+    /// Completes the message as transferred to `proxy`.
+    pub(super) fn transfer(mut self, due: Due, proxy: &str, done: DurableCallback) {
         self.identity.set_new_owner(proxy);
+        let Some((replicator, lane)) = self.journal.take() else {
+            return self.settle(Some(due), Completion::Transferred, &Replicated::Done, done);
+        };
+        let tombstone = self.history_record(Completion::Transferred);
+        let transaction = self.transaction;
+        let then =
+            move |replicated| self.settle(Some(due), Completion::Transferred, &replicated, done);
+        replicator.on_completion(&lane, tombstone, transaction, Box::new(then));
     }
 
-    pub(super) fn complete(
-        mut self,
-        due: Due,
-        completion: Completion,
-        done: impl FnOnce(Result<(), HoldError>, Replicated) + Send + 'static,
-    ) {
-        let journal = self.journal.take().map(|it| (it, self.history_record(completion)));
-        let transaction = self.transaction;
-        let write = move |replicated: Replicated| {
-            let completion = match &replicated {
-                Replicated::Bypassed if completion.is_cancel() => Completion::MaybeDelivered,
-                Replicated::Done | Replicated::Bypassed => completion,
-                Replicated::OwnerChanged(owner) => {
-                    self.set_new_owner(owner);
-                    Completion::Transferred
-                }
-            };
-            let (_, record) = self.history_record(completion);
-            self.complete_locally(due, record, move |outcome| done(outcome, replicated));
-        };
-        match journal {
-            Some(((replicator, lane), tombstone)) => {
-                replicator.on_completion(&lane, tombstone, transaction, Box::new(write));
-            }
-            None => write(Replicated::Done),
+    pub(super) fn cancel(self, due: Due, completion: Completion, done: CancelCallback) {
+        WaitingCancel { removal: self, completion, request: Some((due, done)) }.start();
+    }
+
+    /// Continues an unconfirmed cancel. Returns false if it is one of this process.
+    pub(super) fn resume(mut self, reminder: CancelRecord) -> bool {
+        if self.withdrawn.is_unconfirmed(self.identity.id()) {
+            return false;
         }
+        let completion = reminder.as_requested_cancel().unwrap_or(Completion::MaybeDelivered);
+        self.set_reminder(reminder);
+        WaitingCancel { removal: self, completion, request: None }.start();
+        true
     }
 
     /// Completes the message as `record` says, without telling the journal.
     pub(super) fn complete_locally(
-        self,
-        due: Due,
+        mut self,
+        due: Option<Due>,
         record: HistoryRecord,
-        done: impl FnOnce(Result<(), HoldError>) + Send + 'static,
+        done: DurableCallback,
     ) {
-        let Self { cancels, transaction, queue, history, .. } = self;
-        let cause = CancelCause::Completed(record.completion());
-        let transaction = transaction.map(|it| it.with_short_lived_copy(history.now_ms()));
-        let mut records: Vec<_> = transaction.into_iter().flatten().collect();
-        records.extend(cancels.into_iter().map(|record| record.with_cause(cause)));
-        let last = records.len();
-        // The completion goes with the last record, so it is never durable without the others.
-        let queued =
-            |(record, number)| QueuedCancel { due: (number == last).then_some(due), record };
-        let cancels = records.into_iter().zip(1..).map(queued);
+        let (reminder, guard) = self.reminder.take().unzip();
+        let mut records = self.records(CancelCause::Completed(record.completion()));
+        let now_ms = self.history.now_ms();
+        let settled = reminder.map(|it| it.with_cause(CancelCause::Settled));
+        records.extend(settled.map(|it| it.kept_longer(now_ms, SETTLED_MARGIN_MS)));
+        let history = self.history;
         let on_durable = move |outcome: Result<(), HoldError>| {
             if outcome.is_ok() {
                 history.insert(&record);
             }
+            drop(guard);
             done(outcome);
         };
-        queue.complete_durably(cancels, Box::new(on_durable));
+        write(&self.queue, records, due, Box::new(on_durable));
+    }
+
+    fn complete_unconfirmed(&mut self, due: Due, completion: Completion, done: DurableCallback) {
+        let maybe_sent = completion == Completion::MaybeDelivered;
+        let mut records = self.records(CancelCause::Unconfirmed { maybe_sent });
+        if let Some(last) = records.last() {
+            let reminder = last.kept_longer(self.history.now_ms(), REMINDER_MS);
+            self.set_reminder(reminder);
+            records.push(reminder);
+        }
+        write(&self.queue, records, Some(due), done);
+    }
+
+    fn set_reminder(&mut self, reminder: CancelRecord) {
+        let guard = self.withdrawn.insert_unconfirmed(self.identity.id(), self.identity.hashes());
+        self.reminder = Some((reminder, guard));
+    }
+
+    /// Records what the journal has made of the completion.
+    fn settle(
+        mut self,
+        due: Option<Due>,
+        completion: Completion,
+        replicated: &Replicated,
+        done: DurableCallback,
+    ) {
+        let completion = match replicated {
+            Replicated::Bypassed if completion.is_cancel() => Completion::MaybeDelivered,
+            Replicated::Done | Replicated::Bypassed => completion,
+            Replicated::OwnerChanged(owner) => {
+                self.identity.set_new_owner(owner);
+                Completion::Transferred
+            }
+        };
+        let (_, record) = self.history_record(completion);
+        self.complete_locally(due, record, done);
+    }
+
+    fn records(&self, cause: CancelCause) -> Vec<CancelRecord> {
+        let transaction =
+            self.transaction.map(|it| it.with_short_lived_copy(self.history.now_ms()));
+        let cancels = self.cancels.iter().map(|record| record.with_cause(cause));
+        transaction.into_iter().flatten().chain(cancels).collect()
     }
 
     fn history_record(&self, completion: Completion) -> (MessageKey, HistoryRecord) {
         self.identity.completion(completion, self.history.now_ms())
     }
+}
+
+impl WaitingCancel {
+    fn start(mut self) {
+        let Some((replicator, lane)) = self.removal.journal.take() else {
+            return self.finish(Replicated::Done);
+        };
+        let tombstone = self.removal.history_record(self.completion);
+        let transaction = self.removal.transaction;
+        let waiting = Arc::new(Mutex::new(Some(self)));
+        let delayed = Arc::clone(&waiting);
+        let on_delay = move || delayed.lock().iter_mut().for_each(Self::complete_unconfirmed);
+        let then = move |replicated| {
+            if let Some(cancel) = waiting.lock().take() {
+                cancel.finish(replicated);
+            }
+        };
+        replicator.on_cancel(&lane, tombstone, transaction, Box::new(on_delay), Box::new(then));
+    }
+
+    fn complete_unconfirmed(&mut self) {
+        if let Some((due, done)) = self.request.take() {
+            let done = Box::new(move |outcome| done(outcome, None));
+            self.removal.complete_unconfirmed(due, self.completion, done);
+        }
+    }
+
+    fn finish(self, replicated: Replicated) {
+        let (due, done) = self.request.unzip();
+        let reported = replicated.clone();
+        let done = move |outcome| {
+            if let Some(done) = done {
+                done(outcome, Some(reported));
+            }
+        };
+        self.removal.settle(due, self.completion, &replicated, Box::new(done));
+    }
+}
+
+/// The completion goes with the last record, so it is never durable without the others.
+fn write(queue: &CommitQueue, records: Vec<CancelRecord>, due: Option<Due>, done: DurableCallback) {
+    let last = records.len();
+    let queued = |(record, number)| QueuedCancel { due: due.filter(|_| number == last), record };
+    queue.complete_durably(records.into_iter().zip(1..).map(queued), done);
 }

@@ -1,7 +1,8 @@
 //! The interface through which a journal follows the store's changes.
 //!
 //! Holds and reschedules are reported after their sync. Completions are reported before they are
-//! written. So every message that is pending in the journal is also pending in the store.
+//! written. So every message that is pending in the journal is also pending in the store, or has an
+//! unconfirmed cancel there.
 
 use std::sync::Arc;
 
@@ -34,6 +35,9 @@ pub(crate) enum Replicated {
 /// Writes a completion to the store. Must not block.
 pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
 
+/// Writes a cancel to the store before the journal has it. Must not block.
+pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
+
 /// Resolves once the changes that were stored before its first poll are in the journal.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
 
@@ -49,6 +53,17 @@ pub(crate) trait Replicator: Send + Sync {
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
         transaction: Option<CancelRecord>,
+        then: ReplicatedCallback,
+    );
+
+    /// Like [`Self::on_completion`]. If the journal cannot take the tombstone promptly, `on_delay`
+    /// is called first.
+    fn on_cancel(
+        &self,
+        lane: &LaneKey,
+        completion: (MessageKey, HistoryRecord),
+        transaction: Option<CancelRecord>,
+        on_delay: DelayCallback,
         then: ReplicatedCallback,
     );
 

@@ -68,9 +68,8 @@ impl WithdrawnMessage {
 
     /// Completes the message here. It is durable once [`Store::is_withdrawn`] is false.
     pub(crate) fn transferred_to(self, proxy: &str) {
-        let Self { mut removal, due, guard, .. } = self;
-        removal.set_new_owner(proxy);
-        removal.complete(due, Completion::Transferred, move |_, _| drop(guard));
+        let Self { removal, due, guard, .. } = self;
+        removal.transfer(due, proxy, Box::new(move |_| drop(guard)));
     }
 
     pub(crate) fn put_back(self) {

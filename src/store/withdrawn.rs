@@ -2,6 +2,7 @@
 //! component owns them, which must not be mistaken for their completion.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
 
@@ -13,6 +14,19 @@ pub(super) struct WithdrawnSet {
     /// Messages that a broker may have, and that returned to their schedule without a record that
     /// says so, because the disk was full.
     maybe_sent: DashSet<TimerId>,
+    /// Messages whose cancel is in the store, and waits for the journal.
+    unconfirmed: DashSet<TimerId>,
+    /// Its length, which would otherwise lock every shard.
+    unconfirmed_count: AtomicUsize,
+    /// How many of them have each hash. A lookup cannot find those whose record is gone.
+    unconfirmed_hashes: DashMap<u64, u32>,
+}
+
+/// Keeps a message among the unconfirmed cancels until it is dropped.
+pub(super) struct UnconfirmedGuard {
+    set: Arc<WithdrawnSet>,
+    id: TimerId,
+    hashes: Vec<u64>,
 }
 
 /// Keeps a message in the set until it is dropped.
@@ -25,7 +39,33 @@ impl WithdrawnSet {
     }
 
     pub(super) fn contains(&self, id: TimerId) -> bool {
-        self.guards.contains_key(&id)
+        // In this order, because a cancel becomes unconfirmed before its other guard is dropped.
+        self.guards.contains_key(&id) || self.is_unconfirmed(id)
+    }
+
+    pub(super) fn insert_unconfirmed(
+        self: &Arc<Self>,
+        id: TimerId,
+        hashes: Vec<u64>,
+    ) -> UnconfirmedGuard {
+        for hash in &hashes {
+            *self.unconfirmed_hashes.entry(*hash).or_default() += 1;
+        }
+        self.unconfirmed.insert(id);
+        self.unconfirmed_count.fetch_add(1, Ordering::SeqCst);
+        UnconfirmedGuard { set: Arc::clone(self), id, hashes }
+    }
+
+    pub(super) fn is_unconfirmed(&self, id: TimerId) -> bool {
+        self.unconfirmed_count() > 0 && self.unconfirmed.contains(&id)
+    }
+
+    pub(super) fn has_unconfirmed_hash(&self, hash: u64) -> bool {
+        self.unconfirmed_hashes.contains_key(&hash)
+    }
+
+    pub(super) fn unconfirmed_count(&self) -> usize {
+        self.unconfirmed_count.load(Ordering::SeqCst)
     }
 
     /// Whether the message had an unconfirmed attempt when an earlier change of it failed.
@@ -49,5 +89,18 @@ impl Drop for WithdrawnGuard {
             *guards -= 1;
             *guards == 0
         });
+    }
+}
+
+impl Drop for UnconfirmedGuard {
+    fn drop(&mut self) {
+        for hash in &self.hashes {
+            self.set.unconfirmed_hashes.remove_if_mut(hash, |_, count| {
+                *count -= 1;
+                *count == 0
+            });
+        }
+        self.set.unconfirmed.remove(&self.id);
+        self.set.unconfirmed_count.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -83,6 +83,7 @@ impl TimerService {
         records.truncate(MAX_MESSAGES);
         let timers = Timer::join(records, Vec::new());
         if timers.is_empty() {
+            self.store.check_topic_confirmed(query.topic.as_bytes())?;
             return Ok(Changed::new(MatchedBy::Filter, Results::default()));
         }
         // A hash, so that the token survives a restart if the range still has the same messages.

@@ -16,7 +16,7 @@ use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
-    ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
+    CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -25,6 +25,10 @@ const OPERATIONS_PER_YIELD: usize = 500;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
+const UNCONFIRMED: &str =
+    "this proxy has withdrawn it, but a takeover can undo that until the journal has the cancel";
+/// Each keeps about 1 KiB in memory. Further cancels change nothing until the journal is writable.
+const MAX_UNCONFIRMED_CANCELS: usize = 200_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -98,8 +102,16 @@ impl TimerService {
             Some(doubt) if doubt.ids.contains(&timer.local_id) => {
                 Some(TimerState::InDoubt(doubt.target.clone()))
             }
-            _ => self.store.is_withdrawn(timer.local_id).then_some(TimerState::Changing),
+            _ if !self.store.is_withdrawn(timer.local_id) => None,
+            _ => Some(self.unconfirmed_state(timer).unwrap_or(TimerState::Changing)),
         }
+    }
+
+    /// `None` unless the message's cancel waits for a journal that is not writable.
+    fn unconfirmed_state(&self, timer: &Timer) -> Option<TimerState> {
+        let record = timer.record.as_ref().filter(|_| self.store.is_unconfirmed(timer.local_id))?;
+        let cause = self.store.begin_change(&record.held.hold.lane).err()?;
+        Some(TimerState::Unknown(format!("{UNCONFIRMED}; {cause}")))
     }
 
     /// Runs the operation once. Sets [`TimerState::Ended`] if the record was not pending.
@@ -150,6 +162,9 @@ impl TimerService {
     ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
         let change = match operation {
             Operation::Inspect => Ok(None),
+            Operation::Cancel if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS => {
+                Ok(None)
+            }
             _ => self.store.begin_change(&record.held.hold.lane),
         };
         let confirmation = match change {
@@ -218,9 +233,16 @@ impl TimerService {
         let cancelled = self.store.find_cancelled(&records).await?;
         for timer in ended.into_values() {
             match timer.record.as_ref().and_then(|record| cancelled.get(&record.lsn)) {
-                Some(Completion::Cancelled) => timer.state = TimerState::Cancelled,
-                Some(_) => timer.state = TimerState::MaybeDelivered,
-                None => {}
+                Some(CancelCause::Completed(Completion::Cancelled)) => {
+                    timer.state = TimerState::Cancelled;
+                }
+                Some(CancelCause::Completed(Completion::MaybeDelivered)) => {
+                    timer.state = TimerState::MaybeDelivered;
+                }
+                Some(CancelCause::Unconfirmed { .. }) => {
+                    timer.state = TimerState::Unknown(UNCONFIRMED.to_owned());
+                }
+                _ => {}
             }
         }
         Ok(())

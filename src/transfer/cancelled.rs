@@ -57,11 +57,14 @@ fn evidence_of(record: &CancelRecord, message: &MessageIdentity) -> Option<Cance
         CancelCause::Completed(Completion::Transferred) => {
             is_latest.then_some(CancelEvidence::Transferred)
         }
-        CancelCause::Completed(_) => Some(CancelEvidence::Completed),
+        CancelCause::Completed(_) | CancelCause::Unconfirmed { .. } => {
+            Some(CancelEvidence::Completed)
+        }
         CancelCause::Unknown => is_latest.then_some(CancelEvidence::Ended),
         CancelCause::Replaced
         | CancelCause::Forgotten
         | CancelCause::Transaction
+        | CancelCause::Settled
         | CancelCause::Unrecorded => None,
     }
 }

@@ -311,3 +311,48 @@ fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
     let urgent = outbox.next_append().unwrap();
     assert!(urgent < lingering && urgent <= since_boot(), "{urgent:?} {lingering:?}");
 }
+
+/// Returns the calls to the store, in order.
+fn cancel(outbox: &mut Outbox, id: u64) -> Receiver<Option<Replicated>> {
+    let (sender, receiver) = channel();
+    let delayed = sender.clone();
+    outbox.add_cancel(
+        (key(id), completion(Completion::Cancelled)),
+        None,
+        Box::new(move || drop(delayed.send(None))),
+        Box::new(move |it| drop(sender.send(Some(it)))),
+    );
+    receiver
+}
+
+#[test]
+fn a_cancel_goes_to_the_store_first_unless_it_is_confirmed_promptly() {
+    let mut outbox = owner();
+    let prompt = cancel(&mut outbox, 1);
+    flush(&mut outbox, Some(0));
+    let slow = cancel(&mut outbox, 2);
+    outbox.expire_waiters(since_boot() + DEADLINE);
+    assert_eq!(result(&slow), Some(None));
+    outbox.revoke_lease();
+    let blocked = cancel(&mut outbox, 3);
+    assert_eq!(result(&blocked), Some(None));
+    assert_eq!(outbox.cancels.ids(), [key(2).id, key(3).id]);
+    assert!(outbox.cancels.has_any_before(Duration::MAX));
+
+    flush(&mut outbox, Some(0));
+    assert!(!outbox.cancels.has_any_before(Duration::MAX));
+    for calls in [prompt, slow, blocked] {
+        assert_eq!(calls.try_iter().collect::<Vec<_>>(), [Some(Replicated::Done)]);
+    }
+}
+
+#[test]
+fn a_cancel_that_a_takeover_undoes_is_in_the_store() {
+    let mut outbox = owner();
+    let before = cancel(&mut outbox, 1);
+    outbox.set_mode(removing());
+    for calls in [before, cancel(&mut outbox, 2)] {
+        let expected = [None, Some(Replicated::OwnerChanged("b".into()))];
+        assert_eq!(calls.try_iter().collect::<Vec<_>>(), expected);
+    }
+}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -17,7 +18,9 @@ use crate::journal::copies::{CANCEL_TTL_MS, Copies, MESSAGES, TOMBSTONES, cancel
 use crate::journal::header::EntryHeader;
 use crate::journal::queue::Queue;
 use crate::journal::record::Record;
-use crate::store::{CancelRecord, Completion, Held, Hold, Identity, MessageKey, Outcome};
+use crate::store::{
+    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, MessageKey, Outcome, Replicated,
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -25,6 +28,13 @@ pub(super) enum Load {
     Running(AbortOnDropHandle<anyhow::Result<()>>),
     /// The load is over once the queue's coverage reaches this position.
     Stored(u64),
+}
+
+/// For a copy that is not loaded, because the store has cancelled it.
+struct Tombstone {
+    key: MessageKey,
+    record: HistoryRecord,
+    appended: oneshot::Receiver<Replicated>,
 }
 
 struct Loader {
@@ -131,14 +141,16 @@ impl Loader {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
         let cancelled = self.cancelled_here().await?;
+        let mut tombstones = Vec::new();
         let (mut page, mut cursor) = self.copies.next_page(vec![MESSAGES]).await?;
         while !page.is_empty() {
             let holds = page.into_iter().filter_map(|record| match record {
                 Record::Hold(key, hold) => {
                     let applies = |it: &&CancelRecord| !hold.is_restored_since(it.origins);
-                    match cancelled.get(&key).filter(applies).and_then(CancelRecord::as_cancel) {
+                    let cancel = cancelled.get(&key).filter(applies);
+                    match cancel.and_then(CancelRecord::as_requested_cancel) {
                         Some(completion) => {
-                            self.append_tombstone(key, hold, completion);
+                            tombstones.push(self.append_tombstone(key, hold, completion));
                             None
                         }
                         None => Some(self.localize(key, hold)),
@@ -150,6 +162,7 @@ impl Loader {
                 tokio::join!(self.store_all(holds.collect()), self.copies.next_page(cursor));
             (page, cursor) = stored.and(next)?;
         }
+        self.record_tombstones(tombstones).await?;
         self.load_cancels().await?;
         (page, cursor) = self.copies.next_page(vec![TOMBSTONES]).await?;
         while !page.is_empty() {
@@ -169,7 +182,7 @@ impl Loader {
         Ok(())
     }
 
-    /// The copies that this store has cancelled, for example while the journal was bypassed.
+    /// The copies that this store has cancelled, for example while the journal was not writable.
     async fn cancelled_here(&self) -> anyhow::Result<HashMap<MessageKey, CancelRecord>> {
         if self.copies.len() == 0 {
             return Ok(HashMap::new());
@@ -177,7 +190,7 @@ impl Loader {
         let copies = Arc::clone(&self.copies);
         // An unreadable copy fails the load later.
         let is_copied = move |record: &CancelRecord| {
-            record.as_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
+            record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
         let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
         // The latest cancel of a message has the most origins, and replaces the others.
@@ -186,11 +199,35 @@ impl Loader {
     }
 
     /// Completes a message in the queue instead of loading it.
-    fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) {
+    fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) -> Tombstone {
         let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
-        let tombstone = Identity::of(&held).completion(completion, self.context.wall_ms());
-        self.queue.outbox.lock().add_completion(tombstone, None, Box::new(drop));
+        let completion =
+            if held.hold.is_maybe_sent() { Completion::MaybeDelivered } else { completion };
+        let (key, record) = Identity::of(&held).completion(completion, self.context.wall_ms());
+        let (sender, appended) = oneshot::channel();
+        let then = Box::new(|replicated| drop(sender.send(replicated)));
+        self.queue.outbox.lock().add_completion((key, record.clone()), None, then);
         self.queue.wakeup.notify_one();
+        Tombstone { key, record, appended }
+    }
+
+    /// Gives the store the result of each cancel, once the queue has it.
+    async fn record_tombstones(&self, tombstones: Vec<Tombstone>) -> anyhow::Result<()> {
+        let store = self.context.store();
+        let mut cancels = Vec::new();
+        for Tombstone { key, record, appended } in tombstones {
+            if appended.await == Ok(Replicated::Done)
+                && let Some(due_ms) = record.latest_due_ms()
+            {
+                store.insert_history(&record);
+                let broker = &self.queue.lane_broker;
+                cancels.push(CancelRecord::from_journal(key, due_ms, broker, record.completion()));
+            }
+        }
+        if !cancels.is_empty() {
+            store.add_cancels(cancels).await?;
+        }
+        Ok(())
     }
 
     /// Gives the store a cancel record for each cancel in the queue.

@@ -108,7 +108,7 @@ impl Worker {
         let now = since_boot();
         let next_change = self.queue.outbox.lock().next_append();
         if let Some((kind, deadline)) = session.release
-            && (now >= deadline || self.is_drained())
+            && ((now >= deadline && !self.owes_cancels(deadline)) || self.is_drained())
         {
             return self.release(connection, session, EntryHeader { kind, ..header }).await;
         }

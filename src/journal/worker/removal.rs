@@ -83,7 +83,7 @@ impl Worker {
             || latest.writer == self.context.settings.name
                 && latest.changes != state.last.header.changes;
         let owner: Arc<str> = latest.writer.as_str().into();
-        self.queue.outbox.lock().set_mode(Mode::Removing(Arc::clone(&owner)));
+        self.begin_removal(&owner);
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
         self.report(|it| it.was_ahead_of_directory |= is_outdated);
         self.stop_load().await;

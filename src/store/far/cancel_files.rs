@@ -114,9 +114,11 @@ impl CancelFiles {
         let AppendContext { dir, format, disk, now_ms, log_end } = *context;
         let own_ids = format.ids_before(log_end);
         let is_import = |record: &CancelRecord| match record.cause {
-            CancelCause::Completed(_) | CancelCause::Unknown => !own_ids.contains(&record.key.id),
+            CancelCause::Completed(_) | CancelCause::Unknown | CancelCause::Unconfirmed { .. } => {
+                !own_ids.contains(&record.key.id)
+            }
             CancelCause::Forgotten | CancelCause::Unrecorded => true,
-            CancelCause::Replaced | CancelCause::Transaction => false,
+            CancelCause::Replaced | CancelCause::Transaction | CancelCause::Settled => false,
         };
         let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();
         for record in records {

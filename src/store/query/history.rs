@@ -98,6 +98,23 @@ impl Identity {
         }
     }
 
+    /// For a message whose record is gone. A lookup finds it only by its id.
+    pub(in crate::store) fn of_key(key: MessageKey, due_ms: EpochMs) -> Self {
+        let keys = if key.id.is_unique() { vec![record::ORIGINAL_ID, key.id.0] } else { vec![] };
+        let details = Box::new(HistoryDetails { due_ms, ..HistoryDetails::default() });
+        Self { id: key.foreign_id(), key, keys, details }
+    }
+
+    pub(in crate::store) fn id(&self) -> TimerId {
+        self.id
+    }
+
+    /// Those of its id and keys, and of the empty key in its topic.
+    pub(in crate::store) fn hashes(&self) -> Vec<u64> {
+        let others = [bloom::hash_id(self.id), key_hash(&self.details.topic, b"")];
+        self.keys.iter().copied().chain(others).collect()
+    }
+
     /// The message's key in a journal, and its history record for a completion at `at_ms`.
     pub(crate) fn completion(
         &self,
@@ -215,7 +232,7 @@ impl HistoryQuery {
     }
 
     /// Returns the hashes to test Bloom filters with.
-    fn hashes(&self) -> Vec<u64> {
+    pub(in crate::store) fn hashes(&self) -> Vec<u64> {
         self.ids.iter().map(|id| bloom::hash_id(*id)).chain(self.keys.iter().copied()).collect()
     }
 

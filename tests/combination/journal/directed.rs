@@ -6,6 +6,7 @@ mod former_names;
 mod lifecycle;
 mod renames;
 mod takeover;
+mod unconfirmed_cancels;
 mod unread_brokers;
 
 use serde_json::Value;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 45] = [
+const STORE: [&str; 46] = [
     "error",
     "message",
     "marks",
@@ -50,6 +50,7 @@ const STORE: [&str; 45] = [
     "pending_lookup",
     "transfer",
     "journaled",
+    "unconfirmed_cancels",
     "compat",
     "open",
 ];

@@ -15,7 +15,7 @@ use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::MESSAGES;
 use crate::journal::host::{JournalFiles, Table, TableBatch, TableVisitor};
 use crate::journal::owner_state::{OwnerState, Urgency};
-use crate::store::{CancelRecord, Found, Held, TimerId};
+use crate::store::{CancelRecord, Completion, Found, Held, TimerId};
 use crate::sync::Mutex;
 
 /// What survives a crash.
@@ -24,6 +24,8 @@ pub(super) struct Directory {
     pub(super) log_end: u64,
     pub(super) messages: BTreeMap<TimerId, Found>,
     pub(super) cancels: Vec<CancelRecord>,
+    /// The cancels that wait for the journal.
+    pub(super) unconfirmed: BTreeMap<TimerId, (Held, Completion)>,
     /// By journal and broker.
     pub(super) states: BTreeMap<(String, String), OwnerState>,
     pub(super) overrides: Overrides,

@@ -156,6 +156,7 @@ fn host(store: &MemoryStore) -> Host {
         store: Box::new(store.clone()),
         files: Box::new(store.disk.clone()),
         brokers: Box::new(Network { shared: Arc::clone(&shared), machine: store.disk.machine }),
+        peer_cancels: None,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }

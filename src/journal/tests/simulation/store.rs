@@ -9,12 +9,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::files::{Directory, MemoryDisk};
+use super::ledger::index_of;
 use crate::clock::EpochMs;
 use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::store::{
-    BrokerTotals, CancelRecord, Changed, Completion, Found, Held, HistoryRecord, Hold,
-    HoldCallback, HoldError, LookupError, Lsn, MessageKey, MessagePage, Outcome, PageOrder,
-    Replicator, StoredRecord, TimerId,
+    BrokerTotals, CancelCause, CancelRecord, Changed, Completion, Found, Held, HistoryRecord, Hold,
+    HoldCallback, HoldError, Identity, LookupError, Lsn, MessageKey, MessagePage, Outcome,
+    PageOrder, Replicated, Replicator, StoredRecord, TimerId,
 };
 use crate::sync::Mutex;
 
@@ -120,9 +121,49 @@ impl MemoryStore {
             let mut directory = store.disk.directory.lock();
             directory.log_end += RECORD_BYTES;
             directory.messages.remove(&id);
+            directory.unconfirmed.remove(&id);
             directory.cancels.extend(completion.is_cancel().then_some(record));
             store.withdrawn.lock().remove(&id);
         })
+    }
+
+    /// The message must be withdrawn. Tells the ledger when a retry would get `never`.
+    pub(super) fn cancel(&self, held: Held, completion: Completion) {
+        let tombstone = Identity::of(&held).completion(completion, self.disk.shared.wall_ms());
+        let lane = held.hold.lane.clone();
+        let store = self.clone();
+        let delayed = held.clone();
+        let on_delay = move || store.complete_unconfirmed(delayed, completion);
+        let store = self.clone();
+        let then = move |replicated| {
+            let completion = match replicated {
+                Replicated::Done => completion,
+                Replicated::Bypassed => Completion::MaybeDelivered,
+                Replicated::OwnerChanged(_) => Completion::Transferred,
+            };
+            drop(store.complete(&held, completion));
+            if completion == Completion::Cancelled {
+                let index = index_of(&held.hold);
+                drop(store.write(move |it| it.disk.shared.ledger.lock().confirm_cancel(index)));
+            }
+        };
+        self.replicator.on_cancel(&lane, tombstone, None, Box::new(on_delay), Box::new(then));
+    }
+
+    fn complete_unconfirmed(&self, held: Held, completion: Completion) {
+        let Held { id, hold } = &held;
+        let key = MessageKey::of(*id, hold);
+        let mut record =
+            CancelRecord::from_journal(key, hold.due_ms, &hold.lane.broker, completion);
+        record.cause = CancelCause::Unconfirmed { maybe_sent: completion != Completion::Cancelled };
+        drop(self.write(move |store| {
+            let mut directory = store.disk.directory.lock();
+            if directory.messages.remove(&held.id).is_some() {
+                directory.log_end += RECORD_BYTES;
+                directory.cancels.push(record);
+                directory.unconfirmed.insert(held.id, (held, completion));
+            }
+        }));
     }
 
     fn page(&self, lane_broker: &str, order: &PageOrder) -> MessagePage {
@@ -270,11 +311,23 @@ impl JournalStore for MemoryStore {
     ) -> LookupFuture<'a, (Vec<CancelRecord>, Option<EpochMs>)> {
         let mut cancels = self.read(|it| it.cancels.clone());
         cancels.retain(CancelRecord::has_broker(lane_broker));
+        cancels.retain(|record| !matches!(record.cause, CancelCause::Unconfirmed { .. }));
         cancels.retain(|record| record.latest_due_ms >= from_ms);
         Box::pin(ready(Ok((cancels, None))))
     }
 
     fn cancel_bytes(&self) -> u64 {
         self.read(|it| size_of_val(it.cancels.as_slice()) as u64)
+    }
+
+    fn resume_cancels<'a>(&'a self, lane_broker: &'a str, _: EpochMs) -> LookupFuture<'a, usize> {
+        let mut count = 0;
+        for (id, (held, completion)) in self.read(|it| it.unconfirmed.clone()) {
+            if held.hold.lane.broker == lane_broker && self.withdrawn.lock().insert(id) {
+                self.cancel(held, completion);
+                count += 1;
+            }
+        }
+        Box::pin(ready(Ok(count)))
     }
 }

@@ -54,7 +54,7 @@ impl Application {
 
     pub(super) fn cancel(&self, found: Found) {
         let hold = &found.held.hold;
-        if self.store.replicator.begin_change(&hold.lane).is_err() || !self.store.withdraw(&found) {
+        if !self.store.withdraw(&found) {
             return;
         }
         let index = index_of(hold);
@@ -63,13 +63,7 @@ impl Application {
             true => Completion::MaybeDelivered,
             false => Completion::Cancelled,
         };
-        let completed = self.complete(found.held, completion);
-        let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move {
-            if completed.await == Some(Completion::Cancelled) {
-                shared.ledger.lock().confirm_cancel(index);
-            }
-        });
+        self.store.cancel(found.held, completion);
     }
 
     pub(super) fn reschedule(&self, found: Found, delay_ms: i64) {

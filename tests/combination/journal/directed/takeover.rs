@@ -164,17 +164,18 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
     test.start_owner();
-    let [redirected, cancelled, kept] = [(); 3].map(|()| test.hold());
+    let [redirected, withdrawn, cancelled, kept] = [(); 4].map(|()| test.hold());
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
     test.group.await_problem(A, A, "are not delivered or cancelled");
 
     let redirect = "redirects?from=broker-a&to=broker-b";
     assert!(test.group.api(A, "PUT", redirect, "").body.contains("add --force"));
-    assert_eq!(test.producer.try_cancel(A, By::Id, kept), "undecided");
+    assert_eq!(test.producer.try_cancel(A, By::Id, withdrawn), "undecided");
     let forced = test.group.api(A, "PUT", &format!("{redirect}&force=true"), "");
     assert!(forced.body.contains("can deliver them again"), "{forced:?}");
     test.group.await_journal(A, A, |it| it["role"] == "forced");
     assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "maybe");
+    assert_eq!(test.producer.cancel(A, By::Id, withdrawn), "maybe");
     assert_eq!(test.producer.try_reschedule(A, redirected, 1), "undecided");
     let is_delivered = || (test.state(A, redirected) == "delivered").then_some(());
     poll_until(TIMEOUT, || "the redirected message".into(), is_delivered);
@@ -189,7 +190,7 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
     test.replace_machine();
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 1);
     test.deliver(A, kept);
-    assert_eq!([redirected, cancelled].map(|it| test.deliveries(it)), [0, 0]);
+    assert_eq!([redirected, withdrawn, cancelled].map(|it| test.deliveries(it)), [0; 3]);
     let arrived: Vec<_> = other.read_topic(TOPIC).iter().map(|it| it.key().to_owned()).collect();
     assert_eq!(arrived, [test.producer.messages[redirected].record.key()]);
     test.finish();

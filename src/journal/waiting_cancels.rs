@@ -1,0 +1,70 @@
+//! The cancels in an outbox. If their tombstones are delayed, the store must not wait for them: a
+//! restart would then deliver the messages.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::store::{DelayCallback, TimerId};
+
+/// Shorter than the time after which a request reports a cancel as undecided.
+const MAX_WAIT: Duration = Duration::from_millis(500);
+
+struct WaitingCancel {
+    /// That of its change in the outbox.
+    number: u64,
+    since: Duration,
+    id: TimerId,
+    on_delay: Option<DelayCallback>,
+}
+
+#[derive(Default)]
+pub(super) struct WaitingCancels {
+    /// Oldest first. The delayed ones precede the others.
+    all: VecDeque<WaitingCancel>,
+    /// When a cancel was last confirmed.
+    progress: Duration,
+}
+
+impl WaitingCancels {
+    pub(super) fn push(
+        &mut self,
+        number: u64,
+        id: TimerId,
+        on_delay: DelayCallback,
+        now: Duration,
+    ) {
+        self.all.push_back(WaitingCancel { number, since: now, id, on_delay: Some(on_delay) });
+    }
+
+    pub(super) fn delay_all(&mut self) {
+        self.delay_until(Duration::MAX);
+    }
+
+    /// Delays those that have waited too long, unless the queue is working off a backlog.
+    pub(super) fn delay_overdue(&mut self, now: Duration) {
+        if now >= self.progress + MAX_WAIT {
+            self.delay_until(now.saturating_sub(MAX_WAIT));
+        }
+    }
+
+    fn delay_until(&mut self, latest: Duration) {
+        let first = self.all.partition_point(|cancel| cancel.on_delay.is_none());
+        let overdue = self.all.range_mut(first..).take_while(|cancel| cancel.since <= latest);
+        overdue.filter_map(|cancel| cancel.on_delay.take()).for_each(|on_delay| on_delay());
+    }
+
+    pub(super) fn confirm(&mut self, last_number: u64, now: Duration) {
+        while self.all.pop_front_if(|cancel| cancel.number <= last_number).is_some() {
+            self.progress = now;
+        }
+    }
+
+    pub(super) fn has_any_before(&self, time: Duration) -> bool {
+        self.all.front().is_some_and(|cancel| cancel.since < time)
+    }
+
+    /// The ids that the producers got.
+    pub(super) fn ids(&self) -> Vec<TimerId> {
+        self.all.iter().map(|cancel| cancel.id).collect()
+    }
+}

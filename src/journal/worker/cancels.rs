@@ -1,0 +1,63 @@
+//! Completes the cancels that the store has applied while the queue was not writable.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{POLL_INTERVAL, Worker};
+use crate::journal::outbox::Mode;
+use crate::store::LookupError;
+
+impl Worker {
+    /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
+    /// connection, so that no release or removal misses them.
+    pub(super) async fn resume_cancels(&self) {
+        let Some(state) = &self.state else { return };
+        let last_entry_ms = state.last.header.wall_ms;
+        while !self.is_done() {
+            let store = self.context.store();
+            match store.resume_cancels(&self.queue.lane_broker, last_entry_ms).await {
+                Ok(0) => return,
+                Ok(cancels) => {
+                    let journal = &self.queue.journal;
+                    let broker = &self.queue.broker;
+                    return tracing::info!(
+                        journal,
+                        broker,
+                        cancels,
+                        "resuming unconfirmed cancels"
+                    );
+                }
+                Err(LookupError::NotReady) => {}
+                Err(err) => self.set_problem(Some(format!("cannot search for cancels: {err}"))),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether a release must wait beyond its deadline. Later cancels do not delay it further.
+    pub(super) fn owes_cancels(&self, deadline: Duration) -> bool {
+        let outbox = self.queue.outbox.lock();
+        let is_caught_up =
+            self.view.header().is_some_and(|it| it.coverage.end >= outbox.buffered_from());
+        // Tombstones follow the catch-up, which a failed store may never complete.
+        let can_append = is_caught_up || !self.context.store().has_failed();
+        can_append && outbox.cancels.has_any_before(deadline)
+    }
+
+    /// Stops journaling, because `owner` has taken the queue over. It gets the cancels that have
+    /// not reached the queue.
+    pub(super) fn begin_removal(&self, owner: &Arc<str>) {
+        let undone = {
+            let mut outbox = self.queue.outbox.lock();
+            let undone = outbox.cancels.ids();
+            outbox.set_mode(Mode::Removing(Arc::clone(owner)));
+            undone
+        };
+        if let Some(peers) = self.context.host.peer_cancels.as_ref().filter(|_| !undone.is_empty())
+        {
+            tokio::spawn(peers.pass_on_cancels(undone));
+        }
+    }
+}

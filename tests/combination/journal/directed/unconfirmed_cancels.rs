@@ -1,0 +1,134 @@
+//! A cancel withdraws its message although the journal is not writable, and is confirmed later.
+
+use rustix::process::Signal;
+
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::producer::{By, Index, Promise};
+use crate::journal::{A, B, Side, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::wire::request::SEND;
+use crate::wire::response::BUSY;
+
+impl Test {
+    fn block_journal(&self) {
+        self.broker.inject(&[SEND], Fault::Reject(BUSY));
+        self.group.await_problem(A, A, "are not delivered");
+    }
+
+    /// The audit fails if the message arrives.
+    #[track_caller]
+    fn withdraw(&mut self, at: Side, by: By, index: Index) {
+        assert_eq!(self.producer.try_cancel(at, by, index), "undecided");
+        self.producer.messages[index].promise = Promise::Cancelled;
+    }
+
+    /// The number of messages in the store of `at`.
+    fn await_pending(&self, at: Side, count: u64) {
+        self.group.await_journal(at, A, |it| it["role"] == "owner" && it["messages"] == count);
+    }
+}
+
+#[test]
+fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
+    let mut test = Test::single();
+    let near = [(); 3].map(|()| test.producer.send(A, Kind::Single, 60_000));
+    let in_range = test.producer.send(A, Kind::Single, 2 * HOUR);
+    test.hold();
+    test.block_journal();
+    let range = format!("timers?topic={TOPIC}&from=90m&to=3h");
+    let preview = test.group.api(A, "DELETE", &range, "").json();
+    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+    let kinds = [By::Id, By::UniqueKey, By::RecallHandle];
+    for _attempt in 0..2 {
+        kinds.into_iter().zip(near).for_each(|(by, index)| test.withdraw(A, by, index));
+        let cancelled = test.group.api(A, "DELETE", &confirm, "").json();
+        assert_eq!(cancelled["messages"][0]["outcome"], "undecided", "{cancelled}");
+    }
+    test.group.await_journal(A, A, |it| it["messages"] == 1);
+    assert_eq!(test.group.api(A, "DELETE", &range, "").status, 503);
+
+    test.broker.heal();
+    for (by, index) in kinds.into_iter().zip(near).chain([(By::Id, in_range)]) {
+        assert_eq!(test.producer.cancel(A, by, index), "never");
+    }
+    test.replace_machine();
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 1);
+    test.finish();
+}
+
+#[test]
+fn an_unconfirmed_cancel_reaches_the_journal_after_a_crash() {
+    let mut test = Test::single();
+    let [unanswered, rejected, _] = [(); 3].map(|()| test.hold());
+    // The lease is still valid.
+    test.broker.inject(&[SEND], Fault::DropRequest);
+    test.withdraw(A, By::Id, unanswered);
+    test.group.await_journal(A, A, |it| it["messages"] == 2);
+    test.group.crash(A);
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.group.start(A);
+    test.group.await_journal(A, A, |it| it["messages"] == 2);
+    test.withdraw(A, By::Id, unanswered);
+    test.withdraw(A, By::UniqueKey, rejected);
+    test.group.await_journal(A, A, |it| it["messages"] == 1);
+    test.group.crash(A);
+
+    // Nobody repeats the cancels.
+    test.broker.heal();
+    test.start_owner();
+    test.group.stop(A);
+    test.start_owner();
+    assert_eq!(test.group.logs().matches("resuming unconfirmed cancels").count(), 2);
+    test.replace_machine();
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 1);
+    assert_eq!([unanswered, rejected].map(|it| test.state(A, it)), ["cancelled"; 2]);
+    test.finish();
+}
+
+#[test]
+fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
+    let mut test = Test::single();
+    // Without --peers, only the journal connects the proxies.
+    test.group.flags(B).push("--standby-for=a".into());
+    test.group.start(B);
+    let [withdrawn, delivered] = [(); 2].map(|()| test.hold());
+    test.group.await_journal(B, A, |it| it["copies"] == 2);
+    test.block_journal();
+    test.withdraw(A, By::Id, withdrawn);
+    assert_eq!(test.producer.try_cancel(A, By::Id, delivered), "undecided");
+    test.group.crash(A);
+    test.broker.heal();
+    test.await_pending(B, 2);
+    test.deliver(B, delivered);
+
+    test.start_owner();
+    assert_eq!(test.producer.cancel(A, By::Id, delivered), "delivered");
+    let is_cancelled = || (test.state(A, withdrawn) == "cancelled").then_some(());
+    poll_until(TIMEOUT, || "the cancel".into(), is_cancelled);
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, withdrawn), "never");
+    test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == 0);
+    test.finish();
+}
+
+#[test]
+fn a_standby_passes_its_unconfirmed_cancels_on_to_the_next_owner() {
+    let mut test = Test::new(Setup::default());
+    test.group.start_pair();
+    let [withdrawn, _] = [(); 2].map(|()| test.hold());
+    test.group.lose(A);
+    test.await_pending(B, 2);
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.group.await_problem(B, A, "are not delivered");
+    test.withdraw(B, By::Id, withdrawn);
+    test.group.process(B).signal(Signal::STOP);
+    test.broker.heal();
+    test.group.start(A);
+    test.await_pending(A, 2);
+
+    test.group.process(B).signal(Signal::CONT);
+    test.await_pending(A, 1);
+    assert_eq!(test.producer.cancel(B, By::Id, withdrawn), "never");
+    test.finish();
+}
