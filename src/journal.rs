@@ -36,6 +36,7 @@ mod setup;
 mod status;
 mod store_adapter;
 mod supervisor;
+mod suspects;
 mod twins;
 mod view;
 mod waiting_cancels;

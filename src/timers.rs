@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 
-pub(crate) use self::copies::Originals;
+pub(crate) use self::copies::{Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;

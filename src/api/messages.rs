@@ -144,6 +144,9 @@ pub(crate) struct Message {
     pub(crate) tag: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) properties: Option<BTreeMap<String, String>>,
+    /// When it was sent, by the producer's clock. Shown with the body.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) born_ms: Option<i64>,
     /// The body, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) body: Option<String>,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
+use super::twins;
 use crate::api::journal::Role;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,6 +85,7 @@ impl Journal {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }
+            has_effect |= twins::skip(queue);
             if self.misses_former_names(queue) {
                 queue.report.lock().former_names.is_accepted = true;
                 has_effect = true;

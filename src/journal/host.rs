@@ -20,6 +20,7 @@ use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
     Lsn, MessageKey, MessagePage, Outcome, PageOrder, TimerId,
 };
+use crate::timers::Retry;
 
 pub(super) struct Host {
     pub(super) store: Box<dyn JournalStore>,
@@ -88,10 +89,17 @@ pub(super) trait JournalStore: Send + Sync {
     ) -> LookupFuture<'a, usize>;
 }
 
-/// Carries cancels between this proxy and its peers. The methods are those of
-/// [`crate::timers::TimerService`].
+/// Carries cancels between this proxy and its peers.
 pub(super) trait PeerCancels: Send + Sync {
+    /// See [`crate::timers::TimerService::pass_on_cancels`].
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
+    /// The result for each of these messages that may be pending.
+    fn find_cancelled_retries<'a>(
+        &'a self,
+        ids: &'a [TimerId],
+    ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
+    /// Cancels a message like a user. Fails if it may still be delivered.
+    fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// The files in `journal/`.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
+use super::suspects::{Suspect, Suspects};
 use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
@@ -103,6 +104,8 @@ pub(super) struct Outbox {
     lease: Option<Duration>,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
+    /// Nothing is delivered from the due time of the first one on.
+    pub(super) suspects: Suspects,
     last_number: u64,
     buffered_bytes: usize,
     /// Every record of this process from here on is in `changes`, or is confirmed.
@@ -183,7 +186,8 @@ impl Outbox {
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
         let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
-        let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limit_ms).min();
+        let limits_ms = [limit_ms, self.suspects.first_due_ms()].into_iter().flatten();
+        let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limits_ms).min();
         self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
     }
 
@@ -192,6 +196,9 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
+        if self.suspects.add_late(records) {
+            self.update_permit();
+        }
         if self.mode != Mode::Journaled || self.buffered_bytes > MAX_BUFFERED_BYTES {
             return self.drop_holds();
         }
@@ -360,6 +367,11 @@ impl Outbox {
         }
         self.drop_holds();
         self.notify_waiters();
+    }
+
+    pub(super) fn clear_suspect(&mut self, suspect: Suspect) {
+        self.suspects.remove(suspect);
+        self.update_permit();
     }
 
     pub(super) fn revoke_lease(&mut self) {

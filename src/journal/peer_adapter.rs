@@ -1,13 +1,17 @@
 //! Implements [`PeerCancels`] with the timer service and the real peers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::host::PeerCancels;
 use crate::peers::Peers;
-use crate::store::TimerId;
-use crate::timers::TimerService;
+use crate::store::{Found, TimerId};
+use crate::timers::{Operation, Retry, Timer, TimerService};
+
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct PeerAdapter {
@@ -19,5 +23,37 @@ impl PeerCancels for PeerAdapter {
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()> {
         let Self { timers, peers } = self.clone();
         Box::pin(async move { timers.pass_on_cancels(&peers, ids).await })
+    }
+
+    fn find_cancelled_retries<'a>(
+        &'a self,
+        ids: &'a [TimerId],
+    ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>> {
+        Box::pin(async move {
+            let timers = self.timers.by_local_ids(ids).await.map_err(|err| err.to_string())?;
+            let held = timers.into_iter().filter(|timer| timer.state.may_be_held());
+            // It remembers the peers that are silent.
+            let mut peers = self.peers.fan_out().for_messages();
+            let mut results = Vec::new();
+            for record in held.filter_map(|timer| timer.record) {
+                let retry = self.timers.find_cancelled_retry(&mut peers, &record).await?;
+                results.push((record, retry));
+            }
+            Ok(results)
+        })
+    }
+
+    fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let mut timers = [Timer::from(record)];
+            self.timers
+                .apply(&mut timers, Operation::Cancel, Instant::now() + CANCEL_TIMEOUT)
+                .await;
+            let [Timer { state, local_id, .. }] = timers;
+            match state.may_be_held() && !self.timers.store.is_unconfirmed(local_id) {
+                true => Err(state.explanation().unwrap_or_default()),
+                false => Ok(()),
+            }
+        })
     }
 }

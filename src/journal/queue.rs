@@ -82,6 +82,10 @@ pub(super) struct Report {
     pub(super) is_empty: bool,
     pub(super) former_names: FormerNames,
     pub(super) load_problem: Option<String>,
+    /// Why messages cannot be checked for cancelled retries.
+    pub(super) twin_problem: Option<String>,
+    /// An operator has ended that check.
+    pub(super) skips_twins: bool,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     /// Entries had expired or were skipped when this proxy took the queue over.

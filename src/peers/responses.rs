@@ -1,5 +1,7 @@
 //! Combines the responses of several proxies.
 
+use std::collections::BTreeSet;
+
 use hyper::StatusCode;
 
 use crate::api::problem::{Preview, Problem};
@@ -28,6 +30,12 @@ impl<T: Merge> Responses<T> {
             Ok(body) => self.bodies.push((proxy, body)),
             Err(problem) => self.errors.push((proxy, problem)),
         }
+    }
+
+    /// Leaves only `silent` peers as missing, and no journals that are changing hands.
+    pub(crate) fn only_missing(mut self, silent: &BTreeSet<String>) -> Self {
+        self.unanswered.retain(|name| silent.contains(name));
+        self
     }
 
     /// The response of the peer at `address`, or the local response for `None`.

@@ -103,6 +103,9 @@ impl RequestContext {
         }
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
+                if let Some(messages) = self.hold_possible_twin(send, arrival, policy) {
+                    return Ok(RequestClass::Admit(Intent::Hold(messages)));
+                }
                 match self.queue_behind_backlog(send, arrival, policy) {
                     Some(messages) => {
                         return Ok(RequestClass::Admit(Intent::HoldForOrder(messages)));
@@ -136,6 +139,23 @@ impl RequestContext {
 
     pub(super) fn count_relayed(&self, why: &'static str) {
         self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
+    }
+
+    /// The messages, if they have become due on their way here, around a takeover. Their retry may
+    /// have been cancelled meanwhile.
+    fn hold_possible_twin(
+        &self,
+        send: &Command,
+        arrival: EpochMs,
+        policy: &Policy,
+    ) -> Option<ValidatedMessages> {
+        let journal = self.shared.journal.as_ref().filter(|_| !is_half(send))?;
+        let born_ms = Send::of(&send.header)?.born_ms()?;
+        if !journal.may_be_twin(&self.port.broker.name, born_ms) {
+            return None;
+        }
+        let Decision::Hold { kind, .. } = decide(send, born_ms, true, policy) else { return None };
+        self.validate_messages(send, arrival, arrival, kind, policy).ok()
     }
 
     /// The message, if earlier ones of its queue are due and not delivered yet.

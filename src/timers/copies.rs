@@ -1,5 +1,6 @@
 //! Finds and changes this proxy's copies of a message, which a producer's retries have left.
 
+mod cancelled_retries;
 mod content;
 mod everywhere;
 mod older_peers;
@@ -10,6 +11,7 @@ use std::sync::LazyLock;
 
 use tokio::time::Instant;
 
+pub(crate) use self::cancelled_retries::Retry;
 pub(crate) use self::everywhere::Originals;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};

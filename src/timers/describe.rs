@@ -86,6 +86,7 @@ pub(crate) fn add_contents(message: &mut Message, hold: &Hold) {
         && let Some(send) = Send::of(&header)
     {
         properties.extend(send.properties().iter().map(|(name, value)| (text(name), text(value))));
+        message.born_ms = send.born_ms();
         let flags = send.field(SendField::SysFlag).and_then(|flags| text(flags).parse().ok());
         message.compressed = flags.is_some_and(|flags: i32| flags & COMPRESSED != 0);
     }

@@ -107,6 +107,11 @@ impl Client {
         !self.reader.is_finished()
     }
 
+    /// Does not wait for the response.
+    pub(crate) fn write(&self, request: &Packet) {
+        self.socket.write(request);
+    }
+
     /// `None` for a one-way request, after a timeout, or if the connection closes.
     pub(crate) fn call(&mut self, mut request: Packet, timeout: Duration) -> Option<Packet> {
         self.opaque += 1;

@@ -1,13 +1,15 @@
-//! Completes the cancels that the store has applied while the queue was not writable.
+//! Keeps cancels in effect that were made while the queue was not writable, or had another owner.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Worker};
 use crate::journal::outbox::Mode;
-use crate::store::LookupError;
+use crate::journal::twins;
+use crate::store::{Found, LookupError};
 
 impl Worker {
     /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
@@ -49,6 +51,7 @@ impl Worker {
     /// Stops journaling, because `owner` has taken the queue over. It gets the cancels that have
     /// not reached the queue.
     pub(super) fn begin_removal(&self, owner: &Arc<str>) {
+        twins::watch(&self.context, &self.queue);
         let undone = {
             let mut outbox = self.queue.outbox.lock();
             let undone = outbox.cancels.ids();
@@ -59,5 +62,22 @@ impl Worker {
         {
             tokio::spawn(peers.pass_on_cancels(undone));
         }
+    }
+
+    /// Adds the messages that this directory has accepted after the end of its `coverage`.
+    pub(super) fn suspect_twins(&self, kept: &[Found], coverage_end: u64) {
+        let mut outbox = self.queue.outbox.lock();
+        for found in kept.iter().filter(|it| it.held.id.0 >= coverage_end) {
+            outbox.suspects.add(found.held.id, &found.held.hold);
+        }
+    }
+
+    /// The removal must not end before the check: only it makes a restart repeat that.
+    pub(super) async fn await_twin_check(&self) -> anyhow::Result<()> {
+        while self.queue.outbox.lock().suspects.count() > 0 {
+            ensure!(!self.is_done(), "the proxy is stopping");
+            sleep(POLL_INTERVAL / 10).await;
+        }
+        Ok(())
     }
 }

@@ -15,7 +15,6 @@ use crate::config::times::stamp;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
-use crate::journal::twins::cancel_twins;
 use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,6 +42,14 @@ impl Knowledge {
                     journaled => journaled,
                 }
             }
+        }
+    }
+
+    /// The messages before this position were accepted before the queue was lost.
+    fn coverage_end(self) -> u64 {
+        match self {
+            Self::Covers { coverage, .. } => coverage.end,
+            Self::Unrelated | Self::Forgotten => 0,
         }
     }
 
@@ -92,6 +99,7 @@ impl Worker {
         while !self.is_done() {
             let result = async {
                 self.remove_all((knowledge, limit), &owner, &mut counts).await?;
+                self.await_twin_check().await?;
                 self.context.store().flush_history().await;
                 self.forget_queue(Mode::Local).await
             };
@@ -144,7 +152,7 @@ impl Worker {
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
             (busy, counts.removed) = (busy + missed, counts.removed + outcomes.len() - missed);
             counts.kept += kept.len();
-            cancel_twins(&context, kept).await;
+            self.suspect_twins(&kept, knowledge.coverage_end());
             after = next;
             if after.is_none() {
                 break;

@@ -110,7 +110,7 @@ impl CopyRound<'_> {
     }
 }
 
-fn message_path(id: &str) -> String {
+pub(super) fn message_path(id: &str) -> String {
     format!("{}/{id}", path::TIMERS)
 }
 
@@ -123,13 +123,14 @@ fn unchecked(why: &str) -> MessageResult {
     MessageResult { outcome: Outcome::Undecided, why, ..MessageResult::default() }
 }
 
-fn identity(message: &Message) -> Option<SendIdentity> {
+pub(super) fn identity(message: &Message) -> Option<SendIdentity> {
     let mut send = SendIdentity {
         id: message.id.clone(),
         topic: message.topic.clone()?,
         accepted_ms: parse_time(message.accepted.as_deref()?, 0).ok()?,
         due_ms: message.due_ms?,
         content_hash: hash_of_message(message),
+        born_ms: message.born_ms,
         ..SendIdentity::default()
     };
     if let Some(key) = &message.unique_key {

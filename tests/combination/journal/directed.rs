@@ -6,6 +6,7 @@ mod former_names;
 mod lifecycle;
 mod renames;
 mod takeover;
+mod twins;
 mod unconfirmed_cancels;
 mod unread_brokers;
 

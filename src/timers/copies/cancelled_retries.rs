@@ -1,0 +1,187 @@
+//! Finds out whether a message is a copy of one that was cancelled without this proxy's response.
+
+use super::older_peers::{identity, message_path};
+use crate::api::client::Request;
+use crate::api::copies::SendIdentity;
+use crate::api::messages::{IdQuery, KeyQuery, Message, MessageState, Messages};
+use crate::api::path;
+use crate::api::problem::Problem;
+use crate::clock::EpochMs;
+use crate::config::times::parse_time;
+use crate::peers::FanOut;
+use crate::remoting::send::Send;
+use crate::remoting::stored;
+use crate::store::Found;
+use crate::timers::describe::{add_contents, text};
+use crate::timers::timer::Timer;
+use crate::timers::{Selector, TimerError, TimerService};
+
+/// What has become of the other attempts of a send, from the weakest evidence to the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Retry {
+    NotCancelled,
+    /// A cancelled message can neither be shown to be one nor ruled out.
+    MaybeCancelled,
+    Cancelled,
+}
+
+impl TimerService {
+    /// Asks every proxy. Fails with the cause if one gives no result and no other has its journal.
+    pub(crate) async fn find_cancelled_retry(
+        &self,
+        peers: &mut FanOut,
+        record: &Found,
+    ) -> Result<Retry, String> {
+        let topic = Some(text(&record.held.hold.lane.topic));
+        let key = text(&record.held.hold.unique_key);
+        let query = KeyQuery { topic: topic.clone(), key: key.clone(), tag: None, body: None };
+        let request = Request::get(path::TIMERS).query(&query);
+        let selector = Selector::Key { topic, key, tag: None };
+        let found = self.find_everywhere(peers, &request, &selector, false).await?;
+        let mut timer = Timer::from(record.clone());
+        let mut retry = Retry::NotCancelled;
+        let is_cancelled = |it: &&Message| it.state == MessageState::Cancelled;
+        for summary in found.iter().filter(is_cancelled) {
+            self.read_content_hashes(vec![&mut timer]).await.map_err(|err| err.to_string())?;
+            let body = IdQuery { body: Some(true) };
+            let request = Request::get(&message_path(&summary.id)).query(&body);
+            let selector = self.selector(&summary.id, false);
+            let found = self.find_everywhere(peers, &request, &selector, true).await?;
+            let detailed = found.iter().filter(is_cancelled).find(|it| it.properties.is_some());
+            retry = retry.max(compare(&as_sent(&timer), detailed.unwrap_or(summary)));
+        }
+        Ok(retry)
+    }
+
+    async fn find_everywhere(
+        &self,
+        peers: &mut FanOut,
+        request: &Request,
+        selector: &Selector,
+        with_bodies: bool,
+    ) -> Result<Vec<Message>, String> {
+        let local = async { Ok::<_, Problem>(self.find_here(selector, with_bodies).await?) };
+        let responses = peers.gather(request, Box::pin(local)).await;
+        let merged = responses.only_missing(peers.unanswered()).merge().map_err(|it| it.detail)?;
+        if !merged.is_partial() {
+            return Ok(merged.body.messages);
+        }
+        let silent = merged.unanswered.iter().map(|peer| format!("no response from {peer}"));
+        Err(silent.chain(merged.problems).collect::<Vec<_>>().join("; "))
+    }
+
+    async fn find_here(
+        &self,
+        selector: &Selector,
+        with_bodies: bool,
+    ) -> Result<Messages, TimerError> {
+        let timers = match self.find(selector).await {
+            Err(TimerError::NotFound) => Vec::new(),
+            found => found?.1,
+        };
+        let mut messages = Vec::new();
+        for timer in timers {
+            let mut message = timer.describe(self.now_ms());
+            if with_bodies && let Some(held) = self.store.find_with_body(timer.local_id).await? {
+                add_contents(&mut message, &held.hold);
+            }
+            messages.push(message);
+        }
+        Ok(Messages { messages, ..Messages::default() })
+    }
+}
+
+/// A send that was overdue when it arrived has lost the due time that its producer gave it.
+fn as_sent(timer: &Timer) -> SendIdentity {
+    let mut send = timer.send_identity();
+    let header = timer.record.as_ref().and_then(|it| stored::decode(&it.held.hold.header).ok());
+    if let Some(request) = header.as_ref().and_then(Send::of)
+        && let Some(born_ms) = send.born_ms.filter(|_| send.due_ms <= send.accepted_ms)
+    {
+        send.accepted_ms = born_ms;
+        send.set_requested_delay(request.properties());
+        send.accepted_ms = timer.accepted_ms;
+    }
+    send
+}
+
+fn compare(own: &SendIdentity, cancelled: &Message) -> Retry {
+    let Some(mut other) = identity(cancelled) else { return Retry::NotCancelled };
+    // The history does not show the key, but the lookup has matched it.
+    other.key_hash = other.key_hash.or(own.key_hash);
+    let ended_ms = cancelled.ended.as_deref().and_then(|it| parse_time(it, 0).ok());
+    classify(own, &other, ended_ms.unwrap_or(other.accepted_ms))
+}
+
+/// `other` was cancelled at `cancelled_ms`. That covers the copies which were sent before.
+fn classify(own: &SendIdentity, other: &SendIdentity, cancelled_ms: EpochMs) -> Retry {
+    // A frozen proxy accepts a send much later than it was made.
+    let clock_offset_ms = other.born_ms.map_or(0, |ms| other.accepted_ms.saturating_sub(ms));
+    let sent_ms = own.born_ms.map_or(own.accepted_ms, |ms| ms.saturating_add(clock_offset_ms));
+    let was_accepted_before = own.accepted_ms <= cancelled_ms;
+    if own.is_same_message(other) || !(was_accepted_before || sent_ms <= cancelled_ms) {
+        return Retry::NotCancelled;
+    }
+    let is_order_certain = was_accepted_before || other.born_ms.is_some();
+    let variants = [own.clone(), accepted_at(own, sent_ms)];
+    if is_order_certain && variants.iter().any(|it| it.is_proven_copy(other)) {
+        Retry::Cancelled
+    } else if variants.iter().any(|it| it.may_be_same_send(other)) {
+        Retry::MaybeCancelled
+    } else {
+        Retry::NotCancelled
+    }
+}
+
+/// What the send would be like if it had been accepted at that time.
+fn accepted_at(send: &SendIdentity, accepted_ms: EpochMs) -> SendIdentity {
+    let shift_ms = if send.is_absolute { 0 } else { accepted_ms.saturating_sub(send.accepted_ms) };
+    SendIdentity {
+        accepted_ms,
+        due_ms: send.due_ms.saturating_add(shift_ms),
+        sent_due_ms: send.sent_due_ms.map(|due_ms| due_ms.saturating_add(shift_ms)),
+        ..send.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Retry::{Cancelled, MaybeCancelled, NotCancelled};
+    use super::*;
+
+    const DELAY_MS: i64 = 3_600_000;
+    /// How far the producer's clock is behind.
+    const SKEW_MS: i64 = 50_000;
+
+    fn send(sent_ms: i64, accepted_ms: i64) -> SendIdentity {
+        SendIdentity {
+            key_hash: Some(7),
+            content_hash: Some(1),
+            born_ms: Some(sent_ms - SKEW_MS),
+            accepted_ms,
+            due_ms: accepted_ms + DELAY_MS,
+            sent_due_ms: Some(accepted_ms + DELAY_MS),
+            ..SendIdentity::default()
+        }
+    }
+
+    #[test]
+    fn a_cancel_covers_the_attempts_that_were_sent_before_it() {
+        let retry = || send(3_000, 3_000);
+        let frozen = || send(0, 600_000);
+        let in_history = SendIdentity { content_hash: None, born_ms: None, ..retry() };
+        for (own, other, expected) in [
+            (frozen(), retry(), Cancelled),
+            (send(0, 0), retry(), Cancelled),
+            (send(6_000, 600_000), retry(), Cancelled),
+            (send(11_000, 11_000), retry(), NotCancelled),
+            (send(-200_000, 600_000), retry(), NotCancelled),
+            (SendIdentity { content_hash: Some(2), ..frozen() }, retry(), NotCancelled),
+            (SendIdentity { sent_due_ms: Some(1), ..frozen() }, retry(), NotCancelled),
+            (frozen(), SendIdentity { born_ms: None, ..retry() }, MaybeCancelled),
+            (send(0, 0), in_history, MaybeCancelled),
+        ] {
+            assert_eq!(classify(&own, &other, 10_000), expected, "{own:?} {other:?}");
+        }
+    }
+}

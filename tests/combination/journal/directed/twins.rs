@@ -1,0 +1,114 @@
+//! A send that reaches a proxy around a takeover does not arrive if its retry was cancelled.
+
+use rustix::process::Signal;
+
+use super::Test;
+use crate::accounts::Sender;
+use crate::child_guard::poll_until;
+use crate::journal::producer::{By, Index, Promise};
+use crate::journal::{A, B, GROUP, TOPIC};
+use crate::producer::send_request;
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind, Send, Setup};
+use crate::wire::Record;
+use crate::wire::response::OK;
+
+impl Test {
+    /// Writes the attempt that preceded a message to `a`, without waiting for a response.
+    fn write_first_attempt(&mut self, retry: Index, change: impl FnOnce(&mut Record)) {
+        let mut record = self.producer.messages[retry].record.clone();
+        record.born_ms -= 3_000;
+        change(&mut record);
+        let request = send_request(GROUP, &Send::new(Kind::Single, &[]), &[record]);
+        self.producer.connect(A).unwrap().write(&Sender::Publisher.sign(request));
+    }
+
+    /// Freezes `a` while a producer is connected.
+    fn freeze(&mut self) {
+        self.hold();
+        // So that b knows whose journal it takes over.
+        assert_eq!(self.group.api(B, "GET", "status", "").json()["pending"], 1);
+        self.group.process(A).signal(Signal::STOP);
+    }
+
+    fn await_twins(&self, count: usize) {
+        let cancelled = || self.group.process(A).log().matches("whose retry was cancelled").count();
+        poll_until(TIMEOUT, || "the twins".into(), || (cancelled() == count).then_some(()));
+    }
+}
+
+#[test]
+fn a_frozen_proxy_delivers_no_send_whose_retry_was_cancelled() {
+    let mut test = Test::pair();
+    test.freeze();
+    let [late, reused] = [(); 2].map(|()| test.send(B, OK));
+    // They are overdue when a resumes.
+    let soon = [(); 3].map(|()| test.producer.send(B, Kind::Single, 3_000));
+    soon.into_iter().for_each(|index| test.write_first_attempt(index, |_| {}));
+    test.write_first_attempt(reused, |record| record.body = b"another message"[..].into());
+    // Before they are due, although the cancel is not complete yet.
+    let ids = soon.map(|index| test.producer.messages[index].id.clone());
+    assert_eq!(test.group.api(B, "POST", "timers/cancel", &ids.join("\n")).status, 200);
+    test.group.await_owner(B, A);
+    // A cancel by key would wait in the socket of a too, and find the twin there.
+    for index in [soon[0], late, reused] {
+        assert_eq!(test.producer.cancel(B, By::Id, index), "never");
+    }
+
+    soon.iter().for_each(|index| test.producer.messages[*index].promise = Promise::Cancelled);
+
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_pair();
+    // The network may deliver a send much later.
+    test.write_first_attempt(late, |_| {});
+    test.write_first_attempt(soon[0], |_| {});
+    let pending = || {
+        let listed = test.group.api(A, "GET", &format!("timers?topic={TOPIC}"), "").json();
+        listed["messages"].as_array().map(Vec::len)
+    };
+    test.await_twins(5);
+    assert_eq!(pending(), Some(2));
+    test.finish();
+}
+
+/// Leaves `a` with the twin of a message that `b` has cancelled, and stops `b`.
+fn twin_with_silent_peer() -> Test {
+    let mut test = Test::new(Setup::default());
+    // Without --standby-for, only b can say what it has cancelled.
+    let [peer_a, peer_b] =
+        [A, B].map(|side| format!("--peers={}", test.group.members[side].endpoint.admin));
+    test.group.flags(A).push(peer_b);
+    test.group.flags(B).extend([peer_a, "--standby-for=a".into()]);
+    test.group.start(B);
+    test.start_owner();
+    test.group.await_owner(B, B);
+    test.freeze();
+    let retry = test.producer.send(B, Kind::Single, HOUR);
+    test.write_first_attempt(retry, |_| {});
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, retry), "never");
+    test.group.stop(B);
+
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_problem(A, A, "may have been cancelled elsewhere");
+    test
+}
+
+#[test]
+fn a_forced_takeover_ends_the_wait_for_a_silent_peer() {
+    let test = twin_with_silent_peer();
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 2);
+}
+
+#[test]
+fn a_possible_twin_waits_for_a_silent_peer_across_restarts() {
+    let mut test = twin_with_silent_peer();
+    test.group.crash(A);
+    test.group.start(A);
+    test.group.await_problem(A, A, "may have been cancelled elsewhere");
+    test.group.start(B);
+    test.await_twins(1);
+    test.group.await_owner(A, A);
+    test.finish();
+}
