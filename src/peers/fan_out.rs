@@ -21,6 +21,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
 
 /// Forwards one request to the peers, possibly in several rounds.
+#[derive(Clone)]
 pub(crate) struct FanOut {
     /// `None`: only this proxy responds.
     peers: Option<Arc<Peers>>,

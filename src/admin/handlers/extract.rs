@@ -91,6 +91,16 @@ impl ApiCall {
     ) -> Reply<T> {
         self.peers.gather(&self.request, local).await.merge().map(Json)
     }
+
+    /// Like [`Self::run_on_all`], but a silent peer is not missed if another proxy has its journal.
+    pub(super) async fn run_on_owners<T: Merge>(
+        &self,
+        local: impl Future<Output = Result<T, Problem>>,
+    ) -> Reply<T> {
+        let mut peers = self.peers.clone().for_messages();
+        let responses = peers.gather(&self.request, local).await;
+        responses.only_missing(peers.unanswered()).merge().map(Json)
+    }
 }
 
 fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {

@@ -143,15 +143,15 @@ pub(crate) async fn pause(
             warning: None,
         })
     };
-    let mut all = call.run_on_all(local).await?;
+    let mut all = call.run_on_owners(local).await?;
     all.body.warning = topic_warning(&api, &call, &topic, all.body.pending).await;
     Ok(all)
 }
 
-pub(crate) async fn resume(State(api): Api, mut call: ApiCall) -> Reply<Resumed> {
+pub(crate) async fn resume(State(api): Api, call: ApiCall) -> Reply<Resumed> {
     let topic = topic_of(&call)?;
     let was_paused = api.status.overrides.current().paused.contains_key(&topic);
-    call.run_on_all(async {
+    call.run_on_owners(async {
         set(&api, &topic, Override::Pause(None)).await.map(|()| Resumed { topic, was_paused })
     })
     .await
@@ -166,25 +166,25 @@ pub(crate) async fn set_limit(State(api): Api, mut call: ApiCall, body: Bytes) -
     );
     let rate = rate.ok_or_else(|| Problem::of("perSecond", invalid))?;
     call.request = call.request.body(body);
-    let mut all = set_rate(&api, Some(rate), &mut call).await?;
+    let mut all = set_rate(&api, Some(rate), &call).await?;
     all.body.warning = topic_warning(&api, &call, &all.body.topic, all.body.pending).await;
     Ok(all)
 }
 
-pub(crate) async fn remove_limit(State(api): Api, mut call: ApiCall) -> Reply<RateSet> {
-    set_rate(&api, None, &mut call).await
+pub(crate) async fn remove_limit(State(api): Api, call: ApiCall) -> Reply<RateSet> {
+    set_rate(&api, None, &call).await
 }
 
-async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &mut ApiCall) -> Reply<RateSet> {
+async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &ApiCall) -> Reply<RateSet> {
     let topic = topic_of(call)?;
     let local = async {
         set(api, &topic, Override::Rate(limit)).await?;
         Ok(RateSet { pending: api.status.pending(&topic), topic, limit, warning: None })
     };
-    call.run_on_all(local).await
+    call.run_on_owners(local).await
 }
 
-pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
+pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {
     let RedirectQuery { from, to, force } = call.query()?;
     let is_forced = force == Some(true);
     let from = check_length("from", from, MAX_NAME_BYTES)?;
@@ -233,7 +233,7 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
         apply(&api, change).await?;
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
-    let mut all = call.run_on_all(local).await?;
+    let mut all = call.run_on_owners(local).await?;
     let journal_warning = api.status.journal.as_ref().map(|_| match is_forced {
         true => format!(
             "while the journal on {from} cannot be written, messages are delivered without a lease. \
@@ -252,9 +252,9 @@ pub(crate) async fn redirect(State(api): Api, mut call: ApiCall) -> Reply<Redire
     Ok(all)
 }
 
-pub(crate) async fn undo_redirect(State(api): Api, mut call: ApiCall) -> Reply<RedirectSet> {
+pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {
     let from = check_length("from", call.query::<UndoRedirectQuery>()?.from, MAX_NAME_BYTES)?;
-    call.run_on_all(async {
+    call.run_on_owners(async {
         let source = from.clone();
         let now_ms = api.timers.now_ms();
         apply(&api, move |all| all.remove_redirect(&source, now_ms))
@@ -264,9 +264,9 @@ pub(crate) async fn undo_redirect(State(api): Api, mut call: ApiCall) -> Reply<R
     .await
 }
 
-pub(crate) async fn redrive(State(api): Api, mut call: ApiCall) -> Reply<Redriven> {
+pub(crate) async fn redrive(State(api): Api, call: ApiCall) -> Reply<Redriven> {
     let OptionalTopicQuery { topic } = call.query()?;
-    call.run_on_all(async {
+    call.run_on_owners(async {
         Ok(Redriven { redriven: api.status.controls()?.redrive_topic(topic.map(Into::into)).await })
     })
     .await

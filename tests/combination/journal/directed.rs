@@ -1,5 +1,6 @@
 //! Directed scenarios against the model broker.
 
+mod after_takeover;
 mod bad_input;
 mod cancel_records;
 mod former_names;
