@@ -1,6 +1,8 @@
 //! Cancels and reschedules. Every kind of request reports its outcomes as [`Results`], which are
 //! combined across proxies in one way.
 
+mod lost_owners;
+
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
@@ -256,20 +258,6 @@ impl Results {
         self.messages.extend(
             retry.messages.into_iter().filter(|it| it.id.is_empty() || !known.contains(&it.id)),
         );
-        self.match_transfers();
-    }
-
-    /// Resolves messages whose owner has left permanently. Requires results from all proxies.
-    pub(crate) fn settle_departed(&mut self, has_left: impl Fn(&str) -> bool) {
-        for it in self.transferred.iter().filter(|it| it.store().is_some_and(&has_left)) {
-            self.messages.push(MessageResult {
-                id: it.id.clone(),
-                outcome: Outcome::MaybeDelivered,
-                why: Some(format!("no proxy holds it, and its last owner has left: {}", it.to)),
-                accepted_ms: it.accepted_ms,
-                ..MessageResult::default()
-            });
-        }
         self.match_transfers();
     }
 

@@ -233,12 +233,23 @@ impl FanOut {
                 );
             }
             let legacy_owners = Box::pin(self.legacy_among(owners)).await;
+            let has_all_journals = self.has_all_journals();
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second), &legacy_owners);
                 first.settle_departed(|store| peers.members.has_left(store));
+                if has_all_journals {
+                    first.settle_taken_over();
+                }
             }
         }
         Ok(merged)
+    }
+
+    /// Whether the owner of every journal has responded in the last round.
+    fn has_all_journals(&self) -> bool {
+        let is_owned = |name| self.scopes.iter().any(|scope| scope.owned.contains(name));
+        let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
+        !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched().is_none()
     }
 
     /// Returns the names that resolve to a peer of release 89519ed that has responded.

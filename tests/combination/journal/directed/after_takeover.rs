@@ -1,7 +1,10 @@
 //! Requests get a final response once the messages have their new owner.
 
 use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};
+use crate::runner::TIMEOUT;
 
 #[test]
 fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
@@ -24,4 +27,30 @@ fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
         assert_eq!(response.status, 200, "{response:?}");
         assert!(response.json()["unanswered"].is_null(), "{method} {path}: {response:?}");
     }
+}
+
+#[test]
+fn a_cancel_is_decided_after_a_handback_although_no_history_has_the_message() {
+    let mut test = Test::pair();
+    let [delivered, pending] = [(); 2].map(|()| test.hold());
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    test.deliver(B, delivered);
+    // Its tombstone leaves the journal, and its history goes with the disk of b.
+    assert_eq!(test.group.api(B, "POST", "journal/compact?name=a", "").status, 200);
+    let is_compacted = || test.group.process(B).log().contains("journal compacted").then_some(());
+    poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
+    test.group.start(A);
+    test.group.await_pair();
+    for at in [A, B] {
+        assert_eq!(test.producer.cancel(at, By::Id, delivered), "delivered");
+        assert_eq!(test.producer.cancel(at, By::Id, pending), "never");
+    }
+    test.group.lose(B);
+    test.group.await_owner(A, B);
+    for by in [By::Id, By::UniqueKey, By::RecallHandle] {
+        assert_eq!(test.producer.cancel(A, by, delivered), "maybe");
+        assert_eq!(test.producer.cancel(A, by, pending), "never");
+    }
+    test.finish();
 }
