@@ -177,9 +177,8 @@ impl Copies {
     pub(super) fn has_transaction(&self, topic: &[u8], marks: &[String]) -> anyhow::Result<bool> {
         for mark in marks {
             let held = transaction_key(topic, mark.as_bytes());
-            let withdrawn = CancelRecord::transaction_keys(topic, mark)
-                .map(|key| numbered(WITHDRAWN_TRANSACTIONS, key.hash));
-            for key in withdrawn.into_iter().chain([held]) {
+            let hash = CancelRecord::transaction_key(topic, mark).hash;
+            for key in [held, numbered(WITHDRAWN_TRANSACTIONS, hash)] {
                 if self.table.get(&key)?.is_some() {
                     return Ok(true);
                 }

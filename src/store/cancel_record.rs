@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
-use super::key_hash::key_hash;
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
@@ -138,7 +137,7 @@ impl CancelRecord {
     }
 
     /// The key of the records for the transaction with this mark.
-    fn transaction_key(topic: &[u8], mark: &str) -> MessageKey {
+    pub(crate) fn transaction_key(topic: &[u8], mark: &str) -> MessageKey {
         MessageKey { hash: xxh3_64_with_seed(mark.as_bytes(), xxh3_64(topic)), ..NO_KEY }
     }
 
@@ -155,21 +154,10 @@ impl CancelRecord {
         Self { key: ANY_TRANSACTION, ..Self::without_key(until_ms, CancelCause::Transaction) }
     }
 
-    /// The records for a cancel that only a history has. That has only the hashes of the keys and
-    /// marks, so any of them may be a transaction's.
-    pub(super) fn of_history(key_hashes: &[u64], at_ms: EpochMs) -> impl Iterator<Item = Self> {
+    /// Stands for the transactions that an earlier release has cancelled until this time.
+    pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
-        let until_ms = at_ms.saturating_add(longest_ms);
-        let record = Self::without_key(until_ms, CancelCause::Transaction);
-        let keys = key_hashes.iter().map(|hash| MessageKey { hash: *hash, ..NO_KEY });
-        keys.filter(|key| ![NO_KEY, ANY_TRANSACTION].contains(key))
-            .map(move |key| Self { key, ..record })
-    }
-
-    /// The keys that the records of a transaction can have, also those from [`Self::of_history`].
-    pub(crate) fn transaction_keys(topic: &[u8], mark: &str) -> [MessageKey; 2] {
-        let in_history = MessageKey { hash: key_hash(topic, mark.as_bytes()), ..NO_KEY };
-        [Self::transaction_key(topic, mark), in_history]
+        Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
     }
 
     pub(super) fn is_lost_transactions(&self) -> bool {

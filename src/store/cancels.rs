@@ -12,7 +12,6 @@ use super::handle::Store;
 use super::marks::Origin;
 use super::message::{Lsn, TimerId};
 use super::message_key::MessageKey;
-use super::query::history::{End, HistoryFilter, HistoryQuery};
 use super::query::{Finder, Found, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
 use crate::clock::EpochMs;
@@ -22,12 +21,6 @@ const CLOCK_MARGIN_MS: i64 = 3_600_000;
 
 /// After the proxy's clock has been corrected, how far a producer's may be ahead of it.
 const PRODUCER_CLOCK_MARGIN_MS: i64 = 60_000;
-
-/// The time of an upgrade comes from file times, which are coarser than the history's.
-const FILE_TIME_MARGIN_MS: i64 = 2_000;
-/// The latest cancels of an earlier release that are passed on one by one, and their records.
-const MAX_CONVERTED_CANCELS: usize = 20_000;
-const MAX_CONVERTED_RECORDS: usize = 200_000;
 
 /// The result of a search by key.
 #[derive(Debug, Default)]
@@ -125,7 +118,7 @@ impl Store {
         let written_ms = born_ms.saturating_sub(PRODUCER_CLOCK_MARGIN_MS);
         for window_ms in CHECK_BACK_WINDOWS_MS {
             let keys: Vec<_> =
-                marks.iter().flat_map(|mark| CancelRecord::transaction_keys(topic, mark)).collect();
+                marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
             let is_wanted = move |it: &CancelRecord| {
                 it.is_transaction() && (keys.contains(&it.key) || it.is_lost_transactions())
             };
@@ -145,38 +138,6 @@ impl Store {
             }
         }
         Ok(None)
-    }
-
-    /// Records for the transactions that a release without cancel records may have cancelled until
-    /// `upgraded_ms`. Another record stands for those that the history lacks, or has too many of.
-    pub(crate) async fn unrecorded_transactions(
-        &self,
-        upgraded_ms: EpochMs,
-    ) -> Result<Vec<CancelRecord>, LookupError> {
-        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
-        let history_start_ms = self.shared.history.oldest_ms();
-        let earliest_ms = self.shared.history.now_ms().saturating_sub(longest_ms);
-        if upgraded_ms <= earliest_ms {
-            return Ok(Vec::new());
-        }
-        let at_ms = earliest_ms..upgraded_ms.saturating_add(FILE_TIME_MARGIN_MS);
-        let filter = HistoryFilter { end: End::Cancelled, topic: None, at_ms, before: None };
-        let found =
-            self.search_history(HistoryQuery::recent(filter), MAX_CONVERTED_CANCELS).await?;
-        let mut records = Vec::new();
-        let mut unknown_until_ms = found.gap.map_or(EpochMs::MIN, |gap| gap.until_ms);
-        for (count, entry) in (1..).zip(&found.records) {
-            records.extend(CancelRecord::of_history(&entry.keys, entry.ending.at_ms));
-            if count == MAX_CONVERTED_CANCELS || records.len() >= MAX_CONVERTED_RECORDS {
-                unknown_until_ms = unknown_until_ms.max(entry.ending.at_ms);
-                break;
-            }
-        }
-        let unknown_until_ms = unknown_until_ms.max(history_start_ms).min(upgraded_ms);
-        if unknown_until_ms > earliest_ms {
-            records.push(CancelRecord::lost_transactions(unknown_until_ms + longest_ms));
-        }
-        Ok(records)
     }
 
     /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current

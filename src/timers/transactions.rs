@@ -12,8 +12,8 @@ use crate::store::{Found, HistoryGap, HistoryQuery, LookupError};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
-    or corrupt, or expired while the clock was ahead, or the history of a proxy that has left \
-    did not reach back to the transaction; run verify and restore the files that it names";
+    or corrupt, or expired while the clock was ahead, or a proxy has left soon after its \
+    upgrade; run verify and restore the files that it names";
 
 const HISTORY_TOO_SHORT: &str = "an earlier release may have cancelled the message, and only its \
     history would say so, but the transaction is older than --history";

@@ -21,10 +21,10 @@ pub(super) async fn send(
     timers.store.sync().await?;
     let now_ms = timers.now_ms();
     let mut unsent = vec![CancelRecord::forgotten(now_ms)];
-    if let Some(upgraded_ms) = timers.settings.attempts.upgraded_ms() {
-        // Only the history has these, and it stays behind.
-        unsent.extend(timers.store.unrecorded_transactions(upgraded_ms).await?);
-    }
+    // Only the history has these, and it stays behind.
+    let unrecorded =
+        timers.settings.attempts.upgraded_ms().map(CancelRecord::unrecorded_transactions);
+    unsent.extend(unrecorded.filter(|it| it.latest_due_ms > now_ms));
     let mut cursor = Some(now_ms);
     while let Some(from_ms) = cursor {
         let (records, next_ms) = timers.store.list_cancels(None, from_ms).await?;

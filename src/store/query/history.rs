@@ -370,7 +370,7 @@ impl History {
     }
 
     /// The completion time of the oldest record that has not expired.
-    pub(crate) fn oldest_ms(&self) -> EpochMs {
+    fn oldest_ms(&self) -> EpochMs {
         self.now_ms().saturating_sub(self.retention.as_millis().try_into().unwrap_or(i64::MAX))
     }
 

@@ -185,20 +185,18 @@ fn a_peer_of_an_earlier_release_is_asked_about_a_transaction() {
 }
 
 #[test]
-fn an_upgraded_proxy_that_leaves_passes_on_the_cancels_in_its_history() {
+fn a_commit_waits_after_an_upgraded_proxy_has_left_with_its_history() {
     let mut test = cancel_at_earlier_release();
     test.group.members[A].settings.binary = test.group.members[B].settings.binary.clone();
     test.group.start(A);
     test.group.stop(A);
     std::fs::remove_dir_all(test.group.data_dir(A)).unwrap();
     test.group.start(A);
-    test.assert_check_back_holds_nothing(B);
-
-    // It began within a minute of the upgrade, but nobody has cancelled it.
-    let open = test.producer.send(B, Kind::Half, HOUR);
-    test.producer.end(None, open, Decision::Commit);
-    let is_held = || test.group.api(B, "GET", "status", "").json()["pending"] == 1;
-    poll_until(TIMEOUT, || "the check-back".into(), || is_held().then_some(()));
+    test.broker.heal();
+    test.producer.connect(B).unwrap();
+    let is_waiting = || test.group.process(B).log().contains("has left soon after its upgrade");
+    poll_until(TIMEOUT, || "the commit".into(), || is_waiting().then_some(()));
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 0);
 }
 
 #[test]
