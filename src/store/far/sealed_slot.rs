@@ -113,6 +113,8 @@ impl SealedSlot {
 
     /// Marks messages as completed. `keys` must be sorted.
     pub(super) fn mark_completed(&mut self, keys: &[Place]) -> io::Result<()> {
+        // The file may be restored, and must then not pass for one without these completions.
+        self.has_lost_completions |= self.index.is_file_missing && !keys.is_empty();
         let Self { index, completed, dirty, .. } = self;
         index.ordinals(keys, &mut |ordinal| *dirty |= completed.mark(ordinal))
     }

@@ -355,6 +355,43 @@ fn reports_a_missing_slot_file_and_releases_the_rest() {
 }
 
 #[test]
+fn a_restored_slot_file_delivers_no_cancelled_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let due_ms = NOW + 30 * HOUR;
+    let fixture = StoreFixture::open(options(dir.path()));
+    let cancelled = fixture.hold(hold(due_ms, b"cancelled")).unwrap();
+    let pending = fixture.hold(hold(due_ms + 1, b"pending")).unwrap();
+    fixture.flush_to_slots(0);
+    let found = block_on(fixture.store.find(pending)).unwrap().unwrap();
+    block_on(fixture.store.cancel(cancelled)).unwrap();
+    fixture.close();
+    let path = far_file(dir.path(), ".slot");
+    let bytes = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(due_ms - 60_000));
+    let checkpoints = fixture.metrics.store_checkpoints.get();
+    let mut later = 0;
+    wait_until("three checkpoints", || {
+        fixture.hold(hold(due_ms + 20 * DAY, b"later")).unwrap();
+        later += 1;
+        fixture.clock.advance(ROUND_INTERVAL);
+        fixture.metrics.store_checkpoints.get() >= checkpoints + 3
+    });
+    // It is delivered once the file is back, so a cancel must not call it ended.
+    assert!(block_on(fixture.store.cancel_found(&found, false)).is_err());
+    fixture.close();
+
+    fs::write(&path, bytes).unwrap();
+    let fixture = StoreFixture::start(options(dir.path()), ManualClock::new(due_ms - 60_000));
+    block_on(fixture.store.wait_recovered());
+    // That depends on whether the cancel record has expired meanwhile.
+    let is_restored = fixture.store.set_aside_slots().is_empty();
+    assert_eq!(fixture.store.pending(), later + u64::from(is_restored));
+    fixture.close();
+}
+
+#[test]
 fn a_slot_file_that_is_never_restored_stays_named() {
     let (dir, _) = far_store();
     fs::remove_file(far_file(dir.path(), "2.slot")).unwrap();

@@ -45,12 +45,14 @@ impl Catalog {
         let mut numbers = by_time.covering(key.0);
         numbers.retain(|number| self.files.get(number).is_some_and(|it| it.may_contain(key)));
         let mut unsealed = Vec::new();
+        let mut is_file_missing = false;
         for number in numbers {
             let ordinal = self.search_index(number, |sealed| sealed.ordinal(key))?;
             let Some(sealed) = self.sealed.get_mut(&number) else {
                 unsealed.push(number);
                 continue;
             };
+            is_file_missing |= sealed.index.is_file_missing;
             let Some(ordinal) = ordinal.flatten() else { continue };
             if sealed.has_lost_completions {
                 return Err(io::Error::other("its slot file is corrupt; restart the proxy"));
@@ -65,6 +67,9 @@ impl Catalog {
                     SlotWithdrawal::File(number)
                 },
             );
+        }
+        if is_file_missing {
+            return Err(io::Error::other("its slot file was missing; restore it and restart"));
         }
         let Some(last) = unsealed.last() else { return Ok(SlotWithdrawal::Elsewhere) };
         // A file that was created after the completion does not list it.
