@@ -350,6 +350,11 @@ impl Outbox {
         self.stored_end = self.stored_end.max(log_end);
     }
 
+    /// The store has reported all of this queue's records before `log_end`.
+    pub(super) fn skip_to(&mut self, log_end: u64) {
+        self.stored_end = self.stored_end.max(log_end);
+    }
+
     pub(super) fn set_mode(&mut self, mode: Mode) {
         if mode == self.mode {
             return;

@@ -63,6 +63,9 @@ pub(super) struct OwnerState {
     pub(super) is_loaded: bool,
     /// The queue differs from the store and must be written again.
     pub(super) needs_reset: bool,
+    /// Another queue has shown that the directory is an older copy, and this one is unread since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_be_outdated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

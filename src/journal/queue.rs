@@ -1,7 +1,7 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -156,11 +156,20 @@ pub(super) struct Queues {
     name: String,
     wait: Duration,
     by_lane: DashMap<String, Arc<Queue>>,
+    /// The outboxes have been told of every record before this position.
+    log_end: AtomicU64,
 }
 
 impl Queues {
     pub(super) fn new(name: String, wait: Duration) -> Self {
-        Self { name, wait, by_lane: DashMap::new() }
+        Self { name, wait, by_lane: DashMap::new(), log_end: AtomicU64::new(0) }
+    }
+
+    /// Lets the queue's next entry cover the records of the other queues too. So every queue shows
+    /// that a directory is an older copy, whichever broker got the later messages.
+    pub(super) fn extend_coverage(&self, queue: &Queue) {
+        let log_end = self.log_end.load(Ordering::Acquire);
+        queue.outbox.lock().skip_to(log_end);
     }
 
     pub(super) fn of_lane(&self, lane_broker: &str) -> Arc<Queue> {
@@ -210,6 +219,9 @@ impl Replicator for Queues {
             let queue = self.of_lane(&run[0].hold.lane.broker);
             queue.outbox.lock().add_stored(run);
             queue.wakeup.notify_one();
+        }
+        if let Some(last) = records.last() {
+            self.log_end.store(last.lsn.0 + 1, Ordering::Release);
         }
     }
 

@@ -48,6 +48,7 @@ impl Supervisor {
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
             queue.outbox.lock().set_mode(Mode::Journaled);
+            queue.report.lock().was_ahead_of_directory = state.may_be_outdated;
             if state.last.header.has_unrecorded_names {
                 queue.report.lock().former_names.search_once();
             }

@@ -231,10 +231,25 @@ impl Worker {
             });
             self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
         }
+        self.remember_older_copy().await?;
         if self.queue.wants_retire.load(Ordering::Acquire) && (is_forced || self.state.is_none()) {
             self.forget_queue(Mode::Retired).await?;
         }
         Ok(())
+    }
+
+    /// The queue that has shown it will be recovered, and will show nothing after a restart.
+    async fn remember_older_copy(&mut self) -> anyhow::Result<()> {
+        let queues = self.queues.of_journal(&self.queue.journal);
+        let is_older_copy = queues.iter().any(|it| it.report.lock().was_ahead_of_directory);
+        let is_unread = !self.report(|it| it.has_been_owned);
+        match &mut self.state {
+            Some(state) if is_older_copy && is_unread && !state.may_be_outdated => {
+                state.may_be_outdated = true;
+                self.save().await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Records that none of the store's messages is in the queue.

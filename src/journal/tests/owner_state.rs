@@ -40,6 +40,7 @@ fn state() -> OwnerState {
         last: LastEntry { offset: 61, digest: u64::MAX, key_id: 20, header: header() },
         is_loaded: true,
         needs_reset: false,
+        may_be_outdated: false,
     }
 }
 

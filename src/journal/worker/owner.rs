@@ -44,7 +44,10 @@ impl Worker {
     /// Returns after a release, or when another entry that may be valid has come first.
     pub(super) async fn own(&mut self, connection: &Connection) -> anyhow::Result<()> {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
-        self.state.iter_mut().for_each(|state| state.needs_reset |= was_retired);
+        if let Some(state) = &mut self.state {
+            state.needs_reset |= was_retired;
+            state.may_be_outdated = false;
+        }
         self.follow_unrecorded_names();
         self.register_process().await?;
         self.record_move().await?;
@@ -147,6 +150,7 @@ impl Worker {
     ) -> Batch {
         let (part_bytes, overrides) =
             (connection.facts().part_bytes, &self.context.parts.overrides);
+        self.queues.extend_coverage(&self.queue);
         let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
         header.coverage.end = batch.end;
@@ -323,6 +327,11 @@ impl Worker {
             self.location.is_some() && !self.queue.wants_retire.load(Ordering::Acquire);
         if is_retiring {
             self.start_generation(&mut header, &self.context.keys.current());
+        }
+        self.queues.extend_coverage(&self.queue);
+        let unsent = self.queue.outbox.lock().batch(header.coverage.end, 0);
+        if let Some(batch) = unsent.filter(|batch| batch.records.is_empty()) {
+            header.coverage.end = batch.end;
         }
         if !self.append_all(connection, session, header, &Batch::default()).await? {
             return Ok(false);

@@ -356,6 +356,7 @@ impl Worker {
             is_loaded: false,
             // Expired entries need only a compaction pass, which keeps the rest protected.
             needs_reset: has_gap,
+            may_be_outdated: false,
         });
         if let Err(err) = self.save().await {
             self.state = None;

@@ -3,7 +3,7 @@
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::journal::producer::By;
-use crate::journal::{A, B};
+use crate::journal::{A, B, copy_dir};
 use crate::model::Model;
 use crate::scenario::{Fault, Setup};
 use crate::wire::request::CONFIG;
@@ -155,4 +155,32 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
     let unknown = test.group.api(A, "DELETE", "timers/unknown", "");
     assert!(unknown.status == 503 && unknown.body.contains("unreachable"), "{unknown:?}");
     assert_eq!(test.group.api(A, "POST", "timers/cancel", "unknown").body, "undecided unknown\n");
+}
+
+#[test]
+fn an_older_copy_is_recognized_although_only_the_broken_broker_got_later_messages() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.start_owner();
+    test.await_messages(A, "broker-b", 0);
+    test.group.stop(A);
+    let copy = tempfile::tempdir().unwrap();
+    copy_dir(&test.group.data_dir(A), &copy.path().join("data"));
+    test.start_owner();
+    test.hold();
+    test.group.stop(A);
+
+    std::fs::remove_dir_all(test.group.data_dir(A)).unwrap();
+    copy_dir(&copy.path().join("data"), &test.group.data_dir(A));
+    test.broker.inject(&[CONFIG], Fault::Reject(BUSY));
+    // The second start must remember what the first has found.
+    for _ in 0..2 {
+        test.group.start(A);
+        test.await_problem(A, "broker-a", "configuration");
+        test.await_messages(A, "broker-b", 0);
+        let listed = test.group.api(A, "GET", "timers?topic=Orders", "");
+        assert_eq!(listed.json()["unanswered"][0], "journal a (being recovered)", "{listed:?}");
+        test.group.stop(A);
+    }
 }
