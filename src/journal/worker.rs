@@ -77,6 +77,8 @@ pub(super) struct Worker {
     is_handback_requested: bool,
     /// The first entry of this process's refill.
     refill_base: Option<Base>,
+    /// As of the last valid entry.
+    rewrite_progress: rewrite::RewriteProgress,
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
     replay: Option<standby::Replay>,
@@ -105,6 +107,7 @@ impl Worker {
             must_wait: false,
             is_handback_requested: false,
             refill_base: None,
+            rewrite_progress: rewrite::RewriteProgress::default(),
             diverged_at: None,
             replay: None,
             old_copies: None,
@@ -261,7 +264,9 @@ impl Worker {
             removed.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
-        (self.refill_base, self.diverged_at) = (None, None);
+        self.refill_base = None;
+        self.diverged_at = None;
+        self.rewrite_progress = rewrite::RewriteProgress::default();
         self.view = QueueView::at(0, None, since_boot());
         self.queue.outbox.lock().set_mode(mode);
         Ok(())

@@ -6,6 +6,7 @@
 //! `JOURNAL_SEEDS` sets the number of seeds. `JOURNAL_TRACE` prints the faults and the logs.
 
 mod broker;
+mod directed;
 mod faults;
 mod files;
 mod ledger;

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::Worker;
 use super::load::Load;
-use super::rewrite::Rewriter;
+use super::rewrite::{RewriteProgress, Rewriter};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
@@ -55,7 +55,8 @@ impl Worker {
         self.probe_if_forced(connection).await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
-        let mut session = Session::default();
+        let rewriter = Rewriter::resume(self.rewrite_progress);
+        let mut session = Session { rewriter, ..Session::default() };
         while self.step(connection, &mut session).await? {}
         self.queue.outbox.lock().revoke_lease();
         self.set_role(Role::Waiting);
@@ -119,6 +120,7 @@ impl Worker {
             // A pass includes the overrides.
             session.overrides_version = None;
         }
+        self.rewrite_progress = session.rewriter.progress;
         let overrides = &self.context.parts.overrides;
         let is_caught_up = header.coverage.end >= self.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
@@ -254,7 +256,9 @@ impl Worker {
             outbox.stored_end()
         };
         self.mark_refilling(&mut header, &key, stored_end);
-        (*session, self.refill_base) = (Session::default(), None);
+        *session = Session::default();
+        self.refill_base = None;
+        self.rewrite_progress = RewriteProgress::default();
         let base = self.next_base(key.id);
         let is_owner = self.append_all(connection, session, header, &Batch::default()).await?;
         if is_owner {

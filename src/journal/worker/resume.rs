@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::{Instant, sleep};
 
+use super::rewrite::RewriteProgress;
 use super::{Obstacle, POLL_INTERVAL, Worker};
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
@@ -122,6 +123,7 @@ impl Worker {
         if self.verify_view(connection).await? {
             return Ok(true);
         }
+        self.rewrite_progress = RewriteProgress::default();
         let tail = self.read_tail(connection).await?;
         let Some(known) = self.view.last.take() else { return Ok(false) };
         self.view = QueueView::at(tail.max, Some(known.clone()), since_boot());

@@ -68,18 +68,25 @@ struct Page {
     stored_end: u64,
 }
 
-#[derive(Default)]
-pub(super) struct Rewriter {
-    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<Listed>>)>,
-    page: Option<Page>,
-    /// The messages with a change in the queue since the listing began.
-    changed: HashSet<MessageKey>,
+/// How far the rewrites have got, beyond what the header says. It outlasts a connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RewriteProgress {
     /// The base and the cursor of the current pass.
     pass: Option<(Base, Option<Place>)>,
     /// The due time from which cancels remain to be appended.
     cancels_from_ms: Option<EpochMs>,
     /// Whether they have been started for the current backfill.
     has_backfill_cancels: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Rewriter {
+    listing: Option<(Purpose, AbortOnDropHandle<anyhow::Result<Listed>>)>,
+    page: Option<Page>,
+    /// The messages with a change in the queue since the listing began.
+    changed: HashSet<MessageKey>,
+    /// It includes the batch that is being appended.
+    pub(super) progress: RewriteProgress,
     /// Enforces the rate limit, and the delay after a failed listing.
     not_before: Duration,
     expiry_check: Option<AbortOnDropHandle<anyhow::Result<(u64, u64)>>>,
@@ -87,12 +94,16 @@ pub(super) struct Rewriter {
 }
 
 impl Rewriter {
+    pub(super) fn resume(progress: RewriteProgress) -> Self {
+        Self { progress, ..Self::default() }
+    }
+
     pub(super) fn is_listing(&self) -> bool {
         self.listing.is_some()
     }
 
     pub(super) fn is_compacting(&self) -> bool {
-        self.pass.is_some()
+        self.progress.pass.is_some()
     }
 
     pub(super) fn next_append(&self) -> Option<Duration> {
@@ -127,6 +138,11 @@ impl Rewriter {
             if !is_in_queue && !self.changed.contains(&key) {
                 put_hold(&mut batch.records, key, &hold);
             }
+            if let (Purpose::Compaction, Some((_, cursor))) =
+                (page.purpose, &mut self.progress.pass)
+            {
+                *cursor = Some((hold.due_ms, lsn));
+            }
         }
         while batch.records.len() - start <= budget
             && let Some(cancel) = page.cancels.pop()
@@ -139,16 +155,18 @@ impl Rewriter {
         }
         let next_lsn = page.messages.front().map(|(lsn, _)| lsn.0);
         let position = |end| next_lsn.or(page.next.map(|(_, lsn)| lsn.0 + 1)).unwrap_or(end);
-        match (page.purpose, &mut self.pass) {
+        match (page.purpose, &mut self.progress.pass) {
             (Purpose::CatchUp(end), _) => header.coverage.end = position(end),
             (Purpose::Backfill(end), _) => header.coverage.filled = position(end),
             (Purpose::Compaction, Some((base, cursor))) if next_lsn.is_none() => match page.next {
                 Some(next) => *cursor = Some(next),
-                None => (header.base, self.pass) = (*base, None),
+                None => (header.base, self.progress.pass) = (*base, None),
             },
             (Purpose::Compaction, _) => {}
             (Purpose::Cancels, _) if !page.cancels.is_empty() => return,
-            (Purpose::Cancels, _) => self.cancels_from_ms = page.next.map(|(due_ms, _)| due_ms),
+            (Purpose::Cancels, _) => {
+                self.progress.cancels_from_ms = page.next.map(|(due_ms, _)| due_ms)
+            }
         }
         if next_lsn.is_none() {
             (self.page, self.changed) = (None, HashSet::new());
@@ -182,18 +200,19 @@ impl Worker {
             return false;
         }
         let needs_backfill = !coverage.is_backfilled();
-        let is_idle = coverage.end >= buffered_from && !needs_backfill && rewriter.pass.is_none();
+        let is_idle =
+            coverage.end >= buffered_from && !needs_backfill && rewriter.progress.pass.is_none();
         let starts_pass = is_idle && self.needs_pass(connection, header);
         if starts_pass {
-            rewriter.pass = Some((self.next_base(self.context.keys.current().id), None));
+            rewriter.progress.pass = Some((self.next_base(self.context.keys.current().id), None));
         }
-        if starts_pass || (needs_backfill && !rewriter.has_backfill_cancels) {
-            rewriter.cancels_from_ms = Some(self.context.wall_ms());
+        if starts_pass || (needs_backfill && !rewriter.progress.has_backfill_cancels) {
+            rewriter.progress.cancels_from_ms = Some(self.context.wall_ms());
         }
-        rewriter.has_backfill_cancels = needs_backfill;
+        rewriter.progress.has_backfill_cancels = needs_backfill;
         let (purpose, order) = if coverage.end < buffered_from {
             (Purpose::CatchUp(buffered_from), PageOrder::Lsn(coverage.end..buffered_from))
-        } else if let Some(from_ms) = rewriter.cancels_from_ms {
+        } else if let Some(from_ms) = rewriter.progress.cancels_from_ms {
             let broker = self.queue.lane_broker.clone();
             let delay = rewriter.not_before.saturating_sub(now);
             let context = Arc::clone(&self.context);
@@ -202,7 +221,7 @@ impl Worker {
             return starts_pass;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
-        } else if let Some((_, cursor)) = rewriter.pass {
+        } else if let Some((_, cursor)) = rewriter.progress.pass {
             (Purpose::Compaction, PageOrder::Due(cursor))
         } else {
             return false;
@@ -257,7 +276,7 @@ impl Worker {
             && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
         {
             self.report(|it| it.has_expired_base = header.base.offset < min);
-            rewriter.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
+            rewriter.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
                 (rewriter.listing, rewriter.page) = (None, None);
             });
         }
