@@ -299,7 +299,7 @@ impl Worker {
             && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_end())
         {
             EntryKind::Retire
-        } else if is_loaded && self.is_handback_requested && header.coverage.is_backfilled() {
+        } else if is_loaded && self.is_handback_requested && self.is_replayable(header) {
             tracing::info!(
                 journal = self.queue.journal,
                 broker = self.queue.broker,
@@ -312,6 +312,13 @@ impl Worker {
         self.is_handback_requested = false;
         self.queue.outbox.lock().revoke_lease();
         Some((kind, since_boot() + RELEASE_TIMEOUT))
+    }
+
+    /// Whether a reader of the queue gets every pending message.
+    fn is_replayable(&self, header: &EntryHeader) -> bool {
+        header.coverage.is_backfilled()
+            && !header.is_refilling
+            && !self.report(|it| it.has_expired_base)
     }
 
     fn is_drained(&self) -> bool {

@@ -70,6 +70,8 @@ struct OwnerWatch {
     is_alive: bool,
     skewed_entries: u32,
     next_request: Duration,
+    /// Why this proxy does not request a handback.
+    refusal: Option<String>,
 }
 
 impl Worker {
@@ -114,7 +116,7 @@ impl Worker {
             }
             match &obstacle {
                 Some(cause) => self.set_obstacle(cause.clone()),
-                None => self.set_problem(self.name_conflict(&watch)),
+                None => self.set_problem(self.name_conflict(&watch).or(watch.refusal.clone())),
             }
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
@@ -125,7 +127,10 @@ impl Worker {
                     }
                 } else if self.is_owned_by_standby() && started >= watch.next_request {
                     watch.next_request = started + self.context.settings.lease;
-                    self.request_handback(connection).await?;
+                    watch.refusal = self.explain_no_handback(connection).await?;
+                    if watch.refusal.is_none() {
+                        self.request_handback(connection).await?;
+                    }
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -317,6 +322,20 @@ impl Worker {
     fn is_owned_by_standby(&self) -> bool {
         let is_other = |it: &EntryHeader| it.writer != self.context.settings.name;
         self.queue.is_own() && self.view.header().is_some_and(is_other)
+    }
+
+    /// The owner's store may be the only complete copy, which a handback would remove.
+    async fn explain_no_handback(&self, connection: &Connection) -> anyhow::Result<Option<String>> {
+        let Some(header) = self.view.header() else { return Ok(None) };
+        let (min, _) = connection.bounds().await?;
+        let is_complete = self.replay.as_ref().is_some_and(Replay::is_complete);
+        let owner = &header.writer;
+        Ok((!is_complete || header.base.offset < min).then(|| {
+            format!(
+                "the broker has deleted entries, so {owner} keeps the journal until it has \
+                 compacted it; its status says if that is paused"
+            )
+        }))
     }
 
     /// Returns false if another entry came first.

@@ -1,10 +1,13 @@
 //! Routine events, simulated one at a time.
 
+use std::time::Duration;
+
 use super::ledger::Outcome;
-use super::world::{BROKERS, LEASE, Shared, World};
-use crate::api::journal::{JournalQueue, Replication};
+use super::world::{BROKERS, LEASE, Shared, TICK, World};
+use crate::api::journal::{JournalQueue, Replication, Role};
 
 const A: usize = 0;
+const B: usize = 1;
 const BROKER: &str = BROKERS[0];
 const HOUR_MS: i64 = 3_600_000;
 
@@ -46,5 +49,29 @@ fn compaction_continues_after_a_busy_response() {
     assert_ne!(status(&world, A).compacted, before);
     let written = world.shared.state.lock().broker(BROKER).written_bytes - written_before;
     assert!(written < 150_000, "{written} bytes were written for 60,000");
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn an_owner_keeps_its_queue_while_the_returning_proxy_cannot_read_all_of_it() {
+    let mut world = pair_with(60);
+    world.kill(A);
+    world.run_for(3 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Owner);
+
+    // No compaction pass is fast enough for this broker.
+    let run_with_full_broker = |world: &mut World, duration: Duration| {
+        for _ in 0..duration.as_millis() / TICK.as_millis() / 5 {
+            world.shared.state.lock().broker(BROKER).keep_last(25);
+            world.run_for(5 * TICK);
+            assert_eq!(status(world, B).role, Role::Owner);
+        }
+    };
+    run_with_full_broker(&mut world, 6 * LEASE);
+    world.start_process(A);
+    run_with_full_broker(&mut world, 6 * LEASE);
+
+    world.settle();
+    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 60);
     assert_nothing_lost(&world);
 }
