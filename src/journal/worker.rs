@@ -137,7 +137,7 @@ impl Worker {
             let err = self.work_offline().await.err().unwrap_or(err);
             self.report_problem(Some(format!("{err:#}")), err.is::<Obstacle>());
             self.context.parts.cluster.request_refresh();
-            sleep(self.backoff.next()).await;
+            sleep(self.backoff.next().min(self.context.settings.lease / 5)).await;
         }
         self.stop_load().await;
         self.drop_replay();

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use rand::Rng;
 use tokio::time::sleep;
 
@@ -15,7 +16,7 @@ use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
-use crate::journal::entry::{Entry, Unreadable};
+use crate::journal::entry::{Entry, PROBE, Unreadable};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
@@ -70,6 +71,8 @@ struct OwnerWatch {
     is_alive: bool,
     skewed_entries: u32,
     next_request: Duration,
+    /// When the broker first stored a probe on this connection.
+    probed_at: Option<Duration>,
     /// Why this proxy does not request a handback.
     refusal: Option<String>,
 }
@@ -107,7 +110,9 @@ impl Worker {
             }
             let obstacle = self.obstacle();
             // Decided once, so that no claim skips the check of the other brokers.
-            let may_claim = obstacle.is_none() && self.may_claim();
+            let may_claim = obstacle.is_none()
+                && self.has_owner_had_time(connection, &mut watch).await?
+                && self.may_claim();
             let wait = if may_claim { self.check_other_brokers(&watch).await } else { None };
             if let Some(Wait::Blocked(problem)) = wait {
                 self.set_obstacle(problem);
@@ -136,6 +141,27 @@ impl Worker {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// An owner that has not written during this connection may be unable to, because the broker is
+    /// busy. It may be about to announce that entries were lost, so its silence counts only from
+    /// the time at which the broker has stored something.
+    async fn has_owner_had_time(
+        &self,
+        connection: &Connection,
+        watch: &mut OwnerWatch,
+    ) -> anyhow::Result<bool> {
+        let lease = self.context.settings.lease;
+        let is_other_owner =
+            |it: &EntryHeader| it.kind == EntryKind::Data && it.process != self.context.process.id;
+        if watch.is_alive || !self.view.header().is_some_and(is_other_owner) {
+            return Ok(true);
+        }
+        if watch.probed_at.is_none() && self.view.silent_for(since_boot()) >= lease * 2 / 5 {
+            connection.append(Bytes::from_static(PROBE), false).await?;
+            watch.probed_at = Some(since_boot());
+        }
+        Ok(watch.probed_at.is_some_and(|at| since_boot() >= at + lease))
     }
 
     /// An owner that has written during this connection has shown that this copy is current.
