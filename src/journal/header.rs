@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names,
-//! 8 the base has the cancels.
+//! 8 the base has the cancels, 16 loaded.
 
 use std::time::Duration;
 
@@ -81,6 +81,9 @@ pub(super) struct EntryHeader {
     /// The topic may have entries of a broker name that the overrides do not lead to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_unrecorded_names: bool,
+    /// The writer's store has every message that it took over. Release 0cd96f6 never says so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_loaded: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -106,7 +109,14 @@ impl EntryHeader {
     pub(super) fn claimed_by(&self, owner: u64, coverage: Coverage) -> Self {
         let former = [(self.owner, self.coverage)].into_iter().chain(self.former_owners.clone());
         let former_owners = former.take(MAX_FORMER_OWNERS).collect();
-        Self { owner, coverage, former_owners, kind: EntryKind::Data, ..self.clone() }
+        Self {
+            owner,
+            coverage,
+            former_owners,
+            kind: EntryKind::Data,
+            is_loaded: false,
+            ..self.clone()
+        }
     }
 
     pub(super) fn coverage_of(&self, owner: u64) -> Option<Coverage> {
@@ -136,7 +146,8 @@ impl EntryHeader {
             u8::from(self.is_last_part)
                 | u8::from(self.is_refilling) << 1
                 | u8::from(self.has_unrecorded_names) << 2
-                | u8::from(self.base.has_cancels) << 3,
+                | u8::from(self.base.has_cancels) << 3
+                | u8::from(self.is_loaded) << 4,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -191,6 +202,7 @@ impl EntryHeader {
             is_last_part: flags & 1 != 0,
             is_refilling: flags & 2 != 0,
             has_unrecorded_names: flags & 4 != 0,
+            is_loaded: flags & 16 != 0,
             writer,
             base,
             coverage,

@@ -88,6 +88,7 @@ fn header() -> EntryHeader {
         is_last_part: true,
         is_refilling: false,
         has_unrecorded_names: false,
+        is_loaded: false,
         writer: "proxy-b".to_owned(),
         base: Base {
             offset: 8,

@@ -97,9 +97,10 @@ impl Worker {
         let Some((state, last)) = self.state.as_ref().zip(self.view.header()) else {
             return Ok(false);
         };
-        let mut header = EntryHeader { kind: EntryKind::Data, ..last.clone() };
+        let is_loaded = state.is_loaded;
+        let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
         let was_interrupted = header.is_refilling && self.refill_base.is_none();
-        if (state.needs_reset || was_interrupted) && state.is_loaded {
+        if (state.needs_reset || was_interrupted) && is_loaded {
             return self.start_refill(connection, session, header).await;
         }
         let is_refilled = header.is_refilling && header.coverage.is_backfilled();

@@ -9,22 +9,28 @@ use futures_util::future::try_join_all;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::Worker;
+use super::read::QueueTail;
+use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
+use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
+use crate::journal::owner_state::OwnerState;
+use crate::journal::view::LastEntry;
 use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// New messages for the queue are not delivered during that wait.
+const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 
 /// What the queue knows about this directory's messages.
 #[derive(Debug, Clone, Copy)]
 enum Knowledge {
     /// It was started anew, and has never had them.
     Unrelated,
-    /// `is_complete`: it still has every pending message.
+    /// `is_complete`: it or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
     Covers { coverage: Coverage, is_complete: bool, diverged_at: u64 },
     /// It may have had them, but does not remember this directory.
@@ -69,7 +75,8 @@ struct Counts {
 impl Worker {
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let tail = self.read_tail(connection).await?;
+        let mut tail = self.read_tail(connection).await?;
+        let is_kept = tail.is_complete() || self.await_successor(connection, &mut tail).await?;
         let Some(state) = &self.state else { return Ok(()) };
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let knowledge = match latest.coverage_of(state.owner()) {
@@ -77,7 +84,7 @@ impl Worker {
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: self.diverged_at.unwrap_or(u64::MAX),
-                is_complete: tail.is_complete()
+                is_complete: is_kept
                     && !latest.is_refilling
                     && (state.is_loaded || !state.needs_reset),
             },
@@ -114,6 +121,35 @@ impl Worker {
             "the journal is ahead of this data directory; removed the messages that it covers"
         );
         Ok(())
+    }
+
+    /// Whether a later owner is running, and has loaded the messages of this directory. Updates
+    /// the tail meanwhile.
+    async fn await_successor(
+        &self,
+        connection: &Connection,
+        tail: &mut QueueTail,
+    ) -> anyhow::Result<bool> {
+        let Some(owner) = self.state.as_ref().map(OwnerState::owner) else { return Ok(false) };
+        let lease = self.context.settings.lease;
+        let deadline = since_boot() + lease * MAX_SUCCESSOR_WAIT_LEASES;
+        let mut silent_since = since_boot();
+        while let Some(LastEntry { offset, header, .. }) = tail.last.clone()
+            && header.owner != owner
+            && header.coverage_of(owner).is_some()
+            && since_boot() < deadline.min(silent_since + header.lease())
+            && !self.is_done()
+        {
+            sleep(POLL_INTERVAL).await;
+            *tail = self.read_tail(connection).await?;
+            if let Some(last) = tail.last.as_ref().filter(|last| last.offset > offset) {
+                if last.header.is_loaded {
+                    return Ok(true);
+                }
+                silent_since = since_boot();
+            }
+        }
+        Ok(tail.is_complete())
     }
 
     async fn remove_all(
