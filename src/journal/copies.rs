@@ -145,6 +145,11 @@ impl Copies {
         Ok(())
     }
 
+    /// Call it after a compaction pass of the queue, which has replaced every message.
+    pub(super) fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()> {
+        self.table.reclaim(live_bytes)
+    }
+
     /// Records an id. False if it may have occurred before.
     fn is_new(&self, id: u64) -> bool {
         let mut ranges = self.highest_ids.lock();

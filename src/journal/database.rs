@@ -80,6 +80,19 @@ impl Table for Database {
     fn batch(&self) -> Box<dyn TableBatch + '_> {
         Box::new(DatabaseBatch { database: self, changes: WriteBatch::default() })
     }
+
+    /// A blob file is deleted once a compaction has dropped all of its keys. The keys are small, so
+    /// RocksDB may not start one for a long time.
+    fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()> {
+        let db = self.db()?;
+        let size = |name| anyhow::Ok(db.property_int_value(name)?.unwrap_or(0));
+        // The compaction rewrites the keys, so it must free more than they take.
+        let needed_bytes = 2 * live_bytes + size("rocksdb.total-sst-files-size")?;
+        if size("rocksdb.total-blob-file-size")? > needed_bytes + MEMTABLE_BYTES as u64 {
+            db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        }
+        Ok(())
+    }
 }
 
 impl TableBatch for DatabaseBatch<'_> {

@@ -124,6 +124,8 @@ pub(super) trait Table: Send + Sync {
     fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>>;
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()>;
     fn batch(&self) -> Box<dyn TableBatch + '_>;
+    /// Frees the space of deleted values, if it far exceeds `live_bytes`. May take long.
+    fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()>;
 }
 
 /// Changes that are not readable until they are committed.

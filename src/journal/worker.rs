@@ -9,6 +9,7 @@
 
 mod append;
 mod cancels;
+mod copy_space;
 mod load;
 mod moves;
 mod old_copies;
@@ -83,6 +84,7 @@ pub(super) struct Worker {
     diverged_at: Option<u64>,
     replay: Option<standby::Replay>,
     old_copies: Option<old_copies::OldCopies>,
+    reclaim: Option<copy_space::Reclaim>,
     load: Option<load::Load>,
     backoff: Backoff,
 }
@@ -111,6 +113,7 @@ impl Worker {
             diverged_at: None,
             replay: None,
             old_copies: None,
+            reclaim: None,
             load: None,
             backoff: RECONNECT_BACKOFF,
             location: None,

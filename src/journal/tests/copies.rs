@@ -123,3 +123,23 @@ fn dropping_the_copies_deletes_their_files() {
     drop(copies);
     assert!(!dir.path().join("db").exists());
 }
+
+#[test]
+fn the_space_of_completed_messages_is_reclaimed() {
+    let (dir, copies) = create();
+    let body = Bytes::from(vec![7; 1 << 20]);
+    for number in 0..60 {
+        apply(&copies, &[Record::Hold(key(number), Hold { body: body.clone(), ..hold(number) })]);
+    }
+    apply(&copies, &(1..60).map(cancelled).collect::<Vec<_>>());
+    // The owner's compaction pass repeats the remaining message.
+    apply(&copies, &[due(0, 1)]);
+    let mebibytes = || {
+        let files = std::fs::read_dir(dir.path().join("db")).unwrap();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
+    };
+    assert!(mebibytes() > 16);
+    copies.reclaim(1 << 20).unwrap();
+    assert!(mebibytes() < 4, "{} MiB", mebibytes());
+    assert_eq!(pages(&copies, MESSAGES), [[due(0, 1)]]);
+}

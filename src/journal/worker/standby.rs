@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use bytes::Bytes;
 use rand::Rng;
 use tokio::time::sleep;
@@ -24,7 +24,6 @@ use crate::journal::owner_state::OwnerState;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::QueueView;
 use crate::shutdown::Stage;
-use crate::store::HoldError;
 
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
@@ -222,10 +221,7 @@ impl Worker {
 
     /// Returns whether the page was the last, or `None` if the replay must start again.
     async fn copy_page(&mut self, connection: &Connection) -> anyhow::Result<Option<bool>> {
-        let rejection = self.context.store().rejection();
-        if let Some(low @ HoldError::LowSpace { .. }) = rejection {
-            ensure!(self.view.header().is_none(), "cannot keep copies: {low}");
-        }
+        self.check_space(connection).await?;
         let Some(page) = self.read(connection).await? else { return Ok(None) };
         page.entries.iter().for_each(|entry| self.note_entry(entry));
         let Some(replay) = &mut self.replay else { return Ok(None) };
@@ -264,6 +260,7 @@ impl Worker {
             self.drop_replay();
             return Err(err.context("cannot write to journal/copies"));
         }
+        self.reclaim_space();
         let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
         self.report(|it| {
             (it.replay_bytes, it.owner) =

@@ -75,3 +75,20 @@ fn an_owner_keeps_its_queue_while_the_returning_proxy_cannot_read_all_of_it() {
     assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 60);
     assert_nothing_lost(&world);
 }
+
+#[test]
+fn a_full_standby_drops_its_copies_once_the_owner_has_replaced_them() {
+    let mut world = pair_with(10);
+    world.shared.state.lock().full_until[B] = Duration::MAX;
+    world.run_for(LEASE);
+    assert_eq!(status(&world, B).copies, 10);
+
+    world.process(A).app.journal.compact("a").unwrap();
+    world.run_for(2 * LEASE);
+    assert_eq!(status(&world, B).copies, 0);
+
+    world.shared.state.lock().full_until[B] = Duration::ZERO;
+    world.settle();
+    assert_eq!(status(&world, B).copies, 10);
+    assert_nothing_lost(&world);
+}

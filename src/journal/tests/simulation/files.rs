@@ -144,6 +144,10 @@ impl Table for MemoryTable {
     fn batch(&self) -> Box<dyn TableBatch + '_> {
         Box::new(MemoryBatch { table: self, changes: Vec::new() })
     }
+
+    fn reclaim(&self, _: u64) -> anyhow::Result<()> {
+        Ok(())
+    }
 }
 
 impl TableBatch for MemoryBatch<'_> {
