@@ -215,9 +215,9 @@ impl BrokerQueue for BrokerConnection {
             let offset = self.call(Some(&body), store).await?;
             let digest = &mut self.shared.ledger.lock().outcome.digest;
             *digest = xxh3_64_with_seed(&body, *digest);
-            let expected = u64::from_be_bytes(body[6..14].try_into().unwrap());
-            let lies = self.shared.defect == Some(Defect::ExpectedOffset) && expected != ANY_OFFSET;
-            Ok((0, if lies { expected } else { offset }))
+            let expected = body.get(6..14).map(|it| u64::from_be_bytes(it.try_into().unwrap()));
+            let lies = self.shared.defect == Some(Defect::ExpectedOffset);
+            Ok((0, expected.filter(|it| lies && *it != ANY_OFFSET).unwrap_or(offset)))
         })
     }
 
