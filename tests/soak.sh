@@ -7,6 +7,7 @@
 #
 # `tests/soak.sh cancels` runs only the cancels, with one proxy, a pair and a journal side by side.
 # `tests/soak.sh clients` holds 10,000 clients under the documented open file limit, or as many as the hard limit allows.
+# `tests/soak.sh simulation` runs 10,000 seeds of the journal's simulation, or JOURNAL_SEEDS.
 # `tests/soak.sh memory` checks the documented memory formula with skewed workloads.
 set -euo pipefail
 shopt -s extglob
@@ -36,7 +37,7 @@ soak_memory() {
 }
 
 main() {
-    [[ $* == @(|cancels|clients|memory) ]] || fail "usage: tests/soak.sh [cancels|clients|memory]"
+    [[ $* == @(|cancels|clients|memory|simulation) ]] || fail "usage: tests/soak.sh [cancels|clients|memory|simulation]"
     prepare_cache
     install_needed
     claim_target
@@ -45,6 +46,13 @@ main() {
     if [[ $* == cancels ]]; then
         export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed ROCKETMQ_TIMER_PROXY_TEST_JOBS=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-2}
         soak_cancels "${ROCKETMQ_TIMER_PROXY_TEST_SECONDS:-1800}" random::store pair::seeded:: journal::seeded::
+        say "OK"
+        return
+    fi
+    if [[ $* == simulation ]]; then
+        export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed JOURNAL_SEEDS=${JOURNAL_SEEDS:-10000}
+        say "Simulating the journal with $JOURNAL_SEEDS seeds from $seed"
+        cargo test --locked --lib simulation::random_faults -- --nocapture
         say "OK"
         return
     fi
