@@ -421,6 +421,7 @@ impl Outbox {
     }
 
     pub(super) fn confirm(&mut self, ack: &Acknowledgment) {
+        assert!(ack.last_number <= self.last_number, "only changes in the outbox are confirmed");
         self.cancels.confirm(ack.last_number, since_boot());
         while let Some(change) = self.changes.pop_front_if(|it| it.number <= ack.last_number) {
             self.buffered_bytes -= change.records.len();

@@ -175,7 +175,9 @@ impl Worker {
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        let (key, lease) = (self.context.keys.current(), self.context.settings.lease);
+        assert!(self.is_process_saved, "a restart must recognize this process's entries");
+        let key = self.context.keys.current();
+        let lease = self.context.settings.lease;
         let count = batch.records.len().div_ceil(connection.facts().part_bytes).max(1);
         let parts =
             batch.records.chunks(connection.facts().part_bytes).chain([&[][..]]).take(count);

@@ -79,6 +79,8 @@ struct OwnerWatch {
 impl Worker {
     /// Returns when this proxy has claimed the queue, is done, or must use another broker.
     pub(super) async fn stand_by(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        assert!(self.load.is_none(), "a standby loads nothing");
+        assert!(self.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
         if self.replay.is_none() || !self.verify_view(connection).await? {
             self.start_replay(connection).await?;
         }
