@@ -23,6 +23,7 @@ mod restored_copies;
 mod segment_removal;
 mod slot_compaction;
 mod timeouts;
+mod unconfirmed_cancels;
 mod withdraw;
 mod write_amplification;
 
@@ -89,11 +90,19 @@ impl StoreFixture {
     }
 
     fn try_start(options: Options, clock: ManualClock) -> Result<Self, OpenError> {
+        Self::try_start_with(options, clock, None)
+    }
+
+    fn try_start_with(
+        options: Options,
+        clock: ManualClock,
+        replicator: Option<Arc<dyn Replicator>>,
+    ) -> Result<Self, OpenError> {
         let metrics = Metrics::new();
         // Start at segment 0, so that ids and file names are predictable.
         let disk = Disk::new(Arc::clone(&options.fault));
         Format::init_at_segment_0(&options.dir, options.segment_bytes, &disk);
-        let opening = Store::open(options, Arc::new(clock.clone()), &metrics)?;
+        let opening = Store::open_with(options, Arc::new(clock.clone()), &metrics, replicator)?;
         let recovery = opening.recovered.blocking_recv().unwrap()?;
         Ok(Self {
             store: opening.store,

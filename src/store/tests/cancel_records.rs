@@ -28,7 +28,7 @@ fn far_files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Replaces the timerlog's segments, so that only the far levels know of earlier messages.
-fn roll_the_log(fixture: &mut StoreFixture, dir: &Path) {
+pub(super) fn roll_the_log(fixture: &mut StoreFixture, dir: &Path) {
     let oldest = files(dir, ".log").remove(0);
     wait_until("the removal of the segment", || {
         fixture.hold(hold(fixture.clock.wall_ms(), &[0; 8_000])).unwrap();

@@ -3,13 +3,17 @@
 use rustix::process::Signal;
 
 use super::Test;
+use crate::accounts::Sender;
 use crate::child_guard::poll_until;
+use crate::client::CLIENT_TIMEOUT;
 use crate::journal::producer::{By, Index, Promise};
-use crate::journal::{A, B, Side, TOPIC};
+use crate::journal::{A, B, GROUP, Side, TOPIC};
+use crate::producer::send_request;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
+use crate::wire::Record;
 use crate::wire::request::SEND;
-use crate::wire::response::BUSY;
+use crate::wire::response::{BUSY, OK};
 
 impl Test {
     fn block_journal(&self) {
@@ -24,6 +28,15 @@ impl Test {
         self.producer.messages[index].promise = Promise::Cancelled;
     }
 
+    /// Returns the code of a send that cancels the message.
+    fn send_cancel(&mut self, index: Index) -> i32 {
+        let mut record = Record { topic: TOPIC.into(), body: vec![0].into(), ..Record::default() };
+        record.set("TIMER_DEL_UNIQKEY", self.producer.messages[index].record.key());
+        let request = send_request(GROUP, &Send::new(Kind::Single, &[]), &[record]);
+        let client = self.producer.connect(A).unwrap();
+        client.call(Sender::Publisher.sign(request), CLIENT_TIMEOUT).unwrap().code
+    }
+
     /// The number of messages in the store of `at`.
     fn await_pending(&self, at: Side, count: u64) {
         self.group.await_journal(at, A, |it| it["role"] == "owner" && it["messages"] == count);
@@ -34,6 +47,7 @@ impl Test {
 fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
     let mut test = Test::single();
     let near = [(); 3].map(|()| test.producer.send(A, Kind::Single, 60_000));
+    let by_send = test.hold();
     let in_range = test.producer.send(A, Kind::Single, 2 * HOUR);
     test.hold();
     test.block_journal();
@@ -43,6 +57,7 @@ fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
     let kinds = [By::Id, By::UniqueKey, By::RecallHandle];
     for _attempt in 0..2 {
         kinds.into_iter().zip(near).for_each(|(by, index)| test.withdraw(A, by, index));
+        assert_eq!(test.send_cancel(by_send), BUSY);
         let cancelled = test.group.api(A, "DELETE", &confirm, "").json();
         assert_eq!(cancelled["messages"][0]["outcome"], "undecided", "{cancelled}");
     }
@@ -53,6 +68,8 @@ fn every_kind_of_cancel_withdraws_while_the_journal_is_not_writable() {
     for (by, index) in kinds.into_iter().zip(near).chain([(By::Id, in_range)]) {
         assert_eq!(test.producer.cancel(A, by, index), "never");
     }
+    assert_eq!(test.send_cancel(by_send), OK);
+    test.producer.messages[by_send].promise = Promise::Cancelled;
     test.replace_machine();
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 1);
     test.finish();
