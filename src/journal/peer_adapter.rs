@@ -7,10 +7,12 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::host::PeerCancels;
-use crate::peers::Peers;
+use crate::peers::{FanOut, Peers};
 use crate::store::{Found, TimerId};
 use crate::timers::{Operation, Retry, Timer, TimerService};
 
+/// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -33,7 +35,8 @@ impl PeerCancels for PeerAdapter {
             let timers = self.timers.by_local_ids(ids).await.map_err(|err| err.to_string())?;
             let held = timers.into_iter().filter(|timer| timer.state.may_be_held());
             // It remembers the peers that are silent.
-            let mut peers = self.peers.fan_out().for_messages();
+            let token = self.peers.own_token();
+            let mut peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
             let mut results = Vec::new();
             for record in held.filter_map(|timer| timer.record) {
                 let retry = self.timers.find_cancelled_retry(&mut peers, &record).await?;
