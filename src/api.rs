@@ -40,6 +40,7 @@ pub(crate) mod path {
     pub(crate) const JOURNAL: &str = "/api/v1/journal";
     pub(crate) const RETIRE_JOURNAL: &str = "/api/v1/journal/retire";
     pub(crate) const COMPACT_JOURNAL: &str = "/api/v1/journal/compact";
+    pub(crate) const DROP_QUEUE: &str = "/api/v1/journal/drop";
     pub(crate) const FORCE_TAKEOVER: &str = "/api/v1/journal/takeover";
     pub(crate) const STATUS: &str = "/api/v1/status";
     pub(crate) const TOPICS: &str = "/api/v1/topics";

@@ -5,6 +5,9 @@
 #   timer-proxy-0.timer-proxy.NAMESPACE.svc:9877;timer-proxy-1.timer-proxy.NAMESPACE.svc:9877
 # The Go client accepts a host name only with a prefix: http://timer-proxy-0.timer-proxy.NAMESPACE.svc:9877
 # Run commands in a pod: kubectl exec timer-proxy-0 -- rocketmq-timer-proxy journal
+# A rolling update stops at a pod that cannot recover its journal, for example because the update
+# adds an account. Roll it back, and do not delete the other pod: it has the messages.
+# Never retire the journal of a pod that you keep: its messages would be lost with the pod.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -46,7 +49,9 @@ metadata:
   name: timer-proxy
 spec:
   serviceName: timer-proxy
-  # When you change this, change ROCKETMQ_TIMER_PROXY_STANDBY_FOR too.
+  # When you change this, change ROCKETMQ_TIMER_PROXY_STANDBY_FOR too. The remaining pods adopt the
+  # journal of a removed one. Once `journal` shows no messages in it, run `journal --retire NAME`
+  # in each pod that owns one of its queues.
   replicas: 2
   # Otherwise a pod that cannot start keeps the others, and their messages, down too.
   podManagementPolicy: Parallel

@@ -333,3 +333,21 @@ tests:
               description: >-
                 Raise the open file limit to the value in the log, or add a proxy. See
                 docs/guide/capacity.md.
+  - name: a journal has no owner until it is dropped
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_journal_orphans{instance="a"}'
+        values: "2x11 0"
+    alert_rule_test:
+      - { alertname: TimerProxyJournalOrphaned, eval_time: 9m, exp_alerts: [] }
+      - alertname: TimerProxyJournalOrphaned
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: "a: journal queues of other names have no owner (2)"
+              description: >-
+                Their messages are not delivered. `rocketmq-timer-proxy journal` names them: start their
+                proxy, add the name to --standby-for, or run `journal --drop`. See
+                docs/guide/troubleshooting.md.
+      - { alertname: TimerProxyJournalOrphaned, eval_time: 12m, exp_alerts: [] }

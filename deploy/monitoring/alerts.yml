@@ -218,3 +218,13 @@ groups:
             Another proxy may have delivered or cancelled them. Restore those that are missing from
             journal/set-aside/ with `import --again`, then delete the files. See
             docs/guide/troubleshooting.md.
+      - alert: TimerProxyJournalOrphaned
+        expr: rocketmq_timer_proxy_journal_orphans > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: journal queues of other names have no owner ({{ $value }})"
+          description: >-
+            Their messages are not delivered. `rocketmq-timer-proxy journal` names them: start their
+            proxy, add the name to --standby-for, or run `journal --drop`. See
+            docs/guide/troubleshooting.md.

@@ -20,7 +20,7 @@ use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
 };
 use crate::api::copies::ChangeCopies;
-use crate::api::journal::{JournalQuery, Journals};
+use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -203,6 +203,9 @@ fn journal_routes() -> Vec<Route> {
             .returns_merged::<Journals>(),
         Route::new(Post, path::RETIRE_JOURNAL, journal::retire, "stop journaling")
             .query::<JournalQuery>()
+            .returns::<Journals>(),
+        Route::new(Post, path::DROP_QUEUE, journal::drop_queue, "give up one queue's messages")
+            .query::<QueueQuery>()
             .returns::<Journals>(),
         Route::new(Post, path::COMPACT_JOURNAL, journal::compact, "start a compaction pass")
             .query::<JournalQuery>()

@@ -15,6 +15,16 @@ pub(crate) struct JournalQuery {
     pub(crate) name: String,
 }
 
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct QueueQuery {
+    /// The `--name` that the journal belongs to.
+    pub(crate) name: String,
+    /// The name of the queue's broker.
+    pub(crate) broker: String,
+}
+
 /// What a proxy does with a journal queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -89,6 +99,9 @@ pub(crate) struct JournalQueue {
     /// Entries were missing when this proxy took over.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) incomplete: bool,
+    /// The queue may have messages that this proxy has not recovered and sees no owner of.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) unrecovered: bool,
     pub(crate) problems: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,
@@ -128,4 +141,7 @@ pub(crate) struct JournalScope {
     /// One of their queues has been unreachable since the start, and may have further messages.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unread: BTreeSet<String>,
+    /// The names of the other proxies that own queues of the group.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) holders: BTreeSet<String>,
 }

@@ -5,6 +5,7 @@
 mod locations;
 mod redirects;
 mod replication;
+mod roster;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -17,6 +18,8 @@ pub(crate) use self::locations::QueueMove;
 pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
+use self::roster::RosterEntry;
+pub(crate) use self::roster::{ListedQueue, Listing, drop_command};
 use super::attempt_bound::AttemptGate;
 use super::permit::{DeliveryPermit, PermitSource};
 use super::startup_gate::StartupGate;
@@ -43,6 +46,9 @@ pub(crate) struct Overrides {
     /// Where each journal queue of a renamed broker was last continued, by broker and journal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) moves: BTreeMap<String, BTreeMap<String, QueueMove>>,
+    /// The journal queues of this proxy's group, by journal and broker.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) roster: BTreeMap<String, BTreeMap<String, RosterEntry>>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not

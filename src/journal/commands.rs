@@ -1,5 +1,6 @@
-//! The operator's commands: retire, compact and force a takeover.
+//! The operator's commands: retire, drop a queue, compact and force a takeover.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +10,8 @@ use super::queue::Queue;
 use super::service::Journal;
 use super::twins;
 use crate::api::journal::Role;
+use crate::dispatch::overrides::{Listing, drop_command};
+use crate::store::BrokerTotals;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -21,42 +24,119 @@ impl Journal {
         Ok(queues)
     }
 
-    /// Makes standbys drop their copies, and stops journaling until the next start.
-    pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
-        let queues = self.named(name)?;
+    /// The store's messages by [`Queue::lane_broker`].
+    async fn count_messages(&self) -> Result<BTreeMap<String, BrokerTotals>, String> {
         let totals = self.context.store().totals_by_broker(Box::new(|_, _| false)).await;
-        let totals = totals.map_err(|err| err.to_string())?;
+        totals.map_err(|err| err.to_string())
+    }
+
+    /// Makes standbys drop their copies, and stops journaling until the next start.
+    ///
+    /// Several standbys may have taken over one queue each, so each retires those that it owns.
+    pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
+        let mut queues = self.named(name)?;
+        let totals = self.count_messages().await?;
+        let mut elsewhere = None;
+        if queues.iter().any(|queue| !queue.is_own() && queue.role() == Role::Owner) {
+            elsewhere = queues.iter().find_map(|queue| self.explain_other_owner(queue));
+            queues.retain(|queue| self.explain_other_owner(queue).is_none());
+        }
         for queue in &queues {
-            let report = queue.report.lock().clone();
-            let has_no_master = self.context.parts.cluster.master(&queue.broker).is_none();
-            let is_free = report.is_unused || (has_no_master && queue.mode() == Mode::Local);
-            if !matches!(report.role, Role::Owner | Role::Retired | Role::Forced) && !is_free {
-                return Err(match report.owner.filter(|_| report.problem.is_none()) {
-                    Some(owner) if report.role == Role::Standby => {
-                        format!("{owner} owns the journal {name}: retire it there")
-                    }
-                    _ => format!(
-                        "{}. For a broker that is gone, run `redirect --force` first",
-                        queue.unavailable()
-                    ),
-                });
-            }
-            if let Some(totals) = totals.get(&queue.lane_broker).filter(|_| !queue.is_own()) {
-                return Err(format!(
-                    "{} messages of {name} are still pending here: evacuate them, or wait until \
-                     they are delivered",
-                    totals.messages
-                ));
-            }
+            self.check_retire(queue, totals.get(&queue.lane_broker))?;
         }
         queues.iter().for_each(|queue| queue.wants_retire.store(true, Ordering::Release));
         self.wake_all();
-        let is_active = |queue: &Queue| queue.journal == name && queue.role() != Role::Retired;
+        let is_active = |queue: &Queue| {
+            queue.role() != Role::Retired
+                && queues.iter().any(|it| it.lane_broker == queue.lane_broker)
+        };
         self.wait_while(RETIRE_TIMEOUT, is_active).await;
         queues.iter().for_each(|queue| queue.wants_retire.store(false, Ordering::Release));
-        match queues.iter().find(|queue| is_active(queue)) {
-            Some(queue) => Err(format!("{}. Repeat the command", queue.unavailable())),
+        for queue in queues.iter().filter(|queue| !is_active(queue)) {
+            if !self.context.parts.overrides.snapshot().has_left_roster(name, &queue.broker) {
+                self.unlist(name, &queue.broker, Listing::Ended).await.map_err(explain_save)?;
+            }
+        }
+        self.flush_overrides().await;
+        match (queues.iter().find(|queue| is_active(queue)), elsewhere) {
+            (Some(queue), _) => Err(format!("{}. Repeat the command", queue.unavailable())),
+            (None, Some(cause)) => Err(format!("this proxy's queues are retired, but {cause}")),
+            (None, None) => Ok(()),
+        }
+    }
+
+    fn explain_other_owner(&self, queue: &Queue) -> Option<String> {
+        let report = queue.report.lock();
+        let is_following = report.role == Role::Standby && report.problem.is_none();
+        let owner = report.owner.as_ref().filter(|_| is_following && !report.is_unused)?;
+        Some(format!("{owner} owns the journal {}: retire it there", queue.journal))
+    }
+
+    fn check_retire(&self, queue: &Queue, totals: Option<&BrokerTotals>) -> Result<(), String> {
+        let Queue { journal, broker, .. } = queue;
+        if let Some(cause) = self.explain_other_owner(queue) {
+            return Err(cause);
+        } else if self.is_missing(queue) {
+            return Err(format!(
+                "the messages of {journal} on {broker} are not recovered: start that broker, or \
+                 give them up with `{}`",
+                drop_command(journal, broker)
+            ));
+        }
+        let has_no_master = self.context.parts.cluster.master(broker).is_none();
+        let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
+        let is_free = self.is_unused(queue)
+            || (has_no_master && queue.mode() == Mode::Local)
+            || (has_left && totals.is_none() && queue.role() == Role::Waiting);
+        if !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced) && !is_free {
+            let cause = queue.unavailable();
+            return Err(format!(
+                "{cause}. For a broker that is gone, run `redirect --force` first"
+            ));
+        }
+        match totals.filter(|_| !queue.is_own()) {
+            Some(BrokerTotals { messages, .. }) => Err(format!(
+                "{messages} messages of {journal} are still pending here: evacuate them, or wait \
+                 until they are delivered"
+            )),
             None => Ok(()),
+        }
+    }
+
+    /// Stops waiting for one queue. It deletes nothing: a queue that becomes readable is recovered.
+    pub(crate) async fn drop_queue(&self, name: &str, broker: &str) -> Result<(), String> {
+        let overrides = self.context.parts.overrides.snapshot();
+        let is_known = overrides.listing(name, broker).is_some()
+            || self.describe_orphans().iter().any(|it| it.journal == name && it.broker == broker);
+        let queue = self.queues.of_journal(name).into_iter().find(|it| it.broker == broker);
+        if let Some(queue) = queue {
+            self.check_drop(&queue).await?;
+        } else if !is_known {
+            return Err(format!("this proxy knows no journal {name:?} on a broker {broker:?}"));
+        }
+        self.unlist(name, broker, Listing::Dropped).await.map_err(explain_save)?;
+        tracing::warn!(journal = name, broker, "an operator has dropped a journal queue");
+        self.flush_overrides().await;
+        Ok(())
+    }
+
+    async fn check_drop(&self, queue: &Queue) -> Result<(), String> {
+        let Queue { journal, broker, .. } = queue;
+        let totals = self.count_messages().await?;
+        if !matches!(queue.role(), Role::Waiting | Role::Forced) {
+            Err(format!(
+                "the journal {journal} on {broker} can be read; an empty queue leaves by itself \
+                 once its broker is removed"
+            ))
+        } else if let Some(BrokerTotals { messages, .. }) = totals.get(&queue.lane_broker) {
+            Err(format!(
+                "{messages} messages for {broker} are pending here: deliver them with `redirect \
+                 --force`, and the queue then leaves by itself"
+            ))
+        } else if let Some(other) = self.context.possible_location(queue) {
+            Err(format!("{other} may have the queue of {broker}: {}", queue.unavailable()))
+        } else {
+            Ok(())
         }
     }
 
@@ -101,4 +181,8 @@ impl Journal {
             }
         })
     }
+}
+
+fn explain_save(err: std::io::Error) -> String {
+    format!("cannot write the roster to steering.json: {err}. Repeat the command")
 }

@@ -15,6 +15,7 @@ use super::entry::PROBE;
 use super::host::{BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress};
 use crate::acl::{Grant, is_denial};
 use crate::clock::Clock;
+use crate::config::journal::parse_name;
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
@@ -33,6 +34,11 @@ const MASTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn topic_of(name: &str) -> String {
     format!("{TOPIC_PREFIX}{name}")
+}
+
+/// `None` unless the topic is a journal's.
+pub(super) fn name_of_topic(topic: &str) -> Option<String> {
+    parse_name(topic.strip_prefix(TOPIC_PREFIX)?).ok()
 }
 
 /// Opens connections to the masters of the cluster.

@@ -67,6 +67,10 @@ pub(super) struct Report {
     pub(super) has_obstacle: bool,
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub(super) is_unused: bool,
+    /// The name servers show that the broker, which cannot be read, does not have the topic.
+    pub(super) lacks_topic: bool,
+    /// The last connection failed because the broker is down, or after the queue had been read.
+    pub(super) is_outage: bool,
     pub(super) has_name_conflict: bool,
     /// The worker uses a broker with another name than the queue's.
     pub(super) is_on_other_broker: bool,

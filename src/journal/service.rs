@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
+use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
@@ -18,6 +19,7 @@ use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome};
+use crate::sync::Mutex;
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,14 +33,21 @@ const FORMER_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Journal {
     pub(super) context: Arc<JournalContext>,
     pub(super) queues: Arc<Queues>,
-    /// Set once every queue of this proxy's name has been claimed or has failed.
+    /// Set once every queue of this proxy's name has been recovered, or cannot be for now.
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
+    pub(super) orphans: Mutex<KnownOrphans>,
 }
 
 impl Journal {
     pub(super) fn new(context: Arc<JournalContext>, queues: Arc<Queues>) -> Self {
-        Self { context, queues, has_started: false.into(), has_set_aside_files: false.into() }
+        Self {
+            context,
+            queues,
+            has_started: false.into(),
+            has_set_aside_files: false.into(),
+            orphans: Mutex::default(),
+        }
     }
 
     pub(crate) fn queue_count(&self) -> usize {
@@ -97,6 +106,12 @@ impl Journal {
             outbox.is_writable() || matches!(outbox.mode(), Mode::Retired | Mode::Forced)
         };
         if is_writable { Ok(()) } else { Err(queue.unavailable()) }
+    }
+
+    /// Whether this proxy can write to a queue on this broker at the moment.
+    pub(crate) fn has_lease_from(&self, broker: &str) -> bool {
+        let is_on_broker = |queue: &&Arc<Queue>| queue.broker == broker;
+        self.queues.all().iter().filter(is_on_broker).any(|it| it.outbox.lock().is_writable())
     }
 
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
@@ -253,22 +268,27 @@ impl Journal {
         if !self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner()).await {
             tracing::warn!("cannot release the journal; the latest deliveries may be repeated");
         }
+        for queue in self.describe().iter().filter(|queue| queue.unprotected > 0) {
+            tracing::error!(
+                journal = queue.journal,
+                broker = queue.broker,
+                messages = queue.unprotected,
+                "at the last count, messages were only on this disk: keep the data directory"
+            );
+        }
     }
 
-    /// Whether `/ready` must wait: new messages would not be journaled yet.
+    /// Whether `/ready` must wait: messages are not recovered, or would not be journaled yet.
     pub(crate) fn is_starting(&self) -> bool {
         if self.has_started.load(Ordering::Acquire) {
             return false;
         }
         let masters = self.context.parts.cluster.masters();
-        let is_unclaimed = |queue: &Queue| {
-            let report = queue.report.lock();
-            let has_failed = report.problem.is_some() && !report.has_name_conflict;
-            !matches!(report.role, Role::Owner | Role::Retired) && !has_failed
-        };
+        let is_awaited = |queue: &Queue| queue.is_own() && self.delays_readiness(queue);
+        let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
         // In this order: the load of a queue restores the redirects.
-        let is_starting = masters.keys().any(|broker| is_unclaimed(&self.queues.of_lane(broker)))
-            || self.former_queues().iter().any(|(queue, _)| queue.is_own() && is_unclaimed(queue));
+        let is_starting = self.relevant_queues().iter().any(|it| has_master(it) && is_awaited(it))
+            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
         self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
         is_starting
     }

@@ -11,28 +11,31 @@ use super::service::Journal;
 use crate::api::journal::{JournalQueue, JournalScope, Replication, Role};
 use crate::clock::since_boot;
 use crate::config::times::stamp;
+use crate::dispatch::overrides::drop_command;
 
 const DAY: Duration = Duration::from_hours(24);
 /// A standby that is further behind cannot take over in time.
 const MAX_LAG: Duration = Duration::from_secs(5);
+const UNKNOWN_BROKER: &str = "*";
+const NOT_READ: &str = "no broker has a master, so the journal has not been read";
 
 impl Journal {
-    /// Leaves out the queues of brokers that are gone, unless they have messages or may be on a
-    /// renamed broker.
-    fn relevant_queues(&self) -> Vec<Arc<Queue>> {
-        let (mut queues, masters) = (self.queues.all(), self.context.parts.cluster.masters());
-        queues.retain(|queue| {
-            masters.contains_key(&queue.broker)
-                || queue.mode() != Mode::Local
-                || self.context.possible_location(queue).is_some()
-                || queue.report.lock().totals.messages > 0
-                || queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0)
-        });
-        queues
-    }
-
     pub(crate) fn describe(&self) -> Vec<JournalQueue> {
-        self.relevant_queues().iter().map(|queue| self.describe_queue(queue)).collect()
+        let queues = self.relevant_queues();
+        let mut rows: Vec<_> = queues.iter().map(|queue| self.describe_queue(queue)).collect();
+        if !queues.iter().any(|queue| queue.is_own()) {
+            let name = &self.context.settings.name;
+            rows.push(JournalQueue {
+                journal: name.clone(),
+                broker: UNKNOWN_BROKER.to_owned(),
+                name: name.clone(),
+                unrecovered: true,
+                problems: vec![NOT_READ.to_owned()],
+                ..JournalQueue::default()
+            });
+        }
+        rows.extend(self.describe_orphans());
+        rows
     }
 
     fn describe_queue(&self, queue: &Queue) -> JournalQueue {
@@ -45,6 +48,7 @@ impl Journal {
         };
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
         let former_names = self.context.former_name_warnings(&self.queues, queue);
+        let missing = Vec::from_iter(self.is_missing(queue).then(|| explain_missing(queue)));
         JournalQueue {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
@@ -65,7 +69,8 @@ impl Journal {
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
             incomplete: report.is_incomplete || !former_names.is_empty(),
-            problems: [problems(queue, &report, lag), former_names].concat(),
+            unrecovered: self.is_unrecovered(queue),
+            problems: [problems(queue, &report, lag), missing, former_names].concat(),
             proxy: None,
         }
     }
@@ -73,10 +78,20 @@ impl Journal {
     /// The problems of all queues, and what else needs attention.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        let overrides = self.context.parts.overrides.snapshot();
         for queue in self.describe() {
             let JournalQueue { journal, broker, name, .. } = &queue;
-            let label = |problem| format!("{name}: journal {journal} on {broker}: {problem}");
+            let label =
+                |problem: &String| format!("{name}: journal {journal} on {broker}: {problem}");
             warnings.extend(queue.problems.iter().map(label));
+            let is_redirected = overrides.redirects.contains_key(broker)
+                && self.context.parts.cluster.master(broker).is_some();
+            if is_redirected && queue.messages > 0 {
+                warnings.push(label(&format!(
+                    "a redirect does not move the journal: keep {broker} until these messages are \
+                     delivered"
+                )));
+            }
             if queue.replication == Some(Replication::None) && journal == name {
                 warnings.push(format!("journal on {broker}: {}", Replication::NONE_WARNING));
             }
@@ -96,6 +111,7 @@ impl Journal {
         let (metrics, relevant) = (&self.context.parts.metrics.journal, self.relevant_queues());
         let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
+        metrics.orphans.set(count(self.describe_orphans().len() as u64));
         for queue in self.queues.all() {
             let is_relevant = relevant.iter().any(|it| Arc::ptr_eq(it, &queue));
             let state =
@@ -119,7 +135,7 @@ impl Journal {
     }
 
     /// Whether the directory is known to be current on some broker, and outdated on none.
-    fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
+    pub(super) fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
         let own = || queues.iter().filter(|queue| queue.is_own());
         own().any(|queue| queue.report.lock().has_been_owned)
             && !own().any(|queue| queue.report.lock().was_ahead_of_directory)
@@ -132,13 +148,18 @@ impl Journal {
         let mut partial = BTreeSet::new();
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
+        if !queues.iter().any(|queue| queue.is_own()) {
+            scope.unread.insert(scope.name.clone());
+        }
+        self.add_holders(&queues, &mut scope);
         for queue in queues {
-            let (role, is_unused, has_been_owned, is_assumed) = {
+            let is_unused = self.is_unused(&queue);
+            let (role, has_been_owned, is_assumed) = {
                 let report = queue.report.lock();
                 // One broker that is down must not make every request incomplete.
                 let is_down = report.problem.is_some() && !report.has_obstacle;
                 let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
-                (report.role, report.is_unused, report.has_been_owned, is_assumed)
+                (report.role, report.has_been_owned, is_assumed)
             };
             let has_copies = queue.copies.load().is_some();
             let is_in_store = match queue.mode() {
@@ -170,12 +191,42 @@ impl Journal {
         scope
     }
 
+    /// Names the proxies that have the messages of the other journals.
+    fn add_holders(&self, queues: &[Arc<Queue>], scope: &mut JournalScope) {
+        let overrides = self.context.parts.overrides.snapshot();
+        let is_elsewhere =
+            |it: &&Arc<Queue>| !it.is_own() && it.mode() == Mode::Local && !self.is_unused(it);
+        for queue in queues.iter().filter(is_elsewhere) {
+            let listed = overrides.listed_owner(&queue.journal, &queue.broker);
+            let writer = queue.report.lock().owner.clone();
+            let holder = writer.as_deref().or(listed).unwrap_or(&queue.journal);
+            if holder == scope.name {
+                // This proxy had them on an earlier disk, or has just released them.
+                scope.changing.insert(queue.journal.clone());
+            } else {
+                scope.holders.insert(holder.to_owned());
+            }
+        }
+        for listed in self.unfollowed_queues(&overrides) {
+            scope.followed.insert(listed.journal.to_owned());
+            scope.holders.insert(listed.owner.to_owned());
+        }
+    }
+
     /// The brokers whose due messages wait for a lease, with the reason.
     pub(crate) fn blocked_brokers(&self) -> Vec<(String, String)> {
         let queues = self.queues.all().into_iter();
         let blocked = queues.filter(|it| !it.outbox.lock().permit.allows(i64::MIN));
         blocked.map(|queue| (queue.broker.clone(), queue.unavailable())).collect()
     }
+}
+
+fn explain_missing(queue: &Queue) -> String {
+    format!(
+        "its messages are not recovered here: start the broker, or redirect it if it was renamed. \
+         If it is lost for good and no proxy has them, run `{}`",
+        drop_command(&queue.journal, &queue.broker)
+    )
 }
 
 /// Each says what is at risk.
@@ -187,7 +238,8 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
             "Its messages are kept, but are not delivered or cancelled"
         }
         Mode::Forced => {
-            "Its messages are delivered without a lease, so a standby may duplicate them"
+            "Its messages are delivered without a lease, so a standby may duplicate them. They are \
+             only on this disk until they are evacuated to a peer"
         }
         Mode::Retired => "It is retired",
     };

@@ -1,7 +1,7 @@
 //! The journal's main task: starts a worker for each queue, times out waiting requests, and counts
 //! the messages of each queue.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -76,7 +76,14 @@ impl Supervisor {
 
     /// Returns only if a task panics.
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
-        self.tasks.spawn(sample(Arc::clone(&self.journal)));
+        let unloaded = self.states.iter().filter(|state| !state.is_loaded);
+        let unloaded = unloaded.map(|state| self.journal.queues.get(&state.journal, &state.broker));
+        let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
+        self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
+        self.tasks.spawn(self.journal().maintain_roster());
+        self.tasks.spawn(self.journal().watch_topic_routes());
+        self.tasks.spawn(self.journal().watch_group());
+        self.tasks.spawn(self.journal().watch_topics());
         self.tasks.spawn(watch_files(Arc::clone(&self.journal)));
         let mut next_metrics = Duration::ZERO;
         loop {
@@ -98,16 +105,11 @@ impl Supervisor {
     fn start_workers(&mut self) {
         let context = &self.journal.context;
         let Some(log_end) = context.store().recovered_end() else { return };
-        let settings = &context.settings;
         let version = context.parts.overrides.version();
         if self.overrides_version.replace(version) != Some(version) {
             self.journal.add_former_queues();
         }
-        for broker in context.parts.cluster.masters().keys() {
-            for name in settings.standby_for.iter().chain([&settings.name]) {
-                self.journal.queues.get(name, broker);
-            }
-        }
+        self.journal.open_queues();
         for queue in self.journal.queues.all() {
             if !self.started.contains(&queue.lane_broker) {
                 self.started.insert(queue.lane_broker.clone());
@@ -128,8 +130,10 @@ impl Supervisor {
     }
 }
 
-async fn sample(journal: Arc<Journal>) {
+/// `unloaded` has the lanes whose load an earlier process did not finish.
+async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
     loop {
+        let abandoned = journal.abandoned_queues(&unloaded);
         let (queues, mut messages) = (journal.queues.all(), 0);
         let (mut protected, mut replay_bytes) = (HashMap::new(), Vec::new());
         let mut renamed = HashSet::new();
@@ -158,6 +162,9 @@ async fn sample(journal: Arc<Journal>) {
             }
             // Messages for a broker that the name servers do not list.
             totals.keys().for_each(|broker| drop(journal.queues.of_lane(broker)));
+            for queue in abandoned.iter().filter(|it| it.report.lock().totals.messages == 0) {
+                journal.unlist_empty(queue).await;
+            }
         }
         sleep(Duration::from_secs((messages / SAMPLED_PER_SECOND).clamp(1, MAX_SAMPLE_SECONDS)))
             .await;

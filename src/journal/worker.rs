@@ -42,6 +42,7 @@ use super::view::QueueView;
 use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
+use crate::upstream::UpstreamError;
 use crate::util::backoff::Backoff;
 
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -137,6 +138,7 @@ impl Worker {
             let Err(err) = self.run_connection().await else { continue };
             self.queue.outbox.lock().revoke_lease();
             self.set_role(Role::Waiting);
+            self.report(|it| it.is_outage = self.is_verified || err.is::<UpstreamError>());
             let err = self.work_offline().await.err().unwrap_or(err);
             self.report_problem(Some(format!("{err:#}")), err.is::<Obstacle>());
             self.context.parts.cluster.request_refresh();
@@ -238,7 +240,9 @@ impl Worker {
             self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
         }
         self.remember_older_copy().await?;
-        if self.queue.wants_retire.load(Ordering::Acquire) && (is_forced || self.state.is_none()) {
+        let Queue { journal, broker, wants_retire, .. } = &*self.queue;
+        let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
+        if wants_retire.load(Ordering::Acquire) && (is_forced || has_left || self.state.is_none()) {
             self.forget_queue(Mode::Retired).await?;
         }
         Ok(())

@@ -378,6 +378,11 @@ pub(super) const JOURNAL_SET_ASIDE: MetricInfo = (
     "1 while `journal/set-aside/` has messages that need an operator's decision",
 );
 
+pub(super) const JOURNAL_ORPHANS: MetricInfo = (
+    "journal_orphans",
+    "Queues of other names that have no owner, and that this proxy does not take over",
+);
+
 pub(super) const JOURNAL_WRITTEN_BYTES: MetricInfo =
     ("journal_written_bytes", "Bytes of entries sent to the queue, including compaction");
 

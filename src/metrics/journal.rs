@@ -29,6 +29,7 @@ impl EncodeLabelSet for QueueLabels {
 pub(crate) struct JournalMetrics {
     pub(crate) unreplicated_holds: Counter,
     pub(crate) set_aside: Gauge,
+    pub(crate) orphans: Gauge,
     owned: Family<QueueLabels, Gauge>,
     standby: Family<QueueLabels, Gauge>,
     lag_seconds: Family<QueueLabels, Seconds>,
@@ -72,6 +73,7 @@ impl JournalMetrics {
             replicated: f.add(help::JOURNAL_REPLICATED),
             problems: f.add(help::JOURNAL_PROBLEMS),
             set_aside: f.add(help::JOURNAL_SET_ASIDE),
+            orphans: f.add(help::JOURNAL_ORPHANS),
             written_bytes: f.add(help::JOURNAL_WRITTEN_BYTES),
             takeovers: f.add(help::JOURNAL_TAKEOVERS),
             compactions: f.add(help::JOURNAL_COMPACTIONS),

@@ -116,11 +116,22 @@ impl FanOut {
     pub(crate) fn unsearched(&self) -> Option<String> {
         let peers = self.local.as_ref().filter(|_| self.is_for_messages)?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
-            return peers.owned_elsewhere();
+            return if peers.is_enabled() { self.silent_holder() } else { peers.owned_elsewhere() };
         };
         Some(format!(
             "not found, but journal {journal} may have it on a broker that has been unreachable \
              since its proxy started; status names the broker and the remedy"
+        ))
+    }
+
+    /// A proxy with an empty disk knows of a peer that is gone only through the journals.
+    fn silent_holder(&self) -> Option<String> {
+        let has_responded = |name: &String| self.scopes.iter().any(|scope| scope.name == *name);
+        let mut holders = self.scopes.iter().flat_map(|scope| &scope.holders);
+        let holder = holders.find(|name| !has_responded(name))?;
+        Some(format!(
+            "not found, but the proxy {holder} may have it, and has not responded; check --peers, \
+             and run `journal` for the state of its messages"
         ))
     }
 

@@ -24,6 +24,8 @@ impl Peers {
         guard: StartupGuard,
     ) {
         let mut guard = Some(guard);
+        // An earlier release stays behind, because it ignores what it does not know.
+        let mut last_push = None;
         loop {
             let mut fan_out = self.fan_out();
             let responses = fan_out.send(|_| Request::get(path::OVERRIDES)).await;
@@ -48,8 +50,15 @@ impl Peers {
             }
             // A peer need not have this proxy in its own --peers.
             let own = overrides.current();
-            if others.iter().any(|theirs| theirs.is_behind(&own, overrides.now_ms())) {
-                fan_out.send(|_| Request::new(Method::PUT, path::OVERRIDES).json(&own)).await;
+            let is_behind = others.iter().any(|theirs| theirs.is_behind(&own, overrides.now_ms()));
+            let state = (own, others);
+            if !is_behind {
+                last_push = None;
+            } else if last_push.as_ref() != Some(&state) {
+                let push = |_: &str| Request::new(Method::PUT, path::OVERRIDES).json(&state.0);
+                let responses = fan_out.send(push).await;
+                let accepted = responses.iter().filter(|(_, it)| it.0.status().is_success());
+                last_push = (accepted.count() >= state.1.len()).then_some(state);
             }
             self.connections.close_expired();
             sleep(SYNC_INTERVAL).await;

@@ -36,6 +36,7 @@ struct State {
     setup: Setup,
     name: &'static str,
     address: SocketAddr,
+    is_registered: bool,
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
     /// Whether routes leave `broker-b` out.
@@ -75,6 +76,7 @@ impl Model {
             setup,
             name: "broker-a",
             address,
+            is_registered: true,
             other_broker: None,
             other_role: OtherRole::Master,
             broker: Broker::new(setup, address.port(), &[]),
@@ -137,6 +139,17 @@ impl Model {
     pub(crate) fn add_slave(&self, other: &Self) {
         self.add_broker(other);
         self.state().other_role = OtherRole::Slave;
+    }
+
+    /// Lists the broker of `other` as `broker-b` of another cluster, with only its own topic.
+    pub(crate) fn add_other_cluster(&self, other: &Self) {
+        self.add_broker(other);
+        self.state().other_role = OtherRole::OtherCluster;
+    }
+
+    /// Makes the name server list no broker.
+    pub(crate) fn unregister(&self) {
+        self.state().is_registered = false;
     }
 
     pub(crate) fn remove_other_broker(&self) {
@@ -337,6 +350,7 @@ fn respond(socket: &Socket, request: &Packet, response: Option<Packet>) {
 impl State {
     fn process(&mut self, role: Role, socket: &Socket, request: &Packet) -> Option<Packet> {
         match role {
+            Role::NameServer if !self.is_registered => return namesrv::handle_blank(request),
             Role::NameServer => {
                 return namesrv::handle(
                     request,

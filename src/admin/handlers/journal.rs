@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use super::extract::ApiCall;
 use super::{AdminServices, Api, Reply};
 use crate::api::NoQuery;
-use crate::api::journal::{JournalQuery, Journals};
+use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::problem::Problem;
 use crate::journal::Journal;
 
@@ -25,6 +25,11 @@ pub(crate) async fn retire(State(api): Api, call: ApiCall) -> CommandReply {
     tokio::spawn(retire)
         .await
         .map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?
+}
+
+pub(crate) async fn drop_queue(State(api): Api, call: ApiCall) -> CommandReply {
+    let QueueQuery { name, broker } = call.query()?;
+    respond(&api, journal(&api)?.drop_queue(&name, &broker).await)
 }
 
 pub(crate) async fn compact(State(api): Api, call: ApiCall) -> CommandReply {

@@ -205,6 +205,9 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
             format!("broker {to} is unknown or has no master; {others}"),
         ));
     }
+    if is_forced && !call.is_forwarded() {
+        check_forced(&api, &from, &to)?;
+    }
     let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();
     let overdue =
         Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
@@ -234,22 +237,45 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;
-    let journal_warning = api.status.journal.as_ref().map(|_| match is_forced {
+    let journal_warning =
+        api.status.journal.as_ref().map(|_| explain_redirect(&from, is_forced, has_master));
+    all.body.warning = name_warning.filter(|_| all.body.overdue == Some(0)).or(journal_warning);
+    Ok(all)
+}
+
+/// An operator who forces a redirect expects that the broker is no longer needed.
+fn check_forced(api: &AdminServices, from: &str, to: &str) -> Result<(), Problem> {
+    if !api.status.journal.as_ref().is_some_and(|journal| journal.has_lease_from(from)) {
+        return Ok(());
+    }
+    Err(Problem::new(
+        StatusCode::CONFLICT,
+        format!(
+            "the journal on {from} is writable, and a redirect does not move it. Omit --force, and \
+             keep {from} until `journal` shows no messages there. To remove it sooner: stop it, \
+             repeat this command, and evacuate each proxy to a peer, which journals the messages \
+             on {to}"
+        ),
+    ))
+}
+
+/// What a redirect means with a journal.
+fn explain_redirect(from: &str, is_forced: bool, has_master: bool) -> String {
+    match is_forced {
         true => format!(
-            "while the journal on {from} cannot be written, messages are delivered without a lease. \
-             A standby that still reaches {from} can deliver them again, and cancels report `maybe`"
+            "while the journal on {from} cannot be written, messages are delivered without a \
+             lease, and are only on their proxy's disk. A standby that still reaches {from} can \
+             deliver them again, and cancels report `maybe`"
         ),
         false if has_master => format!(
-            "messages are redirected only while the journal on {from} can be written. If {from} is \
-             down, add --force, which can duplicate messages"
+            "messages stay in the journal on {from}, and are redirected only while it can be \
+             written. If {from} is down, add --force, which can duplicate messages"
         ),
         false => format!(
             "held messages are redirected only if the target has the store of {from}, and so its \
              journal. Otherwise add --force, which can duplicate messages"
         ),
-    });
-    all.body.warning = name_warning.filter(|_| all.body.overdue == Some(0)).or(journal_warning);
-    Ok(all)
+    }
 }
 
 pub(crate) async fn undo_redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {

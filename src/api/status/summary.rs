@@ -1,7 +1,7 @@
 //! The one-sentence summary of a status response.
 
 use super::Status;
-use crate::api::journal::Role;
+use crate::api::journal::{JournalQueue, Role};
 use crate::config::units::Millis;
 
 impl Status {
@@ -64,10 +64,25 @@ impl Status {
             ));
         } else if self.journals.iter().any(|it| it.incomplete) {
             parts.push("a journal was incomplete, so messages may be missing".to_owned());
+        } else if let Some(JournalQueue { journal, broker, .. }) = self.unrecovered_queue() {
+            parts.push(format!(
+                "journal {journal} on {broker} is not recovered, so messages may be missing"
+            ));
         } else if excluded.is_empty() {
             parts.push("no accepted message was lost".to_owned());
         }
         parts.join("; ")
+    }
+
+    /// A queue whose messages are in the store of no proxy that has responded.
+    fn unrecovered_queue(&self) -> Option<&JournalQueue> {
+        let is_stored = |queue: &JournalQueue| {
+            self.journals.iter().any(|it| {
+                let is_same = it.journal == queue.journal && it.broker == queue.broker;
+                is_same && !it.unrecovered && it.role != Role::Standby
+            })
+        };
+        self.journals.iter().find(|queue| queue.unrecovered && !is_stored(queue))
     }
 
     fn journal_summary(&self) -> Vec<String> {

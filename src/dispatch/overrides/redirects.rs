@@ -80,7 +80,7 @@ pub(crate) fn suggest_redirect(
     format!("`{}` with a broker such as {}", redirect_command(from, "TARGET"), listed.join(" or "))
 }
 
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:@%/".contains(&byte);
     match !text.is_empty() && text.bytes().all(is_plain) {
         true => text.to_owned(),

@@ -64,14 +64,16 @@ impl Overrides {
         merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
         self.merge_moves(other);
+        self.merge_roster(other);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
-    /// Only the renames and the moves of queues.
+    /// Only where the journal queues are: the renames, the moves and the roster.
     pub(crate) fn locations(&self) -> Self {
         Self {
             renamed: self.renamed.clone(),
             moves: self.moves.clone(),
+            roster: self.roster.clone(),
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
         }
@@ -88,7 +90,8 @@ impl Overrides {
     pub(crate) fn entry_count(&self) -> usize {
         let Versions { paused, rates, redirects, renamed, .. } = &self.versions;
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
-        paused.len() + rates.len() + redirects.len() + renamed.len() + moves
+        let queues: usize = self.roster.values().map(BTreeMap::len).sum();
+        paused.len() + rates.len() + redirects.len() + renamed.len() + moves + queues
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
@@ -100,6 +103,7 @@ impl Overrides {
             .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
         self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
         self.versions.renamed.retain(|name, at| *at > oldest_ms || self.renamed.contains_key(name));
+        self.forget_queues_that_left_before(oldest_ms);
     }
 }
 

@@ -1,18 +1,12 @@
 //! Delays a claim until the journal's queues on the other brokers have been read. After the loss of
 //! a disk, only they can tell that this copy is outdated, or that this broker's name was reused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-
 use super::Worker;
+use crate::dispatch::overrides::Listing;
 use crate::journal::outbox::Mode;
-use crate::remoting::code::request::GET_ROUTEINFO_BY_TOPIC;
-use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
-use crate::remoting::command::Command;
-use crate::remoting::route::broker_addresses;
-use crate::upstream::client::Request;
 
 /// Why a claim must wait.
 pub(super) enum Wait {
@@ -37,9 +31,10 @@ impl Worker {
         if is_forced || !(has_copies || self.view.last.is_none()) {
             return None;
         }
+        let topic = self.queue.topic();
         let mut unread = Vec::new();
         for broker in self.unread_brokers() {
-            if broker.problem.is_none() || !self.lacks_topic(&broker.name).await {
+            if broker.problem.is_none() || !self.context.lacks_topic(&broker.name, &topic).await {
                 unread.push(broker);
             }
         }
@@ -65,6 +60,8 @@ impl Worker {
         let mut listed: BTreeSet<_> =
             cluster.watch().borrow().keys().map(|broker| broker.name.clone()).collect();
         listed.remove(&self.queue.broker);
+        let overrides = self.context.parts.overrides.snapshot();
+        listed.retain(|it| overrides.listing(&self.queue.journal, it) != Some(Listing::Dropped));
         let masters = cluster.masters();
         let queues = self.queues.of_journal(&self.queue.journal);
         let inspect = |name: String| {
@@ -89,35 +86,5 @@ impl Worker {
             Some(UnreadBroker { name, problem })
         };
         listed.into_iter().filter_map(inspect).collect()
-    }
-
-    /// Whether the broker has registered its topics at a name server, and at none with the
-    /// journal's. So a broken broker does not block a journal that it has never had.
-    ///
-    /// Every master registers a topic with its own name. Being listed is not enough: a slave
-    /// registers no topics, so a name server that has restarted without the master knows none.
-    async fn lacks_topic(&self, broker: &str) -> bool {
-        // In this order: a master registers its topics together.
-        let knows_topics = self.is_in_routes(broker, broker).await;
-        let has_topic = self.is_in_routes(broker, &self.queue.topic()).await;
-        let is_witness = |server| knows_topics.get(server) == Some(&true);
-        has_topic.keys().any(is_witness) && !has_topic.values().any(|has_topic| *has_topic)
-    }
-
-    /// Whether the topic's route has this broker, for each name server that responds.
-    async fn is_in_routes(&self, broker: &str, topic: &str) -> BTreeMap<String, bool> {
-        let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
-        let nameservers = &self.context.parts.nameservers;
-        let mut by_server = BTreeMap::new();
-        for (server, response) in nameservers.ask_all(&Request::Command(request)).await {
-            let Ok(response) = response.map(|it| it.into_command()) else { continue };
-            let is_listed = match (response.header.code, broker_addresses(&response.body)) {
-                (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
-                (TOPIC_NOT_EXIST, _) => false,
-                _ => continue,
-            };
-            by_server.insert(server, is_listed);
-        }
-        by_server
     }
 }

@@ -6,6 +6,7 @@ mod cancel_records;
 mod former_names;
 mod lifecycle;
 mod renames;
+mod roster;
 mod takeover;
 mod twins;
 mod unconfirmed_cancels;

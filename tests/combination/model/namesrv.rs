@@ -1,6 +1,6 @@
 //! A name server that knows one master, or two.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
@@ -17,8 +17,20 @@ pub(super) enum OtherRole {
     Master,
     /// Only with the topic that is named after it.
     MasterWithoutTopics,
+    /// The same, in another cluster.
+    OtherCluster,
     /// Without any topic.
     Slave,
+}
+
+/// A name server at which no broker has registered.
+pub(super) fn handle_blank(request: &Packet) -> Option<Packet> {
+    let no_brokers = json!({"brokerAddrTable": {}, "clusterAddrTable": {}}).to_string();
+    match request.code {
+        request::CLUSTER_INFO => Some(Packet::new(response::OK, &[]).with_body(no_brokers)),
+        request::ROUTE => Some(Packet::error(response::NO_TOPIC, "No topic route info")),
+        _ => None,
+    }
 }
 
 pub(super) fn handle(
@@ -32,14 +44,20 @@ pub(super) fn handle(
     let is_own_topic = is_route && request.get("topic") == OTHER;
     let other = other.filter(|_| match other_role {
         OtherRole::Master => true,
-        OtherRole::MasterWithoutTopics => !is_route || is_own_topic,
+        OtherRole::MasterWithoutTopics | OtherRole::OtherCluster => !is_route || is_own_topic,
         OtherRole::Slave => !is_route,
     });
     let masters = || [master].into_iter().chain(other.map(|address| (OTHER, address)));
+    let cluster_of = |name: &str| match other_role {
+        OtherRole::OtherCluster if name == OTHER => "other",
+        _ => CLUSTER,
+    };
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    masters().for_each(|(name, _)| clusters.entry(cluster_of(name)).or_default().push(name));
     let broker = |(name, address): (&str, SocketAddr)| {
         let id = if name == OTHER && other_role == OtherRole::Slave { "1" } else { "0" };
         let addresses = json!({id: address});
-        json!({"brokerAddrs": addresses, "brokerName": name, "cluster": CLUSTER})
+        json!({"brokerAddrs": addresses, "brokerName": name, "cluster": cluster_of(name)})
     };
     let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
@@ -51,7 +69,7 @@ pub(super) fn handle(
         request::ROUTE => return Some(Packet::error(response::NO_TOPIC, "No topic route info")),
         request::CLUSTER_INFO => json!({
             "brokerAddrTable": Value::from_iter(masters().map(|it| (it.0, broker(it)))),
-            "clusterAddrTable": {CLUSTER: Value::from_iter(masters().map(|(name, _)| name))},
+            "clusterAddrTable": clusters,
         }),
         request::KV_LIST => return Some(Packet::error(response::NOT_FOUND, "No config item")),
         // A 4.x name server ignores requests that it does not know.

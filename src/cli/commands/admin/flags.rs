@@ -255,8 +255,8 @@ pub(crate) enum AdminSubcommand {
         from: String,
         /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
-        /// With --journal: deliver even while the journal on FROM cannot be written. A standby may
-        /// then deliver the same messages again.
+        /// With --journal: deliver although the journal on FROM cannot be written. A standby may
+        /// then deliver the same messages again. Refused while that journal is writable.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -278,6 +278,13 @@ pub(crate) enum AdminSubcommand {
         /// messages of former broker names that are not recovered.
         #[arg(long, value_name = "NAME", group = "action")]
         force_takeover: Option<String>,
+        /// Stop waiting for this name's queue on --broker, whose messages no proxy has. Its other
+        /// queues are not affected, and nothing is deleted.
+        #[arg(long, value_name = "NAME", group = "action", requires = "broker")]
+        drop: Option<String>,
+        /// The broker of the queue to drop.
+        #[arg(long, requires = "drop")]
+        broker: Option<String>,
         #[command(flatten)]
         common: CommonArgs,
     },

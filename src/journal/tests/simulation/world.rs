@@ -259,7 +259,9 @@ impl World {
             let Some(process) = process.filter(|it| it.is_serving(now)) else {
                 return Some(format!("{name} is not running"));
             };
-            let rows = process.enter(|app| app.journal.describe());
+            let mut rows = process.enter(|app| app.journal.describe());
+            // The pair may have adopted the journal of the spare machine.
+            rows.retain(|row| JOURNALS.contains(&row.journal.as_str()));
             if rows.len() < JOURNALS.len() * self.shared.state.lock().brokers.len() {
                 return Some(format!("{name} is starting"));
             }

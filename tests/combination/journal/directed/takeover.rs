@@ -204,6 +204,7 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
     test.start_owner();
     let cancelled = test.hold();
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.await_problem(A, "broker-a", "are not delivered or cancelled");
     test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-b&force=true", "");
     test.await_queue(A, "broker-a", |it| it["role"] == "forced");
 

@@ -5,7 +5,7 @@ use hyper::Method;
 use super::{AdminSubcommand, CommonArgs, SelectorArgs};
 use crate::api::changes::{CancelRangeQuery, ChangeByKeyQuery, Changed, Reschedule, Time};
 use crate::api::client::Request;
-use crate::api::journal::{JournalQuery, Journals};
+use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{KeyQuery, ListQuery, Messages};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -78,7 +78,10 @@ impl AdminSubcommand {
             Self::Redrive { topic, common: reach } => {
                 reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
-            Self::Journal { retire, compact, force_takeover, common } => common.journal([
+            Self::Journal { drop: Some(name), broker: Some(broker), common, .. } => {
+                common.send::<Journals>(post(path::DROP_QUEUE).query(&QueueQuery { name, broker }))
+            }
+            Self::Journal { retire, compact, force_takeover, common, .. } => common.journal([
                 (path::RETIRE_JOURNAL, retire),
                 (path::COMPACT_JOURNAL, compact),
                 (path::FORCE_TAKEOVER, force_takeover),

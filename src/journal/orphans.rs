@@ -1,0 +1,218 @@
+//! Finds the journals that have no owner, and that this proxy does not follow.
+//!
+//! A standby adopts those in its group's roster. Others are only reported: a topic's name does not
+//! say which group it belongs to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connection::{name_of_topic, topic_of};
+use super::entry::{Entry, EntryCodec};
+use super::header::EntryKind;
+use super::known_orphans::{KnownOrphans, QueueName};
+use super::service::Journal;
+use crate::api::journal::JournalQueue;
+use crate::dispatch::overrides::{Listing, drop_command};
+
+/// Longer than the takeover timeout, so that a configured standby comes first.
+const SILENT_LEASES: u32 = 2;
+/// A broker's list of topics can have megabytes.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of queues that one round inspects.
+const MAX_QUEUES: usize = 1_024;
+/// This proxy's own, 16 in `--standby-for`, and as many adopted ones. Each takes disk space.
+const MAX_FOLLOWED_NAMES: usize = 33;
+/// The number of messages at the end of a queue in which its last entry is looked for.
+const TAIL_LENGTH: u64 = 8;
+
+/// The end of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tail {
+    NoMaster,
+    Retired,
+    /// `lease`: that of the last entry, if there is one that this proxy can read.
+    Open {
+        end: u64,
+        lease: Option<Duration>,
+    },
+}
+
+impl Journal {
+    /// Adopts or reports the silent journals in the roster. Never returns.
+    pub(super) async fn watch_group(self: Arc<Self>) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let overrides = self.context.parts.overrides.snapshot();
+            let listed = self.unfollowed_queues(&overrides).into_iter().take(MAX_QUEUES);
+            let listed: BTreeSet<_> = listed
+                .map(|it| QueueName { journal: it.journal.into(), broker: it.broker.into() })
+                .collect();
+            let silent = self.silent_queues(&listed).await;
+            // A running owner reports a broker that is gone itself.
+            let has_no_master = |name: &QueueName| {
+                let mut queues = listed.iter().filter(|it| it.journal == name.journal);
+                queues.all(|it| silent.get(it) == Some(&Tail::NoMaster))
+            };
+            let mut orphans = BTreeSet::new();
+            for (name, tail) in &silent {
+                if *tail == Tail::Retired {
+                    // The next round tries again.
+                    drop(self.unlist(&name.journal, &name.broker, Listing::Ended).await);
+                } else if (*tail != Tail::NoMaster || has_no_master(name)) && !self.adopt(name) {
+                    orphans.insert(name.clone());
+                }
+            }
+            self.orphans.lock().of_group = orphans;
+        }
+    }
+
+    /// Returns false if this proxy does not take other journals over.
+    fn adopt(&self, QueueName { journal, broker }: &QueueName) -> bool {
+        let followed = self.followed_names(&self.context.parts.overrides.snapshot());
+        if followed.contains(journal) {
+            return true;
+        } else if self.context.settings.standby_for.is_empty()
+            || followed.len() >= MAX_FOLLOWED_NAMES
+        {
+            return false;
+        }
+        tracing::warn!(journal, "adopting a journal of this group that has no owner");
+        self.queues.get(journal, broker);
+        true
+    }
+
+    /// Reports the silent journals outside the roster. Never returns.
+    pub(super) async fn watch_topics(self: Arc<Self>) {
+        loop {
+            // Before that, the roster may be unknown.
+            while self.is_starting() || !self.queues.all().iter().any(|it| it.role().is_owner()) {
+                sleep(POLL_INTERVAL).await;
+            }
+            let next_discovery = Instant::now() + DISCOVERY_INTERVAL;
+            let mut candidates = self.queues_outside_roster().await;
+            loop {
+                let mut silent = self.silent_queues(&candidates).await;
+                // Entries with another key are another group's, and may say that it has retired.
+                silent.retain(|_, tail| matches!(tail, Tail::Open { lease: Some(_), .. }));
+                candidates = silent.into_keys().filter(|it| self.is_outside_roster(it)).collect();
+                self.orphans.lock().others.clone_from(&candidates);
+                if candidates.is_empty() || Instant::now() >= next_discovery {
+                    break;
+                }
+            }
+            sleep_until(next_discovery).await;
+        }
+    }
+
+    fn is_outside_roster(&self, QueueName { journal, broker }: &QueueName) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listing(journal, broker).is_none()
+            && !self.is_configured(journal)
+            && self.queues.of_journal(journal).iter().all(|queue| queue.broker != *broker)
+    }
+
+    async fn queues_outside_roster(&self) -> BTreeSet<QueueName> {
+        let mut found = BTreeSet::new();
+        for queue in self.queues.all().iter().filter(|it| it.is_own() && it.role().is_owner()) {
+            let broker = &queue.broker;
+            let list = async {
+                self.context.connect(&queue.topic(), broker, None).await?.topic_names().await
+            };
+            let log = |err: &anyhow::Error| tracing::debug!(broker, %err, "cannot list the topics");
+            let topics = list.await.inspect_err(log).unwrap_or_default();
+            let names = topics.iter().filter_map(|topic| name_of_topic(topic));
+            let names = names.map(|journal| QueueName { journal, broker: broker.clone() });
+            let room = MAX_QUEUES - found.len();
+            found.extend(names.filter(|name| self.is_outside_roster(name)).take(room));
+        }
+        found
+    }
+
+    /// The queues that stay unchanged for longer than an owner is ever silent. One that cannot be
+    /// read is not among them.
+    async fn silent_queues(&self, names: &BTreeSet<QueueName>) -> BTreeMap<QueueName, Tail> {
+        let mut tails = BTreeMap::new();
+        let mut longest_lease = self.context.settings.lease;
+        for name in names {
+            let Ok(tail) = self.read_tail(name).await else { continue };
+            if let Tail::Open { lease: Some(lease), .. } = tail {
+                longest_lease = longest_lease.max(lease);
+            }
+            tails.insert(name, tail);
+        }
+        if !names.is_empty() {
+            sleep(longest_lease * SILENT_LEASES).await;
+        }
+        let mut silent = BTreeMap::new();
+        for (name, tail) in tails {
+            if self.read_tail(name).await.is_ok_and(|latest| latest == tail) {
+                silent.insert(name.clone(), tail);
+            }
+        }
+        silent
+    }
+
+    async fn read_tail(&self, QueueName { journal, broker }: &QueueName) -> anyhow::Result<Tail> {
+        let masters = self.context.parts.cluster.masters();
+        masters.keys().next().context("no broker has a master")?;
+        if !masters.contains_key(broker) {
+            return Ok(Tail::NoMaster);
+        }
+        let topic = topic_of(journal);
+        let connection = self.context.connect(&topic, broker, None).await?;
+        let (min, end) = connection.bounds().await?;
+        let codec = EntryCodec::new(&topic, broker);
+        for offset in (min.max(end.saturating_sub(TAIL_LENGTH))..end).rev() {
+            let pulled = connection.pull(offset, 1).await?;
+            let body = pulled.bodies.first().context("the broker does not return the entry")?;
+            match codec.open(offset, body, &self.context.keys) {
+                Entry::Valid(it) if it.header.kind == EntryKind::Retire => {
+                    return Ok(Tail::Retired);
+                }
+                Entry::Valid(it) => return Ok(Tail::Open { end, lease: Some(it.header.lease()) }),
+                Entry::Unreadable(_) => break,
+                Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
+            }
+        }
+        Ok(Tail::Open { end, lease: None })
+    }
+
+    /// One row for each orphan that has not been adopted or dropped since it was found.
+    pub(super) fn describe_orphans(&self) -> Vec<JournalQueue> {
+        let KnownOrphans { of_group, others } = self.orphans.lock().clone();
+        let overrides = self.context.parts.overrides.snapshot();
+        let is_listed = |it: &&QueueName| overrides.listed_owner(&it.journal, &it.broker).is_some();
+        let of_group = of_group.iter().filter(is_listed).map(|it| self.describe_orphan(it, true));
+        let others = others.iter().filter(|it| self.is_outside_roster(it));
+        of_group.chain(others.map(|it| self.describe_orphan(it, false))).collect()
+    }
+
+    fn describe_orphan(&self, name: &QueueName, is_of_group: bool) -> JournalQueue {
+        let QueueName { journal, broker } = name;
+        let drop = drop_command(journal, broker);
+        let remedy = format!("start {journal}, or a proxy with `--standby-for {journal}`");
+        let problem = match is_of_group {
+            true => format!(
+                "it has no owner, so its messages are not delivered: {remedy}. To give them up, \
+                 run `{drop}`"
+            ),
+            false => format!(
+                "it has no owner, and may have messages. If it belongs to this group, {remedy}. \
+                 Otherwise run `{drop}`, which only ends this warning"
+            ),
+        };
+        JournalQueue {
+            journal: journal.clone(),
+            broker: broker.clone(),
+            name: self.context.settings.name.clone(),
+            unrecovered: is_of_group,
+            problems: vec![problem],
+            ..JournalQueue::default()
+        }
+    }
+}

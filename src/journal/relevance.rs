@@ -1,0 +1,109 @@
+//! Decides which queues matter for `status`, lookups and readiness, and whose messages are missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::outbox::Mode;
+use super::queue::Queue;
+use super::service::Journal;
+use crate::api::journal::Role;
+use crate::dispatch::overrides::{Listing, Overrides};
+
+/// What is known about the brokers at one moment.
+struct Brokers {
+    /// The cluster of each master.
+    masters: BTreeMap<String, String>,
+    /// The clusters in which this proxy has read or claimed a queue.
+    used_clusters: BTreeSet<String>,
+    overrides: Arc<Overrides>,
+}
+
+impl Journal {
+    /// Leaves out the queues without messages that are on a broker that is gone, or in a cluster
+    /// that this proxy cannot use.
+    pub(super) fn relevant_queues(&self) -> Vec<Arc<Queue>> {
+        // A queue that has just been read may have told of others.
+        self.open_queues();
+        let mut queues = self.queues.all();
+        let masters = self.context.parts.cluster.master_clusters();
+        let is_used =
+            |queue: &&Arc<Queue>| queue.mode() != Mode::Local || queue.report.lock().has_been_read;
+        let used = queues.iter().filter(is_used).filter_map(|queue| masters.get(&queue.broker));
+        let used_clusters = used.cloned().collect();
+        let overrides = self.context.parts.overrides.snapshot();
+        let brokers = Brokers { masters, used_clusters, overrides };
+        queues.retain(|queue| self.is_relevant(queue, &brokers));
+        queues
+    }
+
+    fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
+        let has_messages = queue.report.lock().totals.messages > 0;
+        if has_messages || self.context.possible_location(queue).is_some() {
+            return true;
+        }
+        let is_unused = queue.report.lock().is_unused;
+        let listing = brokers.overrides.listing(&queue.journal, &queue.broker);
+        match (brokers.masters.get(&queue.broker), listing) {
+            (Some(_), Some(Listing::Dropped)) => {
+                !matches!(queue.role(), Role::Waiting | Role::Forced)
+            }
+            (Some(_), Some(Listing::Ended)) if is_unused && !self.is_configured(&queue.journal) => {
+                false
+            }
+            (Some(cluster), _) => {
+                let used = &brokers.used_clusters;
+                used.is_empty() || used.contains(cluster) || !self.is_absent(queue)
+            }
+            (None, Some(Listing::Ended | Listing::Dropped)) => false,
+            (None, listing) => {
+                queue.mode() != Mode::Local
+                    || (listing.is_some() && !is_unused)
+                    || queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0)
+            }
+        }
+    }
+
+    /// Whether the queue is known to have neither messages nor an owner.
+    pub(super) fn is_unused(&self, queue: &Queue) -> bool {
+        let is_unused = queue.report.lock().is_unused;
+        is_unused || self.is_absent(queue)
+    }
+
+    /// Whether the queue may have messages that this proxy neither has nor sees an owner of.
+    pub(super) fn is_unrecovered(&self, queue: &Queue) -> bool {
+        let is_following = {
+            let report = queue.report.lock();
+            !queue.is_own() && report.role == Role::Standby && report.problem.is_none()
+        };
+        queue.mode() == Mode::Local && !is_following && !self.is_unused(queue)
+    }
+
+    /// Whether the roster lists a queue that this proxy has not recovered and cannot look for.
+    pub(super) fn is_missing(&self, queue: &Queue) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listed_owner(&queue.journal, &queue.broker).is_some()
+            && self.context.parts.cluster.master(&queue.broker).is_none()
+            && self.context.possible_location(queue).is_none()
+            && self.is_unrecovered(queue)
+    }
+
+    /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not
+    /// go on to the proxy that still has the messages.
+    pub(super) fn delays_readiness(&self, queue: &Queue) -> bool {
+        let is_unused = self.is_unused(queue);
+        let mode = queue.mode();
+        let copies = queue.copies.load().as_ref().map(|copies| copies.len());
+        let report = queue.report.lock();
+        if matches!(report.role, Role::Owner | Role::Retired | Role::Forced) {
+            return false;
+        } else if report.problem.is_none() || report.has_obstacle || report.has_name_conflict {
+            return true;
+        }
+        match mode {
+            Mode::Local => !(is_unused || (report.caught_up_at.is_some() && copies == Some(0))),
+            Mode::Journaled | Mode::Forced => !report.is_outage || copies.is_some(),
+            Mode::Removing(_) => true,
+            Mode::Retired => false,
+        }
+    }
+}

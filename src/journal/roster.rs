@@ -1,0 +1,167 @@
+//! Keeps the roster up to date, and opens the queues that it lists.
+//!
+//! The proxy that has a queue's messages lists it. Only that proxy knows when the queue is empty,
+//! so only it, or an operator, removes the queue again.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::outbox::Mode;
+use super::queue::Queue;
+use super::service::Journal;
+use crate::api::journal::Role;
+use crate::config::journal::parse_name;
+use crate::dispatch::overrides::{ListedQueue, Listing, Overrides};
+use crate::store::LaneKey;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The entries of the roster whose names are safe in a topic, a file name and a lane.
+fn valid_queues(overrides: &Overrides) -> impl Iterator<Item = ListedQueue<'_>> {
+    overrides
+        .listed_queues()
+        .filter(|it| parse_name(it.journal).is_ok() && LaneKey::split_broker(it.broker).1.is_none())
+}
+
+impl Journal {
+    pub(super) fn is_configured(&self, name: &str) -> bool {
+        let settings = &self.context.settings;
+        settings.name == name || settings.standby_for.iter().any(|it| it == name)
+    }
+
+    /// The journals in the flags, those that were adopted, and those that this proxy had last.
+    pub(super) fn followed_names(&self, overrides: &Overrides) -> BTreeSet<String> {
+        let settings = &self.context.settings;
+        let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
+        names.insert(settings.name.clone());
+        names.extend(self.queues.all().iter().map(|queue| queue.journal.clone()));
+        let had_last = valid_queues(overrides).filter(|it| it.owner == settings.name);
+        names.extend(had_last.map(|it| it.journal.to_owned()));
+        names
+    }
+
+    /// The group's queues of the journals that this proxy does not follow.
+    pub(super) fn unfollowed_queues<'a>(&self, overrides: &'a Overrides) -> Vec<ListedQueue<'a>> {
+        let followed = self.followed_names(overrides);
+        valid_queues(overrides).filter(|it| !followed.contains(it.journal)).collect()
+    }
+
+    /// Creates the queues that the flags and the roster call for.
+    pub(super) fn open_queues(&self) {
+        let settings = &self.context.settings;
+        for broker in self.context.parts.cluster.masters().keys() {
+            for name in settings.standby_for.iter().chain([&settings.name]) {
+                self.queues.get(name, broker);
+            }
+        }
+        let overrides = self.context.parts.overrides.snapshot();
+        let followed = self.followed_names(&overrides);
+        for listed in valid_queues(&overrides).filter(|it| followed.contains(it.journal)) {
+            self.queues.get(listed.journal, listed.broker);
+        }
+    }
+
+    /// Lists each queue that has messages here. Never returns.
+    pub(super) async fn maintain_roster(self: Arc<Self>) {
+        let overrides = &self.context.parts.overrides;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if self.unlisted_queues(&overrides.snapshot()).is_empty() {
+                continue;
+            }
+            let journal = Arc::clone(&self);
+            let now_ms = overrides.now_ms();
+            // Decided again under the lock, so that it cannot undo a retire.
+            let list = move |all: &mut Overrides| {
+                let listing = Listing::Owned(&journal.context.settings.name);
+                for queue in journal.unlisted_queues(all) {
+                    all.set_listing(&queue.journal, &queue.broker, listing, now_ms);
+                }
+            };
+            match overrides.change(list).await {
+                Ok(()) => self.wake_all(),
+                Err(err) => {
+                    tracing::debug!(%err, "cannot update the journal's roster");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    fn unlisted_queues(&self, overrides: &Overrides) -> Vec<Arc<Queue>> {
+        let mut queues = self.queues.all();
+        queues.retain(|queue| {
+            let role = queue.role();
+            match overrides.listed_owner(&queue.journal, &queue.broker) {
+                Some(owner) if owner == self.context.settings.name => false,
+                Some(_) => role == Role::Owner && queue.outbox.lock().is_writable(),
+                None => {
+                    let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
+                    role.is_owner() || (is_claimed && queue.report.lock().totals.messages > 0)
+                }
+            }
+        });
+        queues
+    }
+
+    /// The queues whose broker is gone, and that may leave the roster if a count that starts now
+    /// finds no message. `unloaded` has the lanes whose load an earlier process did not finish.
+    pub(super) fn abandoned_queues(&self, unloaded: &BTreeSet<String>) -> Vec<Arc<Queue>> {
+        let masters = self.context.parts.cluster.masters();
+        let overrides = self.context.parts.overrides.snapshot();
+        let mut queues = self.queues.all();
+        let is_directory_current = Self::is_directory_current(&queues);
+        queues.retain(|queue| {
+            let is_gone = !masters.is_empty()
+                && !masters.contains_key(&queue.broker)
+                && self.context.possible_location(queue).is_none();
+            let had_it_last = match overrides.listing(&queue.journal, &queue.broker) {
+                Some(Listing::Owned(owner)) => owner == self.context.settings.name,
+                Some(Listing::Ended | Listing::Dropped) => false,
+                None => queue.mode() != Mode::Local,
+            };
+            let mode = queue.mode();
+            let has_changes = !queue.outbox.lock().is_empty();
+            let report = queue.report.lock();
+            let has_all_messages = match mode {
+                Mode::Journaled | Mode::Forced => {
+                    let is_current = is_directory_current && !unloaded.contains(&queue.lane_broker);
+                    (report.has_been_owned || is_current) && queue.copies.load().is_none()
+                }
+                Mode::Local => report.is_unused,
+                Mode::Removing(_) | Mode::Retired => false,
+            };
+            is_gone && had_it_last && has_all_messages && !has_changes && !report.role.is_owner()
+        });
+        queues
+    }
+
+    /// Removes a queue from the roster, and tells the owned queues.
+    pub(super) async fn unlist(
+        &self,
+        journal: &str,
+        broker: &str,
+        listing: Listing<'static>,
+    ) -> io::Result<()> {
+        let overrides = &self.context.parts.overrides;
+        let journal = journal.to_owned();
+        let broker = broker.to_owned();
+        let now_ms = overrides.now_ms();
+        overrides.change(move |all| all.set_listing(&journal, &broker, listing, now_ms)).await?;
+        self.wake_all();
+        Ok(())
+    }
+
+    /// After an error, the next count tries again.
+    pub(super) async fn unlist_empty(&self, queue: &Queue) {
+        let Queue { journal, broker, .. } = queue;
+        if self.unlist(journal, broker, Listing::Ended).await.is_ok() {
+            tracing::info!(journal, broker, "an empty journal queue has left with its broker");
+        }
+    }
+}
