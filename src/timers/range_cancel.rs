@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::resolve::{Operation, with_deadline};
+use super::results::add_unconfirmed;
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
@@ -123,7 +124,7 @@ impl TimerService {
     async fn save_and_cancel(
         &self,
         timers: Vec<Timer>,
-        PreviewedSet { token, more, .. }: PreviewedSet,
+        PreviewedSet { token, more, query, .. }: PreviewedSet,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
@@ -141,6 +142,7 @@ impl TimerService {
         for timer in others.iter().chain(&held) {
             self.add_result_with_send(timer, Operation::Cancel, &mut results);
         }
+        add_unconfirmed(&mut results, self.store.check_topic_confirmed(query.topic.as_bytes()));
         let changed = Changed::new(MatchedBy::Filter, results);
         Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
     }

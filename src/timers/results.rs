@@ -7,6 +7,7 @@ use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
 use crate::clock::EpochMs;
 use crate::remoting::message_id;
+use crate::store::LookupError;
 
 impl TimerService {
     pub(super) fn results<'a>(&self, timers: impl IntoIterator<Item = &'a Timer>) -> Results {
@@ -62,12 +63,22 @@ impl TimerService {
     /// Stands for the messages with these due times that no lookup finds, because their slot is set
     /// aside. They are delivered if it is restored.
     pub(super) fn result_for_set_aside(&self, due_ms: &Range<EpochMs>) -> Option<MessageResult> {
-        let cause = self.store.check_none_set_aside(due_ms).err()?;
-        Some(MessageResult {
-            outcome: Outcome::Undecided,
-            why: Some(format!("further messages may match: {cause}")),
-            accepted_ms: Some(0),
-            ..MessageResult::default()
-        })
+        self.store.check_none_set_aside(due_ms).err().map(further_matches)
+    }
+}
+
+/// Adds a result for the matches whose earlier cancels are unconfirmed, which no lookup may find.
+pub(super) fn add_unconfirmed(results: &mut Results, check: Result<(), LookupError>) {
+    if results.messages.iter().all(|it| it.outcome != Outcome::Undecided) {
+        results.messages.extend(check.err().map(further_matches));
+    }
+}
+
+fn further_matches(cause: LookupError) -> MessageResult {
+    MessageResult {
+        outcome: Outcome::Undecided,
+        why: Some(format!("further messages may match: {cause}")),
+        accepted_ms: Some(0),
+        ..MessageResult::default()
     }
 }

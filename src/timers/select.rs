@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::describe::message_tag;
 use super::resolve::{Operation, with_deadline};
+use super::results::add_unconfirmed;
 use super::timer::Timer;
 use super::{BULK_TIMEOUT, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{Changed, Results};
@@ -145,6 +146,10 @@ impl TimerService {
             results.messages.extend(self.result_for_set_aside(&Filter::default().due_ms));
         }
         if !results.is_empty() {
+            if by == MatchedBy::Key {
+                let query = selector.history_query(&[]);
+                add_unconfirmed(&mut results, self.store.check_confirmed(&query));
+            }
             return Ok(Changed { more, ..Changed::new(by, results) });
         }
         if let Selector::Name { unique_key: name, .. } = selector {

@@ -4,10 +4,12 @@ use rustix::process::Signal;
 
 use super::Test;
 use crate::accounts::Sender;
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::CLIENT_TIMEOUT;
 use crate::journal::producer::{By, Index, Promise};
 use crate::journal::{A, B, GROUP, Side, TOPIC};
+use crate::model::Model;
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Send, Setup};
@@ -148,4 +150,28 @@ fn a_standby_passes_its_unconfirmed_cancels_on_to_the_next_owner() {
     test.await_pending(A, 1);
     assert_eq!(test.producer.cancel(B, By::Id, withdrawn), "never");
     test.finish();
+}
+
+#[test]
+fn a_range_cancel_is_incomplete_while_an_earlier_cancel_is_unconfirmed() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    other.create_topic(TOPIC);
+    test.start_owner();
+    test.await_messages(A, "broker-b", 0);
+    let first = test.hold();
+    let line = test.group.api(A, "GET", "export", "").body.replace("broker-a", "broker-b");
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    test.await_problem(A, "broker-a", "are not delivered");
+    test.withdraw(A, By::Id, first);
+
+    let imported = test.group.api(A, "POST", "import?again=true", &line);
+    test.await_messages(A, "broker-b", 1);
+    assert_eq!(imported.status, 200, "{imported:?}");
+    let range = format!("timers?topic={TOPIC}&to=3h");
+    let preview = test.group.api(A, "DELETE", &range, "").json();
+    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+    let cancelled = test.group.api(A, "DELETE", &confirm, "").json();
+    assert_eq!(cancelled["complete"], false, "{cancelled}");
 }
