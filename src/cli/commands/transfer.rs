@@ -2,7 +2,7 @@
 
 pub(crate) mod flags;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Read, Write, stdin, stdout};
 use std::path::PathBuf;
@@ -10,12 +10,13 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
 use crate::api::client::Request;
+use crate::api::journal::JournalScope;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
@@ -137,6 +138,7 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
     let mut query = filter.clone();
+    let mut unrecovered = BTreeSet::new();
     let result = loop {
         let response = proxy.send(Request::get(path::EXPORT).query(&query)).await;
         let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
@@ -147,9 +149,19 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
         };
         out.write_all(&lines).context("cannot write to stdout")?;
         progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
+        let scope = page.header(header::JOURNAL);
+        let scope = scope.and_then(|text| serde_json::from_str::<JournalScope>(&text).ok());
+        unrecovered.extend(scope.into_iter().flat_map(|scope| scope.changing));
         query.after = page.header(header::NEXT);
         if query.after.is_none() {
-            break Ok(page.header(header::EXCLUDES));
+            break match unrecovered.first() {
+                None => Ok(page.header(header::EXCLUDES)),
+                Some(name) => Err(anyhow!(
+                    "the journal {} is being recovered, so messages may be missing; run `journal`, \
+                     and export again when it has an owner",
+                    escaped(name)
+                )),
+            };
         }
     };
     let trailer = ExportTrailer { messages: progress.done, complete: result.is_ok() };

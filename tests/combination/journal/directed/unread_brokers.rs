@@ -1,5 +1,7 @@
 //! A claim waits for the brokers that may know better, and for no others.
 
+use std::process::Command;
+
 use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::journal::producer::By;
@@ -181,6 +183,11 @@ fn an_older_copy_is_recognized_although_only_the_broken_broker_got_later_message
         test.await_messages(A, "broker-b", 0);
         let listed = test.group.api(A, "GET", "timers?topic=Orders", "");
         assert_eq!(listed.json()["unanswered"][0], "journal a (being recovered)", "{listed:?}");
+        let admin = test.group.members[A].endpoint.admin.to_string();
+        let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+        let export = export.args(["export", "--admin", &admin]).output().unwrap();
+        let trailer = String::from_utf8_lossy(&export.stdout);
+        assert!(export.status.code() == Some(1) && trailer.contains("false"), "{export:?}");
         test.group.stop(A);
     }
 }
