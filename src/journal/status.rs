@@ -235,7 +235,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
         Mode::Local if queue.is_own() => "New messages are delivered, but are only on this disk",
         Mode::Local => "This proxy cannot take over",
         Mode::Journaled | Mode::Removing(_) => {
-            "Its messages are kept, but are not delivered or cancelled"
+            "Its messages are kept but are not delivered, and their cancels stay undecided"
         }
         Mode::Forced => {
             "Its messages are delivered without a lease, so a standby may duplicate them. They are \

@@ -147,7 +147,7 @@ fn unwritable_journal_decides_no_cancel_and_catches_up() {
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
     let unprotected = test.send(A, NO_SLAVE);
     assert_eq!(test.producer.try_cancel(A, By::Id, first), "undecided");
-    test.group.await_problem(A, A, "are not delivered or cancelled");
+    test.group.await_problem(A, A, "are not delivered");
     test.group.await_journal(A, A, |it| it["unprotected"] == 1);
 
     test.broker.heal();
@@ -166,7 +166,7 @@ fn forced_redirect_promises_nothing_and_the_journal_catches_up() {
     test.start_owner();
     let [redirected, withdrawn, cancelled, kept] = [(); 4].map(|()| test.hold());
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    test.group.await_problem(A, A, "are not delivered or cancelled");
+    test.group.await_problem(A, A, "are not delivered");
 
     let redirect = "redirects?from=broker-a&to=broker-b";
     assert!(test.group.api(A, "PUT", redirect, "").body.contains("add --force"));
@@ -204,7 +204,7 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
     test.start_owner();
     let cancelled = test.hold();
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    test.await_problem(A, "broker-a", "are not delivered or cancelled");
+    test.await_problem(A, "broker-a", "are not delivered");
     test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-b&force=true", "");
     test.await_queue(A, "broker-a", |it| it["role"] == "forced");
 
