@@ -75,6 +75,13 @@ fn a_topic_that_cannot_be_searched_is_incomplete_until_its_names_are_recorded() 
     test.force_takeover();
     test.await_messages(A, "broker-a", 1);
     test.await_messages(A, "broker-c", 0);
+    // The next entry ends the search, and the ownership file follows it.
+    let is_search_over = || {
+        let files = std::fs::read_dir(test.group.data_dir(A).join("journal/owned")).ok()?;
+        let mut texts = files.map(|file| std::fs::read_to_string(file?.path()));
+        texts.all(|text| text.is_ok_and(|it| !it.contains("hasUnrecordedNames"))).then_some(())
+    };
+    poll_until(TIMEOUT, || "the end of the search".into(), is_search_over);
     assert!(!restart_without_reads(&mut test));
 }
 
