@@ -32,20 +32,22 @@ export_clients() {
     done
 }
 
-# run_all: most tests wait for brokers or timers, so two targets run at a time.
+# run_all: the interop tests run one at a time and mostly wait for brokers, so the others run beside them.
 run_all() {
-    local log=$CACHE/logs/background-tests.log background status=0 target others=(--lib --bins)
+    local log=$CACHE/logs/interop-tests.log interop status=0 target others=(--lib --bins)
     for target in tests/!(interop|suite|fuzz)/main.rs; do
         others+=(--test "$(basename "$(dirname "$target")")")
     done
     unclaimed cargo test --locked --no-run
-    say "The targets interop and suite run in the background (log: $log)"
+    say "The interop tests run in the background (log: $log)"
     # A background command ignores Ctrl-C by default.
-    unclaimed env --default-signal=INT cargo test --locked --no-fail-fast --test interop --test suite >"$log" 2>&1 &
-    background=$!
+    unclaimed env --default-signal=INT cargo test --locked --test interop >"$log" 2>&1 &
+    interop=$!
     unclaimed cargo test --locked --no-fail-fast "${others[@]}" || status=$?
+    # These mostly wait for timers, but some fail beside the load of the combination tests.
+    unclaimed cargo test --locked --test suite -- --test-threads $(($(nproc) + 2)) || status=$?
     unclaimed cargo test --locked --doc || status=$?
-    wait "$background" || status=$?
+    wait "$interop" || status=$?
     cat "$log"
     return "$status"
 }
