@@ -161,18 +161,22 @@ fn a_range_cancel_is_incomplete_while_an_earlier_cancel_is_unconfirmed() {
     test.start_owner();
     test.await_messages(A, "broker-b", 0);
     // The producer knows only broker-a, so an import provides the message for the other.
-    let restored = test.hold();
-    let line = test.group.api(A, "GET", "export", "").body.replace("broker-a", "broker-b");
-    assert_eq!(test.producer.cancel(A, By::Id, restored), "never");
+    let first = test.hold();
+    let mut line = test.group.api(A, "GET", "export", "").json();
+    line["broker"] = "broker-b".into();
+    line["id"] = "4000000000000100".into();
+    line["acceptedMs"] = 1.into();
+    line["marks"] = "".into();
+    let line = line.to_string().replace(test.producer.messages[first].record.key(), "another");
     let imported = test.group.api(A, "POST", "import?again=true", &line);
     assert!(imported.body.starts_with("held"), "{imported:?}");
-    let first = test.hold();
     test.broker.inject(&[SEND], Fault::Reject(BUSY));
     test.await_problem(A, "broker-a", "are not delivered");
     test.withdraw(A, By::Id, first);
 
     let range = format!("timers?topic={TOPIC}&to=3h");
     let preview = test.group.api(A, "DELETE", &range, "").json();
+    assert_eq!(preview["count"], 1, "{preview}");
     let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
     let cancelled = test.group.api(A, "DELETE", &confirm, "").json();
     assert!(cancelled["messages"].to_string().contains("never"), "{cancelled}");
