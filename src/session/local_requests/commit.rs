@@ -365,11 +365,15 @@ impl LocalRequests {
             journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
         }
         match admitted {
-            Ok(it) => match self.hold(&message, marks, it.signer, now_ms, admission).await? {
-                Ok(holding) => Ok(Some(holding)),
-                Err(_) if is_due_at_broker => Ok(None),
-                Err(refusal) => Err(CommitError::Retry(refusal)),
-            },
+            Ok(it) => {
+                let held =
+                    self.hold(&message, marks, it.signer, now_ms, admission, may_be_repeated);
+                match held.await? {
+                    Ok(holding) => Ok(Some(holding)),
+                    Err(_) if is_due_at_broker => Ok(None),
+                    Err(refusal) => Err(CommitError::Retry(refusal)),
+                }
+            }
             Err(_) if message.due_ms <= now_ms => Ok(None),
             Err(rejection) => Err(CommitError::Retry(rejection.remark)),
         }
@@ -395,6 +399,7 @@ impl LocalRequests {
         signer: Signer,
         now_ms: EpochMs,
         admission: &Admission,
+        may_be_repeated: bool,
     ) -> Result<Result<Holding, String>, CommitError> {
         let CommittedMessage { send, due_ms, kind } = message;
         let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
@@ -406,6 +411,10 @@ impl LocalRequests {
         let mut hold =
             signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
         hold.keys = marks.append_to(&hold.keys);
+        if may_be_repeated && *due_ms <= now_ms {
+            // An earlier commit may have gone to the broker, which leaves no record here.
+            hold.set_maybe_sent();
+        }
         let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
         match parts.store.submit_async(hold).await {
             Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {

@@ -16,7 +16,7 @@ use crate::wire::{Packet, offset_of};
 pub(super) struct Receipt {
     pub(super) id: Option<String>,
     pub(super) recall_handle: Option<String>,
-    commit: Option<(Side, Packet)>,
+    pub(super) commit: Option<(Side, Packet)>,
 }
 
 impl Pair {

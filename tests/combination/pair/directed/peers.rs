@@ -10,7 +10,7 @@ use crate::pair::relay::Mode;
 use crate::pair::step::By;
 use crate::pair::{A, B, GROUP, Pair, Peers, TOPIC};
 use crate::raw_http::{self, Response};
-use crate::scenario::Kind;
+use crate::scenario::{Kind, Message, Property, Send};
 use crate::wire::response::BUSY;
 
 const UNKNOWN_MESSAGE: &str = "timers?topic=Orders&key=unknown";
@@ -242,6 +242,19 @@ fn a_cancel_by_id_is_undecided_while_a_peer_may_hold_a_copy() {
         assert_eq!(pair.cancel_list(A, &[(By::Id, id)]), ["undecided"]);
         pair.heal();
         assert_eq!(pair.cancel(A, By::Id, id), "never");
+    });
+}
+
+#[test]
+fn a_check_back_after_an_overdue_commit_cannot_be_cancelled_for_certain() {
+    check(Peers::Other, |pair| {
+        pair.pause(A);
+        let overdue = Message::Delayed(Property::StartDeliverTime, 1);
+        let id = pair.send(A, &Send::new(Kind::Half, &[overdue]));
+        let (_, mut commit) = pair.receipts[id].commit.clone().unwrap();
+        commit.ext.insert("fromTransactionCheck".into(), "true".into());
+        pair.call(A, commit);
+        assert_eq!(pair.cancel(A, By::UniqueKey, id), "maybe");
     });
 }
 
