@@ -35,7 +35,7 @@ export_clients() {
 # run_all: the interop tests run one at a time and mostly wait for brokers, so the others run beside them.
 run_all() {
     local log=$CACHE/logs/interop-tests.log interop status=0 target others=(--lib --bins)
-    for target in tests/!(interop|suite|fuzz)/main.rs; do
+    for target in tests/!(interop|fuzz)/main.rs; do
         others+=(--test "$(basename "$(dirname "$target")")")
     done
     unclaimed cargo test --locked --no-run
@@ -44,8 +44,6 @@ run_all() {
     unclaimed env --default-signal=INT cargo test --locked --test interop >"$log" 2>&1 &
     interop=$!
     unclaimed cargo test --locked --no-fail-fast "${others[@]}" || status=$?
-    # These mostly wait for timers, but some fail beside the load of the combination tests.
-    unclaimed cargo test --locked --test suite -- --test-threads $(($(nproc) + 2)) || status=$?
     unclaimed cargo test --locked --doc || status=$?
     wait "$interop" || status=$?
     cat "$log"
