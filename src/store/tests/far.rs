@@ -10,9 +10,10 @@ pub(super) const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
 /// The maximum delay before the far thread starts a round.
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(15);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-/// Spins until another thread makes `done` true. Does not advance the manual clock.
+/// Polls until another thread makes `done` true. Does not advance the manual clock.
 #[expect(clippy::disallowed_methods, reason = "the timeout needs real time")]
 pub(super) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let started = Instant::now();
@@ -21,7 +22,8 @@ pub(super) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
             started.elapsed() < WAIT_TIMEOUT,
             "timed out after {WAIT_TIMEOUT:?} waiting for {what}"
         );
-        std::thread::yield_now();
+        // Spinning would starve the store's low-priority threads on a busy machine.
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 

@@ -28,7 +28,6 @@ fn dir_bytes(dir: &Path) -> u64 {
 fn shrink_to(fixture: &StoreFixture, dir: &Path, bytes: u64) {
     wait_until("the compaction", || {
         fixture.clock.advance(Duration::from_millis(50));
-        std::thread::yield_now();
         dir_bytes(&dir.join("far")) <= bytes
     });
 }
