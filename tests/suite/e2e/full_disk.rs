@@ -198,6 +198,8 @@ async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
         proxy.spawn();
         proxy.await_ready();
         admin.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
+        // A repeated delivery must be recorded before the next crash.
+        admin.wait_for("GET /metrics", &format!("store_pending {}\n", 6 - 2 * round)).await;
         fill(&data);
         admin.ok(&format!("DELETE /api/v1/timers/cancelled-{round}")).await;
         admin.ok(&format!(r#"PATCH /api/v1/timers/due-{round} {{"due": "now"}}"#)).await;
@@ -205,8 +207,10 @@ async fn a_journal_owner_that_restarts_on_a_full_disk_delivers_and_cancels() {
     }
     admin.wait_for("GET /metrics", "store_pending 0\n").await;
     let stored = cluster.state().stored.clone();
-    let mut bodies: Vec<_> = stored.iter().map(|it| String::from_utf8_lossy(&it.body)).collect();
-    // A crash may repeat a delivery.
-    bodies.dedup();
-    assert_eq!(bodies, ["due-0", "due-1", "due-2"]);
+    let bodies: Vec<_> = stored.iter().map(|it| String::from_utf8_lossy(&it.body)).collect();
+    let counts =
+        [0, 1, 2].map(|it| bodies.iter().filter(|body| **body == format!("due-{it}")).count());
+    // The crash that follows a delivery may repeat it.
+    assert!(matches!(counts, [1 | 2, 1 | 2, 1]), "{bodies:?}");
+    assert_eq!(counts.iter().sum::<usize>(), bodies.len(), "{bodies:?}");
 }

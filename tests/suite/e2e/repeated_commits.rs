@@ -160,7 +160,7 @@ async fn a_commit_at_another_proxy_waits_for_the_peer_that_has_cancelled_the_mes
     // A transaction that begins here needs no peer.
     client.call(half("TIMER_DELAY_SEC\u{1}60", "new"), 1).await;
     assert_eq!(commit(&mut client, 1, false).await.header.code, 0);
-    assert_eq!(second.metrics.store_accepted.get(), 1);
+    second.pending(1).await;
     drop(client);
     second.stop().await;
 }
