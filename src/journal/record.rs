@@ -68,7 +68,8 @@ pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
     let details = HistoryDetails { due_ms: cancel.latest_due_ms, ..HistoryDetails::default() };
     let completion = cancel.as_cancel().unwrap_or(Completion::MaybeDelivered);
     let ending = Completed { id: cancel.key.foreign_id(), at_ms: 0, completion };
-    let record = HistoryRecord { ending, keys: Vec::new(), details: Some(details) };
+    let keys = cancel.unique_key_hash.iter().map(|hash| hash.get()).collect();
+    let record = HistoryRecord { ending, keys, details: Some(details) };
     put_tombstone(out, cancel.key, &record);
 }
 

@@ -4,21 +4,24 @@
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled
-//! 45 u8 origins │ 46 u16 zero
+//! 45 u8 origins │ 46 u16 zero │ 48 u64 hash of the unique key, or zero
 //! ```
 
 use std::collections::HashSet;
+use std::num::NonZeroU64;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
+use super::key_hash::unique_key_hash;
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
+use super::query::history::HistoryRecord;
 use crate::clock::EpochMs;
 
-pub(super) const CANCEL_RECORD_LEN: usize = 48;
+pub(super) const CANCEL_RECORD_LEN: usize = 56;
 
 /// How long the two records of a transaction are kept. A broker stops checking back after about 15
 /// minutes, but one that was down does so until it deletes the half message, by default after 72
@@ -70,6 +73,8 @@ pub(crate) struct CancelRecord {
     /// How many origins the message had.
     pub(crate) origins: u8,
     pub(crate) cause: CancelCause,
+    /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
+    pub(crate) unique_key_hash: Option<NonZeroU64>,
 }
 
 impl CancelRecord {
@@ -83,6 +88,7 @@ impl CancelRecord {
     ) -> impl Iterator<Item = Self> + use<> {
         let origins: Vec<_> = Mark::all(message.keys).filter_map(Mark::into_origin).collect();
         let due_times = Mark::all(message.keys).filter_map(Mark::into_latest_due);
+        let unique_key = Some(message.unique_key).filter(|key| !key.is_empty());
         let record = Self {
             key: message.key(),
             place,
@@ -90,6 +96,7 @@ impl CancelRecord {
             lane_hash: lane_hash(broker),
             origins: u8::try_from(origins.len()).unwrap_or(u8::MAX),
             cause,
+            unique_key_hash: unique_key.map(unique_key_hash).and_then(NonZeroU64::new),
         };
         let first_id = origins.first().map(|origin| origin.id).filter(|id| *id != record.key.id);
         let alias = first_id.map(|id| Self { key: MessageKey { id, ..record.key }, ..record });
@@ -116,6 +123,18 @@ impl CancelRecord {
             false => CancelCause::Completed(completion),
         };
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
+    }
+
+    /// Like [`Self::from_journal`], with what a tombstone says. `None` for a version 1 record.
+    pub(crate) fn from_tombstone(
+        key: MessageKey,
+        tombstone: &HistoryRecord,
+        broker: &str,
+    ) -> Option<Self> {
+        let latest_due_ms = tombstone.latest_due_ms()?;
+        let record = Self::from_journal(key, latest_due_ms, broker, tombstone.completion());
+        let unique_key_hash = tombstone.unique_key_hash().and_then(NonZeroU64::new);
+        Some(Self { unique_key_hash, ..record })
     }
 
     /// For a message that a commit has held. A check-back searches for the marks that have no
@@ -199,7 +218,15 @@ impl CancelRecord {
     }
 
     fn without_key(latest_due_ms: EpochMs, cause: CancelCause) -> Self {
-        Self { key: NO_KEY, place: NO_PLACE, latest_due_ms, lane_hash: ANY_LANE, origins: 0, cause }
+        Self {
+            key: NO_KEY,
+            place: NO_PLACE,
+            latest_due_ms,
+            lane_hash: ANY_LANE,
+            origins: 0,
+            cause,
+            unique_key_hash: None,
+        }
     }
 
     pub(super) fn with_cause(self, cause: CancelCause) -> Self {
@@ -283,6 +310,7 @@ impl CancelRecord {
             CancelCause::Settled => 11,
         };
         out.extend([cause, self.origins, 0, 0]);
+        out.put_u64s([self.unique_key_hash.map_or(0, NonZeroU64::get)]);
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
@@ -304,6 +332,7 @@ impl CancelRecord {
             lane_hash: u32_at(bytes, 40)?,
             origins: *bytes.get(45)?,
             cause,
+            unique_key_hash: NonZeroU64::new(u64_at(bytes, 48)?),
         })
     }
 }

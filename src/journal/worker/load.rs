@@ -216,12 +216,9 @@ impl Loader {
         let store = self.context.store();
         let mut cancels = Vec::new();
         for Tombstone { key, record, appended } in tombstones {
-            if appended.await == Ok(Replicated::Done)
-                && let Some(due_ms) = record.latest_due_ms()
-            {
+            if appended.await == Ok(Replicated::Done) {
                 store.insert_history(&record);
-                let broker = &self.queue.lane_broker;
-                cancels.push(CancelRecord::from_journal(key, due_ms, broker, record.completion()));
+                cancels.extend(CancelRecord::from_tombstone(key, &record, &self.queue.lane_broker));
             }
         }
         if !cancels.is_empty() {
@@ -240,7 +237,7 @@ impl Loader {
             let broker = &self.queue.lane_broker;
             let records = page.iter().filter_map(|record| {
                 let Record::Tombstone(key, it) = record else { return None };
-                Some(CancelRecord::from_journal(*key, it.latest_due_ms()?, broker, it.completion()))
+                CancelRecord::from_tombstone(*key, it, broker)
             });
             store.add_cancels(records.collect()).await?;
             (page, cursor) = self.copies.next_page(cursor).await?;
