@@ -145,3 +145,10 @@ pub(crate) struct JournalScope {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) holders: BTreeSet<String>,
 }
+
+impl JournalScope {
+    /// A journal of which the proxy's store may lack messages that no other proxy has.
+    pub(crate) fn unrecovered(&self) -> Option<&String> {
+        self.changing.first().or(self.unread.first())
+    }
+}

@@ -42,7 +42,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
         filter.due_ms = time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?;
     }
     let limit = page_size(limit)?;
-    let is_recovering = api.peers.journal_scope().is_some_and(|it| !it.changing.is_empty());
+    let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
     let page = transfer::export(&api.timers, &api.status.metrics, filter, cursor, limit).await?;
     let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
     let partial = (page.is_partial || is_recovering).then_some([(header::PARTIAL, "true")]);

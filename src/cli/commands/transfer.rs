@@ -2,7 +2,7 @@
 
 pub(crate) mod flags;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Read, Write, stdin, stdout};
 use std::path::PathBuf;
@@ -138,7 +138,7 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
     }
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
     let mut query = filter.clone();
-    let mut unrecovered = BTreeSet::new();
+    let mut unrecovered = None;
     let result = loop {
         let response = proxy.send(Request::get(path::EXPORT).query(&query)).await;
         let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
@@ -151,14 +151,15 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
         progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
         let scope = page.header(header::JOURNAL);
         let scope = scope.and_then(|text| serde_json::from_str::<JournalScope>(&text).ok());
-        unrecovered.extend(scope.into_iter().flat_map(|scope| scope.changing));
+        unrecovered = unrecovered.or_else(|| scope?.unrecovered().cloned());
         query.after = page.header(header::NEXT);
         if query.after.is_none() {
-            break match unrecovered.first() {
+            break match &unrecovered {
                 None => Ok(page.header(header::EXCLUDES)),
                 Some(name) => Err(anyhow!(
-                    "the journal {} is being recovered, so messages may be missing; run `journal`, \
-                     and export again when it has an owner",
+                    "the journal {} is being recovered, or a broker of it has been unreachable since \
+                     the start, so messages may be missing; run `journal`, and export again when \
+                     each queue has an owner",
                     escaped(name)
                 )),
             };
