@@ -60,7 +60,7 @@ impl Journal {
     /// Keeps [`super::queue::Report::lacks_topic`] up to date. Never returns.
     pub(super) async fn watch_topic_routes(self: Arc<Self>) {
         let check = async |queue: &Arc<Queue>| {
-            let lacks_topic = self.is_unknown(queue)
+            let lacks_topic = self.is_unreadable_and_unlisted(queue)
                 && self.context.parts.cluster.master(&queue.broker).is_some()
                 && self.context.lacks_topic(&queue.broker, &queue.topic()).await;
             queue.report.lock().lacks_topic = lacks_topic;
@@ -72,7 +72,7 @@ impl Journal {
     }
 
     /// Whether the queue cannot be read, and nothing says that it has ever been used.
-    fn is_unknown(&self, queue: &Queue) -> bool {
+    fn is_unreadable_and_unlisted(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let is_local = queue.mode() == Mode::Local && queue.copies.load().is_none();
         let report = queue.report.lock();
@@ -85,6 +85,6 @@ impl Journal {
     /// Whether the queue cannot be read, but is known not to exist.
     pub(super) fn is_absent(&self, queue: &Queue) -> bool {
         let lacks_topic = queue.report.lock().lacks_topic;
-        lacks_topic && self.is_unknown(queue)
+        lacks_topic && self.is_unreadable_and_unlisted(queue)
     }
 }

@@ -70,9 +70,10 @@ impl Worker {
     /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
     pub(super) async fn verify_view(&mut self, connection: &Connection) -> anyhow::Result<bool> {
         let Some(last) = &self.view.last else { return Ok(false) };
-        // A known loss must be announced before a standby's takeover timeout ends.
-        let is_known_loss = self.state.as_ref().is_some_and(|state| state.needs_reset);
-        let deadline = Instant::now() + if is_known_loss { Duration::ZERO } else { INDEX_LAG };
+        // The queue is refilled whatever the result, and that must be announced before a standby's
+        // takeover timeout ends.
+        let needs_refill = self.state.as_ref().is_some_and(|state| state.needs_reset);
+        let deadline = Instant::now() + if needs_refill { Duration::ZERO } else { INDEX_LAG };
         let is_intact = loop {
             let pulled = connection.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
