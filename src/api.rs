@@ -4,6 +4,7 @@
 //! proxies of different releases can be peers.
 
 pub(crate) mod activity;
+pub(crate) mod cancelled_keys;
 pub(crate) mod changes;
 pub(crate) mod client;
 pub(crate) mod copies;
@@ -29,6 +30,7 @@ pub(crate) mod path {
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
     pub(crate) const RECALL: &str = "/api/v1/recall";
     pub(crate) const COPIES: &str = "/api/v1/copies";
+    pub(crate) const CANCELLED_KEYS: &str = "/api/v1/copies/cancelled";
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
     pub(crate) const EXPORT: &str = "/api/v1/export";
     pub(crate) const IMPORT: &str = "/api/v1/import";

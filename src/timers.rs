@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use tokio::time::Instant;
 
 pub(crate) use self::copies::{Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
@@ -109,6 +110,7 @@ pub(crate) struct TimerService {
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
     clock: Arc<dyn Clock>,
+    started: Instant,
     previews: Previews,
 }
 
@@ -121,6 +123,7 @@ impl TimerService {
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
             clock,
+            started: Instant::now(),
             previews: Previews::default(),
         }
     }

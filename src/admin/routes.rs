@@ -16,6 +16,7 @@ use super::handlers::{
 };
 use super::route::{Route, openapi};
 use crate::api::activity::Activity;
+use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
 };
@@ -94,6 +95,15 @@ fn message_routes() -> Vec<Route> {
         )
         .body::<ChangeCopies>()
         .returns::<BulkResults>(),
+        Route::new(
+            Get,
+            path::CANCELLED_KEYS,
+            changes::cancelled_keys,
+            "between proxies: find the cancels of retried sends",
+        )
+        .query::<CancelledKeysQuery>()
+        .returns::<CancelledKeys>()
+        .slow(),
         Route::new(Get, path::TRANSACTIONS, transactions::find, "between proxies: find a commit")
             .query::<TransactionQuery>()
             .returns::<TransactionFound>(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::outbox::Mode;
 use super::queue::Queue;
+use super::retry_check;
 use super::service::Journal;
-use super::twins;
 use crate::api::journal::Role;
 use crate::dispatch::overrides::{Listing, drop_command};
 use crate::store::BrokerTotals;
@@ -165,7 +165,7 @@ impl Journal {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }
-            has_effect |= twins::skip(queue);
+            has_effect |= retry_check::skip(queue);
             if self.misses_former_names(queue) {
                 queue.report.lock().former_names.is_accepted = true;
                 has_effect = true;

@@ -3,17 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use anyhow::Context;
 use rand::Rng;
 
 use super::host::{Connection, Host, JournalStore, QueueAddress};
 use super::keys::Keyring;
 use super::owner_state::ProcessRecord;
+use super::queue::Queue;
 use crate::clock::Clock;
 use crate::config::journal::JournalSettings;
+use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
+use crate::store::Held;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 
@@ -62,6 +66,28 @@ impl JournalContext {
     /// Whether this process must give its queues up for good.
     pub(super) fn is_finished(&self) -> bool {
         self.is_closing.load(Ordering::Acquire) || self.store().has_failed()
+    }
+
+    /// Saves messages, with their bodies, to a new file for an operator to decide on.
+    pub(super) async fn set_aside(
+        &self,
+        queue: &Queue,
+        messages: Vec<Held>,
+        cause: &str,
+    ) -> anyhow::Result<()> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        let files = &self.host.files;
+        let time = stamp(self.wall_ms()).replace(':', "-");
+        let suffix: u32 = (self.host.new_rng)().random();
+        let name = format!("{}-{time}-{suffix:08x}.jsonl", queue.journal);
+        tracing::warn!(
+            file = %files.set_aside_dir().join(&name).display(),
+            messages = messages.len(),
+            "{cause}; they are set aside"
+        );
+        files.set_aside(&name, messages).await.context("cannot write to journal/set-aside")
     }
 
     /// `other_broker` is the broker to connect to, if that is not `broker`.

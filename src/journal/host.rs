@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::broker_facts::BrokerFacts;
 use super::owner_state::{OwnerState, Urgency};
+use super::queue::StartupCheck;
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
@@ -28,6 +29,10 @@ pub(super) struct Host {
     pub(super) brokers: Box<dyn Connector>,
     /// `None` without peers.
     pub(super) peer_cancels: Option<Box<dyn PeerCancels>>,
+    /// When this directory was first started with a journal. Nobody has responded in place of its
+    /// proxy for the messages from before.
+    pub(super) journaled_since_ms: EpochMs,
+    pub(super) startup_check: StartupCheck,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
 }
 
@@ -93,10 +98,12 @@ pub(super) trait JournalStore: Send + Sync {
 pub(super) trait PeerCancels: Send + Sync {
     /// See [`crate::timers::TimerService::pass_on_cancels`].
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
-    /// The result for each of these messages that may be pending.
+    /// The result for each of these messages that may be pending. This proxy still had its lease at
+    /// `lease_ms`.
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
+        lease_ms: EpochMs,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
     /// Cancels a message like a user. Fails if it may still be delivered.
     fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>>;

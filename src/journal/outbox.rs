@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
-use super::suspects::{Suspect, Suspects};
+use super::unchecked_sends::UncheckedSends;
 use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
@@ -104,8 +104,7 @@ pub(super) struct Outbox {
     lease: Option<Duration>,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
-    /// Nothing is delivered from the due time of the first one on.
-    pub(super) suspects: Suspects,
+    unchecked: UncheckedSends,
     last_number: u64,
     buffered_bytes: usize,
     /// Every record of this process from here on is in `changes`, or is confirmed.
@@ -182,11 +181,12 @@ impl Outbox {
 
     fn update_permit(&self) {
         let expiry = match self.mode {
-            Mode::Local | Mode::Forced | Mode::Retired => Duration::MAX,
+            Mode::Local => self.unchecked.expiry(),
+            Mode::Forced | Mode::Retired => Duration::MAX,
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
         let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
-        let limits_ms = [limit_ms, self.suspects.first_due_ms()].into_iter().flatten();
+        let limits_ms = [limit_ms, self.unchecked.first_due_ms()].into_iter().flatten();
         let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limits_ms).min();
         self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
     }
@@ -196,7 +196,7 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
-        if self.suspects.add_late(records) {
+        if self.unchecked.add_late(records, since_boot()) {
             self.update_permit();
         }
         if self.mode != Mode::Journaled || self.buffered_bytes > MAX_BUFFERED_BYTES {
@@ -348,6 +348,7 @@ impl Outbox {
     pub(super) fn set_recovered_end(&mut self, log_end: u64) {
         self.buffered_from = self.buffered_from.max(log_end);
         self.stored_end = self.stored_end.max(log_end);
+        self.update_unchecked(|it| it.limit_startup_search(log_end));
     }
 
     /// The store has reported all of this queue's records before `log_end`.
@@ -374,9 +375,25 @@ impl Outbox {
         self.notify_waiters();
     }
 
-    pub(super) fn clear_suspect(&mut self, suspect: Suspect) {
-        self.suspects.remove(suspect);
+    pub(super) fn unchecked(&self) -> &UncheckedSends {
+        &self.unchecked
+    }
+
+    pub(super) fn update_unchecked(&mut self, update: impl FnOnce(&mut UncheckedSends)) {
+        update(&mut self.unchecked);
         self.update_permit();
+    }
+
+    /// Stops deliveries until the unjournaled sends so far are checked for cancelled retries.
+    pub(super) fn check_unjournaled(&mut self) {
+        let end = self.stored_end;
+        self.update_unchecked(|it| it.start_search(end));
+    }
+
+    /// See [`UncheckedSends::record_running`].
+    pub(super) fn record_running(&mut self, now_ms: EpochMs, now: Duration) {
+        let unowned_end = (self.mode == Mode::Local).then_some(self.stored_end);
+        self.update_unchecked(|it| it.record_running(unowned_end, now_ms, now));
     }
 
     pub(super) fn revoke_lease(&mut self) {

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::host::PeerCancels;
+use crate::clock::EpochMs;
 use crate::peers::{FanOut, Peers};
 use crate::store::{Found, TimerId};
 use crate::timers::{Operation, Retry, Timer, TimerService};
@@ -30,19 +31,15 @@ impl PeerCancels for PeerAdapter {
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
+        lease_ms: EpochMs,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>> {
         Box::pin(async move {
             let timers = self.timers.by_local_ids(ids).await.map_err(|err| err.to_string())?;
             let held = timers.into_iter().filter(|timer| timer.state.may_be_held());
-            // It remembers the peers that are silent.
+            let records = held.filter_map(|timer| timer.record).collect();
             let token = self.peers.own_token();
-            let mut peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
-            let mut results = Vec::new();
-            for record in held.filter_map(|timer| timer.record) {
-                let retry = self.timers.find_cancelled_retry(&mut peers, &record).await?;
-                results.push((record, retry));
-            }
-            Ok(results)
+            let peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
+            self.timers.find_cancelled_retries(&peers, records, lease_ms).await
         })
     }
 

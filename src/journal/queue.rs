@@ -1,7 +1,7 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -87,9 +87,9 @@ pub(super) struct Report {
     pub(super) former_names: FormerNames,
     pub(super) load_problem: Option<String>,
     /// Why messages cannot be checked for cancelled retries.
-    pub(super) twin_problem: Option<String>,
+    pub(super) retry_check_problem: Option<String>,
     /// An operator has ended that check.
-    pub(super) skips_twins: bool,
+    pub(super) skips_retry_check: bool,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     /// Entries had expired or were skipped when this proxy took the queue over.
@@ -162,11 +162,45 @@ pub(super) struct Queues {
     by_lane: DashMap<String, Arc<Queue>>,
     /// The outboxes have been told of every record before this position.
     log_end: AtomicU64,
+    /// Set if this proxy's own queues are checked for cancelled retries.
+    retry_check: OnceLock<StartupCheck>,
+}
+
+/// Whether an earlier process may have left unjournaled sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StartupCheck {
+    Needed,
+    NotNeeded,
 }
 
 impl Queues {
     pub(super) fn new(name: String, wait: Duration) -> Self {
-        Self { name, wait, by_lane: DashMap::new(), log_end: AtomicU64::new(0) }
+        Self {
+            name,
+            wait,
+            by_lane: DashMap::new(),
+            log_end: AtomicU64::new(0),
+            retry_check: OnceLock::new(),
+        }
+    }
+
+    /// Call it once, before any queue is used.
+    pub(super) fn enable_retry_check(&self, at_startup: StartupCheck) {
+        assert!(self.by_lane.is_empty(), "no queue may deliver before its check");
+        self.retry_check.get_or_init(|| at_startup);
+    }
+
+    fn new_outbox(&self, is_own: bool) -> Outbox {
+        let mut outbox = Outbox::new(Mode::Local);
+        if let Some(at_startup) = self.retry_check.get().filter(|_| is_own) {
+            outbox.update_unchecked(|unchecked| {
+                unchecked.enable();
+                if *at_startup == StartupCheck::Needed {
+                    unchecked.start_startup_search();
+                }
+            });
+        }
+        outbox
     }
 
     /// Lets the queue's next entry cover the records of the other queues too. So every queue shows
@@ -185,7 +219,7 @@ impl Queues {
             journal: journal.unwrap_or(&self.name).to_owned(),
             broker: broker.to_owned(),
             lane_broker: lane_broker.to_owned(),
-            outbox: Mutex::new(Outbox::new(Mode::Local)),
+            outbox: Mutex::new(self.new_outbox(journal.is_none())),
             wakeup: Notify::new(),
             report: Mutex::default(),
             copies: ArcSwapOption::empty(),

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use super::connection::Masters;
 use super::context::{JournalContext, JournalParts};
 use super::directory::JournalDirectory;
+use super::first_start;
 use super::host::Host;
 use super::keys::Keyring;
 use super::owner_state::{OwnerState, lock_identity};
@@ -99,12 +100,16 @@ impl JournalSetup {
         let clock = Arc::clone(&parts.clock);
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
+        let (journaled_since_ms, startup_check) =
+            first_start::record(store.disk(), data_dir, clock.wall_ms());
         let has_account = keys.is_encrypting();
         let host = Host {
             store: Box::new(StoreAdapter(store)),
             files: Box::new(files),
             brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
+            journaled_since_ms,
+            startup_check,
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));

@@ -248,7 +248,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
     let is_behind = report.role == Role::Standby && lag > Some(MAX_LAG);
     [
         report.problem.as_ref().map(|cause| format!("{cause}. {consequence}")),
-        report.twin_problem.clone(),
+        report.retry_check_problem.clone(),
         report.load_problem.as_ref().filter(|_| is_owner).map(|cause| format!("loading is paused: {cause}")),
         report.rewrite_problem.as_ref().filter(|_| is_owner).map(|cause| {
             format!("compaction and backfill are paused, and old entries may expire: {cause}")

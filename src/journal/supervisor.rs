@@ -15,7 +15,9 @@ use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
 use super::queue::Queues;
+use super::retry_check;
 use super::service::Journal;
+use super::unchecked_sends::UncheckedSends;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
@@ -45,9 +47,22 @@ impl Supervisor {
         queues: Arc<Queues>,
         states: Vec<OwnerState>,
     ) -> Self {
+        if context.host.peer_cancels.is_some() {
+            queues.enable_retry_check(context.host.startup_check);
+        }
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
-            queue.outbox.lock().set_mode(Mode::Journaled);
+            let mut outbox = queue.outbox.lock();
+            outbox.set_mode(Mode::Journaled);
+            // The backfill waits for the check, and a takeover since then causes a new one.
+            let header = &state.last.header;
+            match header.coverage.is_backfilled() || header.is_refilling {
+                true => outbox.update_unchecked(UncheckedSends::clear),
+                false => {
+                    outbox.update_unchecked(|it| it.limit_startup_search(header.coverage.start))
+                }
+            }
+            drop(outbox);
             queue.report.lock().was_ahead_of_directory = state.may_be_outdated;
             if state.last.header.has_unrecorded_names {
                 queue.report.lock().former_names.search_once();
@@ -88,7 +103,12 @@ impl Supervisor {
         let mut next_metrics = Duration::ZERO;
         loop {
             let (now, queues) = (since_boot(), self.journal.queues.all());
-            queues.iter().for_each(|queue| queue.outbox.lock().expire_waiters(now));
+            let now_ms = self.journal.context.wall_ms();
+            for queue in &queues {
+                let mut outbox = queue.outbox.lock();
+                outbox.expire_waiters(now);
+                outbox.record_running(now_ms, now);
+            }
             if now >= next_metrics {
                 next_metrics = now + METRICS_INTERVAL;
                 self.journal.update_metrics();
@@ -123,6 +143,8 @@ impl Supervisor {
                     queue: Arc::clone(&queue),
                 };
                 self.tasks.spawn(search.run());
+                queue.outbox.lock().set_recovered_end(log_end.0);
+                self.tasks.spawn(retry_check::run(Arc::clone(context), Arc::clone(&queue)));
                 let worker = Worker::new(Arc::clone(context), queues, queue, state);
                 self.tasks.spawn(worker.run(log_end.0));
             }

@@ -127,7 +127,6 @@ impl Worker {
 
     /// `log_end` is where the log ended at startup.
     pub(super) async fn run(mut self, log_end: u64) {
-        self.queue.outbox.lock().set_recovered_end(log_end);
         if let Some(state) = &mut self.state {
             state.processes.iter_mut().for_each(|it| it.log_end = it.log_end.or(Some(log_end)));
             // An error recurs, and is reported, before the first append.
@@ -239,7 +238,7 @@ impl Worker {
             });
             self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
         }
-        self.remember_older_copy().await?;
+        self.save_outdated_flag().await?;
         let Queue { journal, broker, wants_retire, .. } = &*self.queue;
         let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
         if wants_retire.load(Ordering::Acquire) && (is_forced || has_left || self.state.is_none()) {
@@ -248,8 +247,9 @@ impl Worker {
         Ok(())
     }
 
-    /// The queue that has shown it will be recovered, and will show nothing after a restart.
-    async fn remember_older_copy(&mut self) -> anyhow::Result<()> {
+    /// Records that another queue has shown the directory to be an older copy. That queue is then
+    /// recovered, so it does not show this again after a restart.
+    async fn save_outdated_flag(&mut self) -> anyhow::Result<()> {
         let queues = self.queues.of_journal(&self.queue.journal);
         let is_older_copy = queues.iter().any(|it| it.report.lock().was_ahead_of_directory);
         let is_unread = !self.report(|it| it.has_been_owned);

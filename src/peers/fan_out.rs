@@ -124,6 +124,16 @@ impl FanOut {
         ))
     }
 
+    /// Whether every proxy that is known from the flags or the journals has responded in the last
+    /// round, and none is recovering the messages of one that has not.
+    pub(crate) fn has_all_proxies(&self) -> bool {
+        let has_responded = |name: &String| self.scopes.iter().any(|scope| scope.name == *name);
+        let mut names = self.scopes.iter().flat_map(|scope| {
+            [&scope.owned, &scope.changing, &scope.unread, &scope.holders].into_iter().flatten()
+        });
+        self.unanswered.is_empty() && names.all(has_responded)
+    }
+
     /// A proxy with an empty disk knows of a peer that is gone only through the journals.
     fn silent_holder(&self) -> Option<String> {
         let has_responded = |name: &String| self.scopes.iter().any(|scope| scope.name == *name);

@@ -103,7 +103,7 @@ impl RequestContext {
         }
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
-                if let Some(messages) = self.hold_possible_twin(send, arrival, policy) {
+                if let Some(messages) = self.hold_for_retry_check(send, arrival, policy) {
                     return Ok(RequestClass::Admit(Intent::Hold(messages)));
                 }
                 match self.queue_behind_backlog(send, arrival, policy) {
@@ -143,7 +143,7 @@ impl RequestContext {
 
     /// The messages, if they have become due on their way here, around a takeover. Their retry may
     /// have been cancelled meanwhile.
-    fn hold_possible_twin(
+    fn hold_for_retry_check(
         &self,
         send: &Command,
         arrival: EpochMs,
@@ -151,7 +151,7 @@ impl RequestContext {
     ) -> Option<ValidatedMessages> {
         let journal = self.shared.journal.as_ref().filter(|_| !is_half(send))?;
         let born_ms = Send::of(&send.header)?.born_ms()?;
-        if !journal.may_be_twin(&self.port.broker.name, born_ms) {
+        if !journal.needs_retry_check(&self.port.broker.name, born_ms) {
             return None;
         }
         let Decision::Hold { kind, .. } = decide(send, born_ms, true, policy) else { return None };

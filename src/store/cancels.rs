@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
+use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
@@ -42,7 +43,37 @@ impl CancelMatches {
     }
 }
 
+/// The result of a search by unique key. A time is the later of a record's latest due time and the
+/// time of its cancel.
+#[derive(Debug)]
+pub(crate) struct UniqueKeyCancels {
+    pub(crate) records: Vec<CancelRecord>,
+    /// Records before this time that this store has written may have expired, or are damaged.
+    pub(crate) lost_until_ms: EpochMs,
+    /// Records before this time may not have come along with the messages of another store.
+    pub(crate) imported_from_ms: EpochMs,
+}
+
 impl Store {
+    /// Finds the cancels that may have been reported as final, of messages whose unique key has one
+    /// of these hashes. Only those that were made from `since_ms` on need to be found. Reads all
+    /// cancel files.
+    pub(crate) async fn find_cancels_by_unique_key(
+        &self,
+        hashes: HashSet<u64>,
+        since_ms: EpochMs,
+    ) -> Result<UniqueKeyCancels, LookupError> {
+        let is_wanted = move |record: &CancelRecord| {
+            record.as_requested_cancel() == Some(Completion::Cancelled)
+                && record.unique_key_hash.is_some_and(|hash| hashes.contains(&hash.get()))
+        };
+        let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
+        let cancels = &self.shared.finder.key_index.latest()?.cancels;
+        let is_unexpired = cancels.is_unexpired_since(since_ms);
+        let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
+        Ok(UniqueKeyCancels { records, lost_until_ms, imported_from_ms: horizon.imported_ms })
+    }
+
     /// Finds the records of these messages. Reads all cancel files.
     pub(crate) async fn find_cancels(
         &self,

@@ -1,5 +1,6 @@
 //! Finds and changes this proxy's copies of a message, which a producer's retries have left.
 
+mod cancelled_keys;
 mod cancelled_retries;
 mod content;
 mod everywhere;

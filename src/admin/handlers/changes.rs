@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::messages::{by_key, by_name, find_local};
 use super::{AdminServices, Api, Reply};
+use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, NameResult, Outcome,
     Recall, Recalled, Reschedule, Results, Time,
@@ -394,6 +395,18 @@ pub(crate) async fn change_copies(
         check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
     }
     Ok(Json(api.timers.change_copies(&request).await?))
+}
+
+/// Tells a peer that returns after a takeover which of its unique keys were cancelled here.
+pub(crate) async fn cancelled_keys(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<CancelledKeys>, Problem> {
+    let query: CancelledKeysQuery = call.query()?;
+    let hashes = query.hashes().ok_or_else(|| {
+        Problem::of("keyHashes", format!("must be 1 to {MAX_KEY_HASHES} hexadecimal numbers"))
+    })?;
+    Ok(Json(api.timers.cancelled_keys(&hashes, query.since_ms).await?))
 }
 
 fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{LoadError, NoFields, list, read_checked};
 
 /// The directories that have state files.
-const DIRECTORIES: [&str; 3] = ["", "handoffs", "journal/owned"];
+const DIRECTORIES: [&str; 4] = ["", "handoffs", "journal", "journal/owned"];
 
 /// What the proxy does about a damaged file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Worker};
+use crate::clock::{EpochMs, since_boot};
 use crate::journal::outbox::Mode;
-use crate::journal::twins;
-use crate::store::{Found, LookupError};
+use crate::store::LookupError;
 
 impl Worker {
     /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
@@ -48,12 +47,19 @@ impl Worker {
         can_append && outbox.cancels.has_any_before(deadline)
     }
 
+    /// Whether unjournaled messages are being checked for cancelled retries.
+    pub(super) fn is_checking_retries(&self) -> bool {
+        self.queue.outbox.lock().unchecked().search().is_some()
+    }
+
     /// Stops journaling, because `owner` has taken the queue over. It gets the cancels that have
     /// not reached the queue.
     pub(super) fn begin_removal(&self, owner: &Arc<str>) {
-        twins::watch(&self.context, &self.queue);
+        let lease_ms = self.view.header().map_or(EpochMs::MIN, |header| header.wall_ms);
+        let now_ms = self.context.wall_ms();
         let undone = {
             let mut outbox = self.queue.outbox.lock();
+            outbox.update_unchecked(|it| it.record_takeover(lease_ms, now_ms, since_boot()));
             let undone = outbox.cancels.ids();
             outbox.set_mode(Mode::Removing(Arc::clone(owner)));
             undone
@@ -62,22 +68,5 @@ impl Worker {
         {
             tokio::spawn(peers.pass_on_cancels(undone));
         }
-    }
-
-    /// Adds the messages that this directory has accepted after the end of its `coverage`.
-    pub(super) fn suspect_twins(&self, kept: &[Found], coverage_end: u64) {
-        let mut outbox = self.queue.outbox.lock();
-        for found in kept.iter().filter(|it| it.held.id.0 >= coverage_end) {
-            outbox.suspects.add(found.held.id, &found.held.hold);
-        }
-    }
-
-    /// The removal must not end before the check: only it makes a restart repeat that.
-    pub(super) async fn await_twin_check(&self) -> anyhow::Result<()> {
-        while self.queue.outbox.lock().suspects.count() > 0 {
-            ensure!(!self.is_done(), "the proxy is stopping");
-            sleep(POLL_INTERVAL / 10).await;
-        }
-        Ok(())
     }
 }

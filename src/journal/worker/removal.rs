@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
-use rand::Rng;
 use tokio::time::sleep;
 
 use super::read::QueueTail;
 use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
-use crate::config::times::stamp;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
@@ -51,14 +49,6 @@ impl Knowledge {
         }
     }
 
-    /// The messages before this position were accepted before the queue was lost.
-    fn coverage_end(self) -> u64 {
-        match self {
-            Self::Covers { coverage, .. } => coverage.end,
-            Self::Unrelated | Self::Forgotten => 0,
-        }
-    }
-
     /// Whether [`Journaled::Unknown`] is more than a rare exception.
     fn needs_bodies(self) -> bool {
         matches!(self, Self::Forgotten | Self::Covers { is_complete: false, .. })
@@ -76,7 +66,8 @@ impl Worker {
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(&mut self, connection: &Connection) -> anyhow::Result<()> {
         let mut tail = self.read_tail(connection).await?;
-        let is_kept = tail.is_complete() || self.await_successor(connection, &mut tail).await?;
+        let has_other_copy =
+            tail.is_complete() || self.await_successor(connection, &mut tail).await?;
         let Some(state) = &self.state else { return Ok(()) };
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let knowledge = match latest.coverage_of(state.owner()) {
@@ -84,7 +75,7 @@ impl Worker {
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: self.diverged_at.unwrap_or(u64::MAX),
-                is_complete: is_kept
+                is_complete: has_other_copy
                     && !latest.is_refilling
                     && (state.is_loaded || !state.needs_reset),
             },
@@ -106,8 +97,8 @@ impl Worker {
         while !self.is_done() {
             let result = async {
                 self.remove_all((knowledge, limit), &owner, &mut counts).await?;
-                self.await_twin_check().await?;
                 self.context.store().flush_history().await;
+                self.queue.outbox.lock().check_unjournaled();
                 self.forget_queue(Mode::Local).await
             };
             let Err(err) = result.await else { break };
@@ -188,7 +179,6 @@ impl Worker {
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
             (busy, counts.removed) = (busy + missed, counts.removed + outcomes.len() - missed);
             counts.kept += kept.len();
-            self.suspect_twins(&kept, knowledge.coverage_end());
             after = next;
             if after.is_none() {
                 break;
@@ -200,13 +190,10 @@ impl Worker {
     }
 
     pub(super) async fn set_aside(
-        &mut self,
+        &self,
         mut messages: Vec<Held>,
         has_bodies: bool,
     ) -> anyhow::Result<()> {
-        if messages.is_empty() {
-            return Ok(());
-        }
         for held in messages.iter_mut().filter(|_| !has_bodies) {
             *held = self
                 .context
@@ -215,15 +202,7 @@ impl Worker {
                 .await?
                 .context("a message has moved")?;
         }
-        let time = stamp(self.context.wall_ms()).replace(':', "-");
-        let name = format!("{}-{time}-{:04x}.jsonl", self.queue.journal, self.rng.random::<u16>());
-        let path = self.context.host.files.set_aside_dir().join(&name);
-        tracing::warn!(
-            file = %path.display(),
-            messages = messages.len(),
-            "cannot tell whether the journal's new owner has these messages; they are set aside"
-        );
-        let written = self.context.host.files.set_aside(&name, messages).await;
-        written.context("cannot write to journal/set-aside")
+        let cause = "cannot tell whether the journal's new owner has these messages";
+        self.context.set_aside(&self.queue, messages, cause).await
     }
 }

@@ -219,6 +219,9 @@ impl Worker {
             let list = list_cancels(context, broker, from_ms, delay, Arc::clone(connection));
             rewriter.listing = Some((Purpose::Cancels, AbortOnDropHandle::new(tokio::spawn(list))));
             return starts_pass;
+        } else if needs_backfill && self.is_checking_retries() {
+            // A successor would deliver the messages unchecked.
+            return false;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
         } else if let Some((_, cursor)) = rewriter.progress.pass {

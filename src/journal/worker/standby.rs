@@ -112,7 +112,7 @@ impl Worker {
             let obstacle = self.obstacle();
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
-                && self.has_owner_had_time(connection, &mut watch).await?
+                && self.could_owner_have_written(connection, &mut watch).await?
                 && self.may_claim();
             let wait = if may_claim { self.check_other_brokers(&watch).await } else { None };
             if let Some(Wait::Blocked(problem)) = wait {
@@ -127,11 +127,19 @@ impl Worker {
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
                 if may_claim {
+                    if watch.is_alive && self.is_released_by_standby() {
+                        // It may have responded in place of this proxy until now.
+                        self.queue.outbox.lock().check_unjournaled();
+                    }
                     match self.claim(connection).await? {
                         true => return Ok(()),
                         false => continue,
                     }
-                } else if self.is_owned_by_standby() && started >= watch.next_request {
+                } else if self.is_owned_by_standby()
+                    && started >= watch.next_request
+                    // The standby keeps delivering while the check waits.
+                    && !self.is_checking_retries()
+                {
                     watch.next_request = started + self.context.settings.lease;
                     watch.refusal = self.explain_no_handback(connection).await?;
                     if watch.refusal.is_none() {
@@ -147,7 +155,7 @@ impl Worker {
     /// An owner that has not written during this connection may be unable to, because the broker is
     /// busy. It may be about to announce that entries were lost, so its silence counts only from
     /// the time at which the broker has stored something.
-    async fn has_owner_had_time(
+    async fn could_owner_have_written(
         &self,
         connection: &Connection,
         watch: &mut OwnerWatch,
@@ -347,6 +355,11 @@ impl Worker {
     fn is_owned_by_standby(&self) -> bool {
         let is_other = |it: &EntryHeader| it.writer != self.context.settings.name;
         self.queue.is_own() && self.view.header().is_some_and(is_other)
+    }
+
+    fn is_released_by_standby(&self) -> bool {
+        self.is_owned_by_standby()
+            && self.view.header().is_some_and(|it| it.kind == EntryKind::Release)
     }
 
     /// The owner's store may be the only complete copy, which a handback would remove.

@@ -1,6 +1,10 @@
 //! Finds out whether a message is a copy of one that was cancelled without this proxy's response.
 
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::cancelled_keys::{CancelEvidence, complete_body};
 use super::older_peers::{identity, message_path};
+use crate::api::cancelled_keys::MAX_CANCELS_PER_KEY;
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
 use crate::api::messages::{IdQuery, KeyQuery, Message, MessageState, Messages};
@@ -16,6 +20,8 @@ use crate::timers::describe::{add_contents, text};
 use crate::timers::timer::Timer;
 use crate::timers::{Selector, TimerError, TimerService};
 
+const CONCURRENT_LOOKUPS: usize = 16;
+
 /// What has become of the other attempts of a send, from the weakest evidence to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Retry {
@@ -25,21 +31,104 @@ pub(crate) enum Retry {
     Cancelled,
 }
 
+/// The bounds for a cancel that covers a send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct CancelBounds {
+    key_hash: u64,
+    /// It was not made before this time.
+    since_ms: EpochMs,
+    /// Its message was not due before this time.
+    due_from_ms: EpochMs,
+}
+
+impl CancelBounds {
+    /// `lease_ms`: this proxy had a lease at that time, so nobody made a cancel in its place before.
+    fn of(send: &SendIdentity, lease_ms: EpochMs) -> Option<Self> {
+        let born_ms = send.born_ms.unwrap_or(send.accepted_ms);
+        let since_ms = born_ms.max(lease_ms).min(send.accepted_ms);
+        // A frozen proxy accepts a send much later than it was made.
+        let due_from_ms = accepted_at(send, since_ms).earliest_copy_ms();
+        Some(Self { key_hash: send.key_hash?, since_ms, due_from_ms })
+    }
+
+    /// The ids of the cancelled messages that may be copies.
+    fn matches<'a>(&self, evidence: &'a CancelEvidence) -> Vec<&'a str> {
+        let with_key = evidence.cancels.iter().filter(|it| it.key_hash == self.key_hash);
+        with_key.filter(|it| it.due_ms >= self.due_from_ms).map(|it| it.id.as_str()).collect()
+    }
+
+    fn is_covered_by(&self, evidence: &CancelEvidence) -> bool {
+        evidence.complete_from_ms <= self.since_ms.max(self.due_from_ms)
+            && self.matches(evidence).len() < MAX_CANCELS_PER_KEY
+    }
+}
+
 impl TimerService {
-    /// Asks every proxy. Fails with the cause if one gives no result and no other has its journal.
-    pub(crate) async fn find_cancelled_retry(
+    /// Asks every proxy about up to [`crate::api::cancelled_keys::MAX_KEY_HASHES`] messages. Fails
+    /// with the cause if one gives no result and no other has its journal. `lease_ms` is a time at
+    /// which this proxy still had its lease.
+    pub(crate) async fn find_cancelled_retries(
+        &self,
+        peers: &FanOut,
+        records: Vec<Found>,
+        lease_ms: EpochMs,
+    ) -> Result<Vec<(Found, Retry)>, String> {
+        let with_bounds = |record: Found| {
+            let bounds = CancelBounds::of(&as_sent(&Timer::from(record.clone())), lease_ms)?;
+            Some((record, bounds))
+        };
+        let records: Vec<_> = records.into_iter().filter_map(with_bounds).collect();
+        let Some(since_ms) = records.iter().map(|(_, bounds)| bounds.since_ms).min() else {
+            return Ok(Vec::new());
+        };
+        let hashes: Vec<_> = records.iter().map(|(_, bounds)| bounds.key_hash).collect();
+        let mut peers = peers.clone();
+        let evidence = self.gather_cancels(&mut peers, &hashes, since_ms).await?;
+        let decisions: Vec<_> = records
+            .into_iter()
+            .map(|(record, bounds)| self.decide(peers.clone(), record, bounds, &evidence))
+            .collect();
+        stream::iter(decisions).buffer_unordered(CONCURRENT_LOOKUPS).try_collect().await
+    }
+
+    /// Only the cancel records prove that there was no cancel. Only a lookup shows whether a
+    /// cancelled message is a copy.
+    async fn decide(
+        &self,
+        mut peers: FanOut,
+        record: Found,
+        bounds: CancelBounds,
+        evidence: &CancelEvidence,
+    ) -> Result<(Found, Retry), String> {
+        let mut unexplained = bounds.matches(evidence);
+        let is_covered = bounds.is_covered_by(evidence);
+        let mut retry = if is_covered { Retry::NotCancelled } else { Retry::MaybeCancelled };
+        if !unexplained.is_empty() || !is_covered || evidence.has_older_peer {
+            for (id, found) in self.look_up_cancelled(&mut peers, &record).await? {
+                unexplained.retain(|it| *it != id);
+                retry = retry.max(found);
+            }
+        }
+        if !unexplained.is_empty() {
+            retry = retry.max(Retry::MaybeCancelled);
+        }
+        Ok((record, retry))
+    }
+
+    /// The id of each cancelled message with the record's unique key, and whether it is a copy.
+    async fn look_up_cancelled(
         &self,
         peers: &mut FanOut,
         record: &Found,
-    ) -> Result<Retry, String> {
-        let topic = Some(text(&record.held.hold.lane.topic));
+    ) -> Result<Vec<(String, Retry)>, String> {
         let key = text(&record.held.hold.unique_key);
-        let query = KeyQuery { topic: topic.clone(), key: key.clone(), tag: None, body: None };
+        // Cancel records do not have the topic, so those of other topics must be found too.
+        let query = KeyQuery { topic: None, key: key.clone(), tag: None, body: None };
         let request = Request::get(path::TIMERS).query(&query);
-        let selector = Selector::Key { topic, key, tag: None };
+        let selector = Selector::Key { topic: None, key, tag: None };
         let found = self.find_everywhere(peers, &request, &selector, false).await?;
         let mut timer = Timer::from(record.clone());
-        let mut retry = Retry::NotCancelled;
+        let mut results = Vec::new();
         let is_cancelled = |it: &&Message| it.state == MessageState::Cancelled;
         for summary in found.iter().filter(is_cancelled) {
             self.read_content_hashes(vec![&mut timer]).await.map_err(|err| err.to_string())?;
@@ -48,9 +137,10 @@ impl TimerService {
             let selector = self.selector(&summary.id, false);
             let found = self.find_everywhere(peers, &request, &selector, true).await?;
             let detailed = found.iter().filter(is_cancelled).find(|it| it.properties.is_some());
-            retry = retry.max(compare(&as_sent(&timer), detailed.unwrap_or(summary)));
+            let retry = compare(&as_sent(&timer), detailed.unwrap_or(summary));
+            results.push((summary.id.clone(), retry));
         }
-        Ok(retry)
+        Ok(results)
     }
 
     async fn find_everywhere(
@@ -63,11 +153,7 @@ impl TimerService {
         let local = async { Ok::<_, Problem>(self.find_here(selector, with_bodies).await?) };
         let responses = peers.gather(request, Box::pin(local)).await;
         let merged = responses.only_missing(peers.unanswered()).merge().map_err(|it| it.detail)?;
-        if !merged.is_partial() {
-            return Ok(merged.body.messages);
-        }
-        let silent = merged.unanswered.iter().map(|peer| format!("no response from {peer}"));
-        Err(silent.chain(merged.problems).collect::<Vec<_>>().join("; "))
+        Ok(complete_body(merged)?.messages)
     }
 
     async fn find_here(
@@ -148,6 +234,7 @@ fn accepted_at(send: &SendIdentity, accepted_ms: EpochMs) -> SendIdentity {
 mod tests {
     use super::Retry::{Cancelled, MaybeCancelled, NotCancelled};
     use super::*;
+    use crate::api::cancelled_keys::CancelledKey;
 
     const DELAY_MS: i64 = 3_600_000;
     /// How far the producer's clock is behind.
@@ -163,6 +250,26 @@ mod tests {
             sent_due_ms: Some(accepted_ms + DELAY_MS),
             ..SendIdentity::default()
         }
+    }
+
+    #[test]
+    fn only_complete_cancel_records_rule_a_cancel_out() {
+        let bounds = CancelBounds::of(&send(100_000, 600_000), 90_000).unwrap();
+        let due_from_ms = 90_000 + DELAY_MS - 120_000;
+        assert_eq!(bounds, CancelBounds { key_hash: 7, since_ms: 90_000, due_from_ms });
+        let evidence = |complete_from_ms, cancels: &[(u64, i64)]| CancelEvidence {
+            cancels: cancels
+                .iter()
+                .map(|&(key_hash, due_ms)| CancelledKey { key_hash, id: "1".into(), due_ms })
+                .collect(),
+            complete_from_ms,
+            has_older_peer: false,
+        };
+        assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
+        assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));
+        assert!(!bounds.is_covered_by(&evidence(0, &[(7, i64::MAX); MAX_CANCELS_PER_KEY])));
+        let cancels = [(7, due_from_ms), (7, due_from_ms - 1), (8, due_from_ms)];
+        assert_eq!(bounds.matches(&evidence(0, &cancels)), ["1"]);
     }
 
     #[test]

@@ -6,9 +6,9 @@ mod cancel_records;
 mod former_names;
 mod lifecycle;
 mod renames;
+mod retried_sends;
 mod roster;
 mod takeover;
-mod twins;
 mod unconfirmed_cancels;
 mod unread_brokers;
 

@@ -43,6 +43,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("history/N.hist", Essential),
     ("history/N.names", Derived),
     ("journal/copies/*", Derived),
+    ("journal/first-start.json", Derived),
     ("journal/owned.reserve", Derived),
     ("journal/owned/a-N.json", Essential),
     ("journal/set-aside/*", Derived),

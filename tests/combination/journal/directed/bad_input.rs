@@ -324,7 +324,7 @@ fn await_compactions(test: &Test, count: usize) {
     poll_until(TIMEOUT, || format!("{count} compactions"), || is_done().then_some(()));
 }
 
-fn set_aside(test: &Test, side: Side) -> String {
+pub(super) fn set_aside(test: &Test, side: Side) -> String {
     let files = std::fs::read_dir(test.group.data_dir(side).join("journal/set-aside")).unwrap();
     files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect()
 }

@@ -2,7 +2,8 @@
 
 use rustix::process::Signal;
 
-use super::Test;
+use super::bad_input::set_aside;
+use super::{JOURNAL_A, Test};
 use crate::accounts::Sender;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index, Promise};
@@ -31,9 +32,9 @@ impl Test {
         self.group.process(A).signal(Signal::STOP);
     }
 
-    fn await_twins(&self, count: usize) {
+    fn await_cancelled_attempts(&self, count: usize) {
         let cancelled = || self.group.process(A).log().matches("whose retry was cancelled").count();
-        poll_until(TIMEOUT, || "the twins".into(), || (cancelled() == count).then_some(()));
+        poll_until(TIMEOUT, || "the cancels".into(), || (cancelled() == count).then_some(()));
     }
 }
 
@@ -50,7 +51,7 @@ fn a_frozen_proxy_delivers_no_send_whose_retry_was_cancelled() {
     let ids = soon.map(|index| test.producer.messages[index].id.clone());
     assert_eq!(test.group.api(B, "POST", "timers/cancel", &ids.join("\n")).status, 200);
     test.group.await_owner(B, A);
-    // A cancel by key would wait in the socket of a too, and find the twin there.
+    // A cancel by key would wait in the socket of a too, and find the first attempt there.
     for index in [soon[0], late, reused] {
         assert_eq!(test.producer.cancel(B, By::Id, index), "never");
     }
@@ -66,13 +67,13 @@ fn a_frozen_proxy_delivers_no_send_whose_retry_was_cancelled() {
         let listed = test.group.api(A, "GET", &format!("timers?topic={TOPIC}"), "").json();
         listed["messages"].as_array().map(Vec::len)
     };
-    test.await_twins(5);
+    test.await_cancelled_attempts(5);
     assert_eq!(pending(), Some(2));
     test.finish();
 }
 
-/// Leaves `a` with the twin of a message that `b` has cancelled, and stops `b`.
-fn twin_with_silent_peer() -> Test {
+/// Leaves `a` with the first attempt of a message that `b` has cancelled, and stops `b`.
+fn first_attempt_with_silent_peer() -> Test {
     let mut test = Test::new(Setup::default());
     // Without --standby-for, only b can say what it has cancelled.
     let [peer_a, peer_b] =
@@ -96,19 +97,87 @@ fn twin_with_silent_peer() -> Test {
 
 #[test]
 fn a_forced_takeover_ends_the_wait_for_a_silent_peer() {
-    let test = twin_with_silent_peer();
+    let test = first_attempt_with_silent_peer();
     assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
     test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 2);
 }
 
 #[test]
-fn a_possible_twin_waits_for_a_silent_peer_across_restarts() {
-    let mut test = twin_with_silent_peer();
+fn an_unjournaled_send_waits_for_a_silent_peer_across_restarts() {
+    let mut test = first_attempt_with_silent_peer();
     test.group.crash(A);
     test.group.start(A);
     test.group.await_problem(A, A, "may have been cancelled elsewhere");
     test.group.start(B);
-    test.await_twins(1);
+    test.await_cancelled_attempts(1);
     test.group.await_owner(A, A);
     test.finish();
+}
+
+#[test]
+fn a_send_is_set_aside_if_only_a_cancel_record_is_left_of_its_retry() {
+    let mut test = Test::pair();
+    test.freeze();
+    let [retry, kept] = [(); 2].map(|()| test.send(B, OK));
+    test.write_first_attempt(retry, |_| {});
+    test.write_first_attempt(kept, |_| {});
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, retry), "never");
+    assert_eq!(test.group.api(B, "POST", "journal/compact?name=b", "").status, 200);
+    let is_compacted = || test.group.process(B).log().contains("journal compacted").then_some(());
+    poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
+    test.group.lose(B);
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    test.group.await_owner(B, A);
+
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_pair();
+    test.group.await_journal(A, A, |it| it["messages"] == 2 && it["unprotected"] == 0);
+    let saved = set_aside(&test, A);
+    let is_saved = |index: Index| saved.contains(test.producer.messages[index].record.key());
+    assert_eq!([retry, kept].map(is_saved), [true, false], "{saved}");
+}
+
+/// `a` has returned on an empty disk, and `b` keeps its queue because the base has expired.
+fn returned_without_handback() -> Test {
+    let mut test = Test::pair();
+    test.producer.body = Some(vec![7; 100_000]);
+    for _ in 0..12 {
+        test.hold();
+    }
+    test.producer.body = None;
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    test.broker.configure(|it| it.disk_usage = 0.82);
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A) - 1);
+    test.group.start(A);
+    test.group.await_problem(A, A, "keeps the journal");
+    test.producer.disconnect();
+    test
+}
+
+#[test]
+fn a_second_failure_before_the_handback_does_not_defeat_a_cancel() {
+    for is_crash in [true, false] {
+        let mut test = returned_without_handback();
+        let retry = test.send(B, OK);
+        test.write_first_attempt(retry, |_| {});
+        test.group.await_journal(A, A, |it| it["messages"] == 1);
+        // So that b knows whose journal it has.
+        assert_eq!(test.group.api(B, "GET", "status", "").status, 200);
+        if is_crash {
+            test.group.crash(A);
+        } else {
+            test.group.process(A).signal(Signal::STOP);
+        }
+        assert_eq!(test.producer.cancel(B, By::Id, retry), "never");
+        if is_crash {
+            test.group.start(A);
+        } else {
+            test.group.process(A).signal(Signal::CONT);
+        }
+        test.await_cancelled_attempts(1);
+        assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 12);
+    }
 }

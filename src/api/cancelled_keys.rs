@@ -1,0 +1,81 @@
+//! Asks a peer for its cancel records of messages with certain unique keys.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Merge;
+
+/// The most hashes in one request.
+pub(crate) const MAX_KEY_HASHES: usize = 400;
+/// A proxy lists at most this many cancels for each hash, the latest due times first.
+pub(crate) const MAX_CANCELS_PER_KEY: usize = 64;
+
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub(crate) struct CancelledKeysQuery {
+    /// The hexadecimal hashes of the unique keys, separated by periods; at most 400.
+    pub(crate) key_hashes: String,
+    /// Cancels that were made before this time may be left out.
+    pub(crate) since_ms: i64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CancelledKey {
+    pub(crate) key_hash: u64,
+    pub(crate) id: String,
+    /// The latest due time that the message has had.
+    pub(crate) due_ms: i64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CancelledKeys {
+    pub(crate) cancels: Vec<CancelledKey>,
+    /// The proxy's own cancels may be missing if they were made, and were due, before this time.
+    pub(crate) lost_until_ms: i64,
+    /// The same for the cancels that it has from a journal or an evacuation.
+    pub(crate) imported_from_ms: i64,
+    /// For how long its process has been running.
+    pub(crate) uptime_ms: i64,
+}
+
+impl CancelledKeysQuery {
+    pub(crate) fn new(hashes: impl Iterator<Item = u64>, since_ms: i64) -> Self {
+        let hashes: Vec<_> = hashes.map(|hash| format!("{hash:x}")).collect();
+        Self { key_hashes: hashes.join("."), since_ms }
+    }
+
+    /// `None` if one is malformed, or if there are too many.
+    pub(crate) fn hashes(&self) -> Option<Vec<u64>> {
+        let texts = self.key_hashes.split('.').take(MAX_KEY_HASHES + 1);
+        let hashes: Option<Vec<_>> = texts.map(|it| u64::from_str_radix(it, 16).ok()).collect();
+        hashes.filter(|hashes| hashes.len() <= MAX_KEY_HASHES)
+    }
+}
+
+impl Merge for CancelledKeys {
+    fn merge(&mut self, other: Self) {
+        self.cancels.extend(other.cancels);
+        self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
+        self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
+        self.uptime_ms = self.uptime_ms.min(other.uptime_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_has_a_limited_number_of_hashes() {
+        let query = CancelledKeysQuery::new([0, u64::MAX].into_iter(), 0);
+        assert_eq!(query.hashes(), Some(vec![0, u64::MAX]));
+        let too_many = CancelledKeysQuery::new(0..=MAX_KEY_HASHES as u64, 0);
+        assert_eq!(too_many.hashes(), None);
+        for text in ["", "1..2", "g", "10000000000000000"] {
+            assert_eq!(CancelledKeysQuery { key_hashes: text.into(), since_ms: 0 }.hashes(), None);
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Keeps a send from arriving if its retry was cancelled while a standby had this proxy's queue.
+//!
+//! A proxy that crashes or freezes can have a send on its disk or in its socket, without a
+//! response. The producer sends it again, to another proxy. A standby then confirms a cancel in
+//! place of this proxy, but cannot know about the first attempt. So the unjournaled messages, and
+//! those that arrive late, are not delivered until every proxy has been asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::context::JournalContext;
+use super::host::PeerCancels;
+use super::outbox::Mode;
+use super::queue::Queue;
+use super::service::Journal;
+use super::unchecked_sends::{Search, UncheckedSend, UncheckedSends, may_have_retry};
+use crate::api::cancelled_keys::MAX_KEY_HASHES;
+use crate::clock::{EpochMs, since_boot};
+use crate::store::{Found, Held, LookupError, PageOrder};
+use crate::timers::Retry;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const SET_ASIDE_CAUSE: &str = "cannot tell whether these messages are copies of cancelled ones";
+
+struct RetryCheck<'a> {
+    context: &'a JournalContext,
+    queue: &'a Queue,
+    peers: &'a dyn PeerCancels,
+}
+
+/// The task of one queue.
+pub(super) async fn run(context: Arc<JournalContext>, queue: Arc<Queue>) {
+    let is_enabled = queue.outbox.lock().unchecked().is_enabled();
+    if let Some(peers) = context.host.peer_cancels.as_deref().filter(|_| is_enabled) {
+        RetryCheck { context: &context, queue: &queue, peers }.run().await;
+    }
+}
+
+/// Lets the messages be delivered unchecked, if their check is failing. Returns whether it is.
+pub(super) fn skip(queue: &Queue) -> bool {
+    let mut report = queue.report.lock();
+    report.skips_retry_check = report.retry_check_problem.is_some();
+    report.skips_retry_check
+}
+
+impl Journal {
+    /// Whether a send with this born time must be held, even if it is due, so that it is checked.
+    pub(crate) fn needs_retry_check(&self, broker: &str, born_ms: EpochMs) -> bool {
+        let queue = self.queues.of_lane(broker);
+        let outbox = queue.outbox.lock();
+        // A takeover may not have been discovered yet.
+        let has_lost_lease = *outbox.mode() == Mode::Journaled && !outbox.is_writable();
+        let unchecked = outbox.unchecked();
+        unchecked.is_enabled() && (has_lost_lease || unchecked.is_late(born_ms, since_boot()))
+    }
+}
+
+impl RetryCheck<'_> {
+    async fn run(&self) {
+        while !self.context.is_finished() {
+            let result = self.step().await;
+            self.report(result.as_ref().err());
+            match result {
+                Ok(true) => {}
+                Ok(false) => sleep(POLL_INTERVAL).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Lists a page or checks some messages. Returns false if there is nothing to do for now.
+    async fn step(&self) -> anyhow::Result<bool> {
+        let (search, sends, lease_ms) = {
+            let outbox = self.queue.outbox.lock();
+            // Nothing is delivered, and nothing can be cancelled, during a removal.
+            if matches!(outbox.mode(), Mode::Removing(_)) {
+                return Ok(false);
+            }
+            let unchecked = outbox.unchecked();
+            (unchecked.search(), unchecked.earliest(MAX_KEY_HASHES), unchecked.lease_ms())
+        };
+        let has_all = sends.len() < MAX_KEY_HASHES;
+        if !sends.is_empty() {
+            self.check(&sends, lease_ms).await?;
+            self.queue.outbox.lock().update_unchecked(|it| it.remove(&sends));
+        }
+        match search.filter(|_| has_all) {
+            Some(search) if search.is_listed => {
+                self.queue.outbox.lock().update_unchecked(|it| it.end_search(search));
+                self.queue.wakeup.notify_one();
+                Ok(true)
+            }
+            Some(search) => self.list_page(search).await,
+            None => Ok(!sends.is_empty()),
+        }
+    }
+
+    async fn list_page(&self, search: Search) -> anyhow::Result<bool> {
+        let store = self.context.store();
+        let order = PageOrder::Due(search.after);
+        let page = match store.list(&self.queue.lane_broker, order, false).await {
+            Err(LookupError::NotReady) => return Ok(false),
+            page => page.context("cannot list the unjournaled messages")?,
+        };
+        let needs_check = |held: &&Held| {
+            held.id.0 < search.end
+                && held.hold.accepted_ms >= self.context.host.journaled_since_ms
+                && may_have_retry(&held.hold)
+        };
+        let messages = page.messages.iter().map(|(_, held)| held).filter(needs_check);
+        let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();
+        self.queue.outbox.lock().update_unchecked(|it| it.add_page(search, sends, page.next));
+        Ok(true)
+    }
+
+    fn report(&self, failure: Option<&anyhow::Error>) {
+        let Queue { journal, broker, .. } = self.queue;
+        let count = self.queue.outbox.lock().unchecked().count();
+        let mut report = self.queue.report.lock();
+        if std::mem::take(&mut report.skips_retry_check) {
+            report.retry_check_problem = None;
+            drop(report);
+            tracing::warn!(journal, broker, count, "not checking messages for cancelled retries");
+            return self.queue.outbox.lock().update_unchecked(UncheckedSends::clear);
+        }
+        let problem = failure.map(|cause| {
+            format!(
+                "unjournaled messages may have been cancelled elsewhere during a takeover, and \
+                 deliveries wait until that is known: {cause:#}. Start that proxy or broker, or run \
+                 `journal --force-takeover {journal}`, which can deliver cancelled messages"
+            )
+        });
+        if let Some(cause) = problem.as_ref().filter(|_| report.retry_check_problem.is_none()) {
+            tracing::warn!(journal, broker, cause, "cannot check messages for cancelled retries");
+        }
+        report.retry_check_problem = problem;
+    }
+
+    async fn check(&self, sends: &[UncheckedSend], lease_ms: EpochMs) -> anyhow::Result<()> {
+        let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
+        let results = self.peers.find_cancelled_retries(&ids, lease_ms).await;
+        let mut unclear = Vec::new();
+        let mut cancelled = Vec::new();
+        for (record, retry) in results.map_err(|cause| anyhow!(cause))? {
+            match retry {
+                Retry::NotCancelled => {}
+                Retry::MaybeCancelled => unclear.push(record),
+                Retry::Cancelled => cancelled.push(record),
+            }
+        }
+        self.set_aside(&unclear).await?;
+        let copies = cancelled.iter().map(|record| record.held.id.0).collect::<Vec<_>>();
+        let cancels = cancelled.into_iter().chain(unclear).map(|record| self.peers.cancel(record));
+        for result in join_all(cancels).await {
+            result.map_err(|cause| anyhow!(cause))?;
+        }
+        for id in copies {
+            tracing::info!(id, "cancelled a message whose retry was cancelled");
+        }
+        Ok(())
+    }
+
+    async fn set_aside(&self, records: &[Found]) -> anyhow::Result<()> {
+        let mut messages = Vec::new();
+        for record in records {
+            messages.extend(self.context.store().find_with_body(record.held.id).await?);
+        }
+        self.context.set_aside(self.queue, messages, SET_ASIDE_CAUSE).await
+    }
+}

@@ -1,0 +1,92 @@
+//! Collects every proxy's cancel records for some unique keys, and says for which times they are
+//! complete. Unlike a lookup, this does not depend on the history or on a message's record.
+
+use std::cmp::Reverse;
+
+use crate::api::cancelled_keys::{
+    CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY,
+};
+use crate::api::client::Request;
+use crate::api::problem::Problem;
+use crate::api::{Merged, path};
+use crate::clock::EpochMs;
+use crate::peers::FanOut;
+use crate::remoting::message_id;
+use crate::timers::{TimerError, TimerService};
+
+/// The cancels of all proxies.
+pub(super) struct CancelEvidence {
+    pub(super) cancels: Vec<CancelledKey>,
+    /// A cancel may be missing if it was made, and was due, before this time.
+    pub(super) complete_from_ms: EpochMs,
+    /// A peer of an earlier release has no cancel records, so each key must be looked up.
+    pub(super) has_older_peer: bool,
+}
+
+impl TimerService {
+    pub(crate) async fn cancelled_keys(
+        &self,
+        hashes: &[u64],
+        since_ms: EpochMs,
+    ) -> Result<CancelledKeys, TimerError> {
+        let hashes = hashes.iter().copied().collect();
+        let found = self.store.find_cancels_by_unique_key(hashes, since_ms).await?;
+        let mut all = Vec::new();
+        for record in found.records {
+            let Some(hash) = record.unique_key_hash else { continue };
+            let id = message_id::short(record.key.id.0);
+            all.push(CancelledKey { key_hash: hash.get(), id, due_ms: record.latest_due_ms });
+        }
+        all.sort_by_cached_key(|it| (it.key_hash, Reverse(it.due_ms), it.id.clone()));
+        all.dedup();
+        let by_key = all.chunk_by(|one, other| one.key_hash == other.key_hash);
+        let listed = by_key.flat_map(|cancels| cancels.iter().take(MAX_CANCELS_PER_KEY));
+        Ok(CancelledKeys {
+            cancels: listed.cloned().collect(),
+            lost_until_ms: found.lost_until_ms,
+            imported_from_ms: found.imported_from_ms,
+            uptime_ms: i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX),
+        })
+    }
+
+    /// Fails with the cause if a cancel that was made from `since_ms` on may be at a proxy that has
+    /// not responded, or in a journal that no proxy has loaded.
+    pub(super) async fn gather_cancels(
+        &self,
+        peers: &mut FanOut,
+        hashes: &[u64],
+        since_ms: EpochMs,
+    ) -> Result<CancelEvidence, String> {
+        let query = CancelledKeysQuery::new(hashes.iter().copied(), since_ms);
+        let request = Request::get(path::CANCELLED_KEYS).query(&query);
+        let local = async {
+            let found = self.cancelled_keys(hashes, since_ms).await?;
+            // What this proxy cancelled, it has not cancelled in place of itself.
+            Ok::<_, Problem>(CancelledKeys { uptime_ms: i64::MAX, ..found })
+        };
+        let responses = peers.gather(&request, Box::pin(local)).await;
+        let has_older_peer = responses.errors.iter().any(|(_, problem)| problem.is_not_found());
+        let mut merged = responses.merge().map_err(|problem| problem.detail)?;
+        let elapsed_ms = self.now_ms().saturating_sub(since_ms);
+        // Then each cancel is still in the store that made it, even if a broker is down.
+        let has_same_processes = peers.has_all_proxies() && merged.body.uptime_ms >= elapsed_ms;
+        let mut complete_from_ms = merged.body.lost_until_ms;
+        if has_same_processes {
+            merged.unanswered.clear();
+        } else {
+            merged.problems.extend(peers.unsearched());
+            complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
+        }
+        let cancels = complete_body(merged)?.cancels;
+        Ok(CancelEvidence { cancels, complete_from_ms, has_older_peer })
+    }
+}
+
+/// Fails with the proxies and journals that gave no result.
+pub(super) fn complete_body<T>(merged: Merged<T>) -> Result<T, String> {
+    if !merged.is_partial() {
+        return Ok(merged.body);
+    }
+    let silent = merged.unanswered.iter().map(|peer| format!("no response from {peer}"));
+    Err(silent.chain(merged.problems).collect::<Vec<_>>().join("; "))
+}
