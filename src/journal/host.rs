@@ -15,7 +15,6 @@ use tokio::time::Instant;
 
 use super::broker_facts::BrokerFacts;
 use super::owner_state::{OwnerState, Urgency};
-use super::queue::StartupCheck;
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
@@ -29,10 +28,9 @@ pub(super) struct Host {
     pub(super) brokers: Box<dyn Connector>,
     /// `None` without peers.
     pub(super) peer_cancels: Option<Box<dyn PeerCancels>>,
-    /// When this directory was first started with a journal. Nobody has responded in place of its
-    /// proxy for the messages from before.
-    pub(super) journaled_since_ms: EpochMs,
-    pub(super) startup_check: StartupCheck,
+    /// Where the log ended when this directory first had a journal; `None` if that is now. Nobody has
+    /// responded in place of its proxy for the messages from before.
+    pub(super) first_log_end: Option<u64>,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
 }
 

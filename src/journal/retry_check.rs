@@ -31,13 +31,16 @@ struct RetryCheck<'a> {
     context: &'a JournalContext,
     queue: &'a Queue,
     peers: &'a dyn PeerCancels,
+    /// Earlier messages were accepted without a journal.
+    first_id: u64,
 }
 
-/// The task of one queue.
-pub(super) async fn run(context: Arc<JournalContext>, queue: Arc<Queue>) {
+/// The task of one queue. `log_end` is where the log ended at startup.
+pub(super) async fn run(context: Arc<JournalContext>, queue: Arc<Queue>, log_end: u64) {
+    let first_id = context.host.first_log_end.unwrap_or(log_end);
     let is_enabled = queue.outbox.lock().unchecked().is_enabled();
     if let Some(peers) = context.host.peer_cancels.as_deref().filter(|_| is_enabled) {
-        RetryCheck { context: &context, queue: &queue, peers }.run().await;
+        RetryCheck { context: &context, queue: &queue, peers, first_id }.run().await;
     }
 }
 
@@ -107,11 +110,8 @@ impl RetryCheck<'_> {
             Err(LookupError::NotReady) => return Ok(false),
             page => page.context("cannot list the unjournaled messages")?,
         };
-        let needs_check = |held: &&Held| {
-            held.id.0 < search.end
-                && held.hold.accepted_ms >= self.context.host.journaled_since_ms
-                && may_have_retry(&held.hold)
-        };
+        let ids = self.first_id..search.end;
+        let needs_check = |held: &&Held| ids.contains(&held.id.0) && may_have_retry(&held.hold);
         let messages = page.messages.iter().map(|(_, held)| held).filter(needs_check);
         let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();
         self.queue.outbox.lock().update_unchecked(|it| it.add_page(search, sends, page.next));

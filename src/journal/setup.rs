@@ -6,11 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use futures_util::FutureExt;
+use futures_util::future::try_join;
 
 use super::connection::Masters;
 use super::context::{JournalContext, JournalParts};
 use super::directory::JournalDirectory;
-use super::first_start;
+use super::first_start::FirstStart;
 use super::host::Host;
 use super::keys::Keyring;
 use super::owner_state::{OwnerState, lock_identity};
@@ -100,21 +102,24 @@ impl JournalSetup {
         let clock = Arc::clone(&parts.clock);
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
-        let (journaled_since_ms, startup_check) =
-            first_start::record(store.disk(), data_dir, clock.wall_ms());
+        let first_start = FirstStart::open(store.disk(), data_dir);
         let has_account = keys.is_encrypting();
         let host = Host {
-            store: Box::new(StoreAdapter(store)),
+            store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),
             brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
-            journaled_since_ms,
-            startup_check,
+            first_log_end: first_start.log_end,
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));
         let supervisor = Supervisor::new(context, queues, read_states(data_dir)?);
-        Ok((supervisor.journal(), supervisor.run()))
+        let journal = supervisor.journal();
+        let task = async move {
+            let save = first_start.save(store).map(Ok);
+            try_join(save, supervisor.run()).await.map(drop)
+        };
+        Ok((journal, task))
     }
 }
 

@@ -14,7 +14,7 @@ use super::coverage::Coverage;
 use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
-use super::queue::Queues;
+use super::queue::{Queues, StartupCheck};
 use super::retry_check;
 use super::service::Journal;
 use super::unchecked_sends::UncheckedSends;
@@ -48,7 +48,10 @@ impl Supervisor {
         states: Vec<OwnerState>,
     ) -> Self {
         if context.host.peer_cancels.is_some() {
-            queues.enable_retry_check(context.host.startup_check);
+            queues.enable_retry_check(match context.host.first_log_end {
+                Some(_) => StartupCheck::Needed,
+                None => StartupCheck::NotNeeded,
+            });
         }
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
@@ -144,7 +147,8 @@ impl Supervisor {
                 };
                 self.tasks.spawn(search.run());
                 queue.outbox.lock().set_recovered_end(log_end.0);
-                self.tasks.spawn(retry_check::run(Arc::clone(context), Arc::clone(&queue)));
+                let check = retry_check::run(Arc::clone(context), Arc::clone(&queue), log_end.0);
+                self.tasks.spawn(check);
                 let worker = Worker::new(Arc::clone(context), queues, queue, state);
                 self.tasks.spawn(worker.run(log_end.0));
             }

@@ -157,8 +157,7 @@ fn host(store: &MemoryStore) -> Host {
         files: Box::new(store.disk.clone()),
         brokers: Box::new(Network { shared: Arc::clone(&shared), machine: store.disk.machine }),
         peer_cancels: None,
-        journaled_since_ms: 0,
-        startup_check: crate::journal::queue::StartupCheck::NotNeeded,
+        first_log_end: None,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }
