@@ -450,13 +450,14 @@ impl Timerlog {
     fn open_next(&mut self, now_ms: EpochMs) -> io::Result<()> {
         assert!(!self.is_dirty(), "a segment with unsynced records must stay open");
         let next = self.spares.pop_front().ok_or(io::ErrorKind::NotFound)?;
+        assert!(next.seq > self.open.seq, "a segment is opened only once");
+        let next = Arc::new(next);
+        self.segments.insert(Arc::clone(&next));
+        let sealed = std::mem::replace(&mut self.open, next);
         let opened_ms = std::mem::replace(&mut self.opened_ms, now_ms);
         if !self.allocating && now_ms.saturating_sub(opened_ms) < SLOW_FILL_MS {
             self.request_spare();
         }
-        let next = Arc::new(next);
-        self.segments.insert(Arc::clone(&next));
-        let sealed = std::mem::replace(&mut self.open, next);
         let contents = self.segments.open_next(self.open.seq, SegmentContents::default());
         self.allocator.seal(sealed.seq, contents);
         self.usage.entry(sealed.seq).or_default().sealed_ms = now_ms;

@@ -343,3 +343,26 @@ fn a_new_owner_learns_that_the_records_of_transactions_are_lost() {
     source.close();
     target.close();
 }
+
+/// The second record needs a new segment while the open one is nearly empty and one spare is left.
+#[test]
+fn small_and_large_records_in_turn_never_reuse_the_open_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let mut keys = Vec::new();
+    for count in [100, 225].repeat(8) {
+        let first = keys.len();
+        keys.extend(
+            (first..first + count).map(|it| MessageKey { id: TimerId(it as u64 + 1), hash: 0 }),
+        );
+        let record = |key: &MessageKey| {
+            CancelRecord::from_journal(*key, NOW + DAY, "a", Completion::Cancelled)
+        };
+        block_on(fixture.store.add_cancels(keys[first..].iter().map(record).collect())).unwrap();
+    }
+    fixture.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    let found = block_on(fixture.store.find_cancels(keys.iter().copied().collect())).unwrap();
+    assert!(keys.iter().all(|key| found.of(*key).len() == 1));
+    fixture.close();
+}
