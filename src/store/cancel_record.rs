@@ -18,7 +18,6 @@ use super::key_hash::unique_key_hash;
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
-use super::query::history::HistoryRecord;
 use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 56;
@@ -125,16 +124,8 @@ impl CancelRecord {
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
 
-    /// Like [`Self::from_journal`], with what a tombstone says. `None` for a version 1 record.
-    pub(crate) fn from_tombstone(
-        key: MessageKey,
-        tombstone: &HistoryRecord,
-        broker: &str,
-    ) -> Option<Self> {
-        let latest_due_ms = tombstone.latest_due_ms()?;
-        let record = Self::from_journal(key, latest_due_ms, broker, tombstone.completion());
-        let unique_key_hash = tombstone.unique_key_hash().and_then(NonZeroU64::new);
-        Some(Self { unique_key_hash, ..record })
+    pub(super) fn with_unique_key_hash(self, hash: Option<u64>) -> Self {
+        Self { unique_key_hash: hash.and_then(NonZeroU64::new), ..self }
     }
 
     /// For a message that a commit has held. A check-back searches for the marks that have no

@@ -218,7 +218,7 @@ impl Loader {
         for Tombstone { key, record, appended } in tombstones {
             if appended.await == Ok(Replicated::Done) {
                 store.insert_history(&record);
-                cancels.extend(CancelRecord::from_tombstone(key, &record, &self.queue.lane_broker));
+                cancels.extend(record.to_cancel_record(key, &self.queue.lane_broker));
             }
         }
         if !cancels.is_empty() {
@@ -237,7 +237,7 @@ impl Loader {
             let broker = &self.queue.lane_broker;
             let records = page.iter().filter_map(|record| {
                 let Record::Tombstone(key, it) = record else { return None };
-                CancelRecord::from_tombstone(*key, it, broker)
+                it.to_cancel_record(*key, broker)
             });
             store.add_cancels(records.collect()).await?;
             (page, cursor) = self.copies.next_page(cursor).await?;

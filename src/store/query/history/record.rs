@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use crate::clock::EpochMs;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
 use crate::store::message::TimerId;
@@ -93,6 +94,13 @@ impl HistoryRecord {
     pub(crate) fn unique_key_hash(&self) -> Option<u64> {
         let ([LATEST_DUE, _, hashes @ ..] | hashes) = &self.keys[..];
         hashes.first().copied().filter(|_| !hashes.len().is_multiple_of(2))
+    }
+
+    /// The cancel record for a tombstone in the journal queue of `broker`. `None` for version 1.
+    pub(crate) fn to_cancel_record(&self, key: MessageKey, broker: &str) -> Option<CancelRecord> {
+        let latest_due_ms = self.latest_due_ms()?;
+        let record = CancelRecord::from_journal(key, latest_due_ms, broker, self.completion());
+        Some(record.with_unique_key_hash(self.unique_key_hash()))
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
