@@ -32,9 +32,19 @@ export_clients() {
     done
 }
 
+# run_unit_tests: they simulate the loss of unsynced writes, so real syncs only cost time. Their files are in memory if
+# there is room.
+run_unit_tests() {
+    local files parent=${TMPDIR:-/tmp} free_kib
+    free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
+    ((free_kib < 8 << 20)) || parent=/dev/shm
+    TMPDIR=$parent scratch_dir files
+    TMPDIR=$files unclaimed cargo test --locked --no-fail-fast --lib --bins
+}
+
 # run_all: the interop tests run one at a time and mostly wait for brokers, so the others run beside them.
 run_all() {
-    local log=$CACHE/logs/interop-tests.log interop status=0 target others=(--lib --bins)
+    local log=$CACHE/logs/interop-tests.log interop status=0 target others=()
     for target in tests/!(interop|fuzz)/main.rs; do
         others+=(--test "$(basename "$(dirname "$target")")")
     done
@@ -43,6 +53,7 @@ run_all() {
     # A background command ignores Ctrl-C by default.
     unclaimed env --default-signal=INT cargo test --locked --test interop >"$log" 2>&1 &
     interop=$!
+    run_unit_tests || status=$?
     unclaimed cargo test --locked --no-fail-fast "${others[@]}" || status=$?
     unclaimed cargo test --locked --doc || status=$?
     wait "$interop" || status=$?
