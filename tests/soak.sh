@@ -86,7 +86,7 @@ main() {
     say "Running two standbys with random outages for 10 minutes"
     ROCKETMQ_TIMER_PROXY_TEST_SECONDS=600 cargo test --locked --test combination journal::seeded:: -- --nocapture
     say "Losing 20 machines in front of a stock SYNC_MASTER pair, and 20 in front of a DLedger group"
-    tests/run.sh --test combination journal::stock:: -- --ignored --nocapture
+    tests/run.sh --test combination -- --ignored --nocapture journal::stock:: journal::directed::
     say "Holding 10,000,000 far messages and 4,000,000 near ones"
     cargo run --locked --release -- bench pending --pending 10000000 --near 4000000 --body 100B --data-dir "$CARGO_TARGET_DIR"
     say "OK"

@@ -37,8 +37,8 @@ pub(crate) struct CancelledKeys {
     pub(crate) lost_until_ms: i64,
     /// The same for the cancels that it has from a journal or an evacuation.
     pub(crate) imported_from_ms: i64,
-    /// For how long its process has been running.
-    pub(crate) uptime_ms: i64,
+    /// For how long its store has had every cancel that the proxy has made.
+    pub(crate) age_ms: i64,
 }
 
 impl CancelledKeysQuery {
@@ -60,7 +60,7 @@ impl Merge for CancelledKeys {
         self.cancels.extend(other.cancels);
         self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
         self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
-        self.uptime_ms = self.uptime_ms.min(other.uptime_ms);
+        self.age_ms = self.age_ms.min(other.age_ms);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::store::Store;
@@ -19,37 +20,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 #[serde(rename_all = "camelCase")]
 struct Contents {
     log_end: u64,
+    started_ms: EpochMs,
 }
 
 pub(super) struct FirstStart {
     file: StateFile<Contents>,
     /// `None` if this is the first start. Zero if the position is unknown.
     pub(super) log_end: Option<u64>,
+    /// The directory has been in use since this time, or longer.
+    pub(super) started_ms: EpochMs,
 }
 
 impl FirstStart {
-    /// Call it before the store gets any request. Blocks.
-    pub(super) fn open(disk: &Disk, data_dir: &Path) -> Self {
+    /// Call it before the store gets any request. Blocks. `has_queues`: the directory has journaled
+    /// messages, possibly from a release without this file.
+    pub(super) fn open(disk: &Disk, data_dir: &Path, has_queues: bool, now_ms: EpochMs) -> Self {
         let path = data_dir.join("journal/first-start.json");
-        let is_first = matches!(path.try_exists(), Ok(false));
+        let is_first = !has_queues && matches!(path.try_exists(), Ok(false));
         let file = StateFile::<Contents>::new(disk.clone(), path, Policy::Cache);
-        if let Some(Contents { log_end }) = file.load_or_log() {
-            return Self { file, log_end: Some(log_end) };
+        if let Some(Contents { log_end, started_ms }) = file.load_or_log() {
+            return Self { file, log_end: Some(log_end), started_ms };
         }
         // After a crash, the next start must not pass for the first.
-        warn_on_error(file.save_blocking(&Contents { log_end: 0 }));
-        Self { file, log_end: (!is_first).then_some(0) }
+        warn_on_error(file.save_blocking(&Contents { log_end: 0, started_ms: now_ms }));
+        Self { file, log_end: (!is_first).then_some(0), started_ms: now_ms }
     }
 
     /// At the first start, saves the position once the store knows it.
     pub(super) async fn save(self, store: Store) {
         while self.log_end.is_none() {
-            match store.recovered_end() {
-                Some(end) => {
-                    return warn_on_error(self.file.save(Contents { log_end: end.0 }).await);
-                }
-                None => sleep(POLL_INTERVAL).await,
+            if let Some(end) = store.recovered_end() {
+                let contents = Contents { log_end: end.0, started_ms: self.started_ms };
+                return warn_on_error(self.file.save(contents).await);
             }
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -68,12 +72,14 @@ mod tests {
     fn an_unknown_position_excludes_no_message_from_the_check() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("journal")).unwrap();
-        let open = || FirstStart::open(&Disk::default(), dir.path());
+        let open = || FirstStart::open(&Disk::default(), dir.path(), false, 7);
         assert_eq!(open().log_end, None);
         assert_eq!(open().log_end, Some(0));
-        open().file.save_blocking(&Contents { log_end: 5 }).unwrap();
-        assert_eq!(open().log_end, Some(5));
+        open().file.save_blocking(&Contents { log_end: 5, started_ms: 6 }).unwrap();
+        assert_eq!((open().log_end, open().started_ms), (Some(5), 6));
         std::fs::write(dir.path().join("journal/first-start.json"), "{").unwrap();
-        assert_eq!(open().log_end, Some(0));
+        assert_eq!((open().log_end, open().started_ms), (Some(0), 7));
+        std::fs::remove_file(dir.path().join("journal/first-start.json")).unwrap();
+        assert_eq!(FirstStart::open(&Disk::default(), dir.path(), true, 7).log_end, Some(0));
     }
 }

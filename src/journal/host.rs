@@ -31,6 +31,8 @@ pub(super) struct Host {
     /// Where the log ended when this directory first had a journal; `None` if that is now. Nobody has
     /// responded in place of its proxy for the messages from before.
     pub(super) first_log_end: Option<u64>,
+    /// The directory has been in use since this time, or longer.
+    pub(super) first_start_ms: EpochMs,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
 }
 
@@ -96,13 +98,15 @@ pub(super) trait JournalStore: Send + Sync {
 pub(super) trait PeerCancels: Send + Sync {
     /// See [`crate::timers::TimerService::pass_on_cancels`].
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
-    /// The result for each of these messages that may be pending. This proxy still had its lease at
-    /// `lease_ms`.
+    /// The result for each of these messages that may be pending. This proxy may have been silent
+    /// from `silent_ms` on.
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
-        lease_ms: EpochMs,
+        silent_ms: Option<EpochMs>,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
+    /// The records of those of these messages that may be pending.
+    fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>>;
     /// Cancels a message like a user. Fails if it may still be delivered.
     fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>>;
 }

@@ -31,15 +31,21 @@ impl PeerCancels for PeerAdapter {
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
-        lease_ms: EpochMs,
+        silent_ms: Option<EpochMs>,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>> {
+        Box::pin(async move {
+            let records = self.find_held(ids).await?;
+            let token = self.peers.own_token();
+            let peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
+            self.timers.find_cancelled_retries(&peers, records, silent_ms).await
+        })
+    }
+
+    fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>> {
         Box::pin(async move {
             let timers = self.timers.by_local_ids(ids).await.map_err(|err| err.to_string())?;
             let held = timers.into_iter().filter(|timer| timer.state.may_be_held());
-            let records = held.filter_map(|timer| timer.record).collect();
-            let token = self.peers.own_token();
-            let peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
-            self.timers.find_cancelled_retries(&peers, records, lease_ms).await
+            Ok(held.filter_map(|timer| timer.record).collect())
         })
     }
 

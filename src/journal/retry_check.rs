@@ -25,6 +25,10 @@ use crate::timers::Retry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Each check reads all cancel files, so late arrivals wait this long to share one.
+const LATE_ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
+/// A failing check delays the queue's other messages for this long. Then the due sends are set aside.
+const MAX_DELAY: Duration = Duration::from_secs(60);
 const SET_ASIDE_CAUSE: &str = "cannot tell whether these messages are copies of cancelled ones";
 
 struct RetryCheck<'a> {
@@ -52,6 +56,16 @@ pub(super) fn skip(queue: &Queue) -> bool {
 }
 
 impl Journal {
+    /// For how long the directory has had every cancel that this proxy has made. `None` unless a
+    /// queue has shown that it is not an older copy.
+    pub(crate) fn directory_age_ms(&self) -> Option<i64> {
+        let queues = self.queues.of_journal(&self.context.settings.name);
+        let reports: Vec<_> = queues.iter().map(|queue| queue.report.lock().clone()).collect();
+        let is_current = reports.iter().any(|it| it.has_been_owned || it.has_been_read)
+            && !reports.iter().any(|it| it.was_ahead_of_directory);
+        is_current.then(|| self.context.wall_ms().saturating_sub(self.context.host.first_start_ms))
+    }
+
     /// Whether a send with this born time must be held, even if it is due, so that it is checked.
     pub(crate) fn needs_retry_check(&self, broker: &str, born_ms: EpochMs) -> bool {
         let queue = self.queues.of_lane(broker);
@@ -65,49 +79,71 @@ impl Journal {
 
 impl RetryCheck<'_> {
     async fn run(&self) {
+        let mut blocked_since = None;
         while !self.context.is_finished() {
             let result = self.step().await;
             self.report(result.as_ref().err());
-            match result {
-                Ok(true) => {}
-                Ok(false) => sleep(POLL_INTERVAL).await,
-                Err(_) => sleep(RETRY_INTERVAL).await,
+            let first_due_ms = self.queue.outbox.lock().unchecked().first_due_ms();
+            let is_blocking = first_due_ms.is_some_and(|ms| ms <= self.context.wall_ms());
+            blocked_since = match result.is_err() && is_blocking {
+                true => blocked_since.or(Some(since_boot())),
+                false => blocked_since.filter(|_| is_blocking),
+            };
+            if result.is_err()
+                && blocked_since.is_some_and(|since| since_boot() >= since + MAX_DELAY)
+                && let Err(err) = self.set_due_sends_aside().await
+            {
+                tracing::debug!(cause = format!("{err:#}"), "cannot set unchecked sends aside");
             }
+            sleep(result.unwrap_or(RETRY_INTERVAL)).await;
         }
     }
 
-    /// Lists a page or checks some messages. Returns false if there is nothing to do for now.
-    async fn step(&self) -> anyhow::Result<bool> {
-        let (search, sends, lease_ms) = {
+    /// Lists a page or checks some messages. Returns how long to wait before the next step.
+    async fn step(&self) -> anyhow::Result<Duration> {
+        let (search, sends, silent_ms) = {
             let outbox = self.queue.outbox.lock();
             // Nothing is delivered, and nothing can be cancelled, during a removal.
             if matches!(outbox.mode(), Mode::Removing(_)) {
-                return Ok(false);
+                return Ok(POLL_INTERVAL);
             }
             let unchecked = outbox.unchecked();
-            (unchecked.search(), unchecked.earliest(MAX_KEY_HASHES), unchecked.lease_ms())
+            (unchecked.search(), unchecked.earliest(MAX_KEY_HASHES), unchecked.silent_ms())
         };
-        let has_all = sends.len() < MAX_KEY_HASHES;
         if !sends.is_empty() {
-            self.check(&sends, lease_ms).await?;
-            self.queue.outbox.lock().update_unchecked(|it| it.remove(&sends));
+            let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
+            let results = self.peers.find_cancelled_retries(&ids, silent_ms).await;
+            self.apply(&sends, results.map_err(|cause| anyhow!(cause))?).await?;
         }
-        match search.filter(|_| has_all) {
+        match search {
+            _ if sends.len() == MAX_KEY_HASHES => Ok(Duration::ZERO),
             Some(search) if search.is_listed => {
                 self.queue.outbox.lock().update_unchecked(|it| it.end_search(search));
                 self.queue.wakeup.notify_one();
-                Ok(true)
+                Ok(POLL_INTERVAL)
             }
             Some(search) => self.list_page(search).await,
-            None => Ok(!sends.is_empty()),
+            None if sends.is_empty() => Ok(POLL_INTERVAL),
+            None => Ok(LATE_ARRIVAL_INTERVAL),
         }
     }
 
-    async fn list_page(&self, search: Search) -> anyhow::Result<bool> {
+    /// Lets the other messages be delivered while the check fails.
+    async fn set_due_sends_aside(&self) -> anyhow::Result<()> {
+        let now_ms = self.context.wall_ms();
+        let mut sends = self.queue.outbox.lock().unchecked().earliest(MAX_KEY_HASHES);
+        sends.retain(|(due_ms, _)| *due_ms <= now_ms);
+        let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
+        let records = self.peers.find_held(&ids).await.map_err(|cause| anyhow!(cause))?;
+        let results = records.into_iter().map(|record| (record, Retry::MaybeCancelled));
+        self.apply(&sends, results.collect()).await
+    }
+
+    async fn list_page(&self, search: Search) -> anyhow::Result<Duration> {
         let store = self.context.store();
         let order = PageOrder::Due(search.after);
         let page = match store.list(&self.queue.lane_broker, order, false).await {
-            Err(LookupError::NotReady) => return Ok(false),
+            Err(LookupError::NotReady) => return Ok(POLL_INTERVAL),
             page => page.context("cannot list the unjournaled messages")?,
         };
         let ids = self.first_id..search.end;
@@ -115,7 +151,7 @@ impl RetryCheck<'_> {
         let messages = page.messages.iter().map(|(_, held)| held).filter(needs_check);
         let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();
         self.queue.outbox.lock().update_unchecked(|it| it.add_page(search, sends, page.next));
-        Ok(true)
+        Ok(Duration::ZERO)
     }
 
     fn report(&self, failure: Option<&anyhow::Error>) {
@@ -131,7 +167,8 @@ impl RetryCheck<'_> {
         let problem = failure.map(|cause| {
             format!(
                 "unjournaled messages may have been cancelled elsewhere during a takeover, and \
-                 deliveries wait until that is known: {cause:#}. Start that proxy or broker, or run \
+                 are set aside if that is still unknown a minute after they are due; later \
+                 deliveries wait until then: {cause:#}. Start that proxy or broker, or run \
                  `journal --force-takeover {journal}`, which can deliver cancelled messages"
             )
         });
@@ -141,12 +178,15 @@ impl RetryCheck<'_> {
         report.retry_check_problem = problem;
     }
 
-    async fn check(&self, sends: &[UncheckedSend], lease_ms: EpochMs) -> anyhow::Result<()> {
-        let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
-        let results = self.peers.find_cancelled_retries(&ids, lease_ms).await;
+    /// Ends the wait of `sends`. Those that may be pending have a result.
+    async fn apply(
+        &self,
+        sends: &[UncheckedSend],
+        results: Vec<(Found, Retry)>,
+    ) -> anyhow::Result<()> {
         let mut unclear = Vec::new();
         let mut cancelled = Vec::new();
-        for (record, retry) in results.map_err(|cause| anyhow!(cause))? {
+        for (record, retry) in results {
             match retry {
                 Retry::NotCancelled => {}
                 Retry::MaybeCancelled => unclear.push(record),
@@ -162,6 +202,7 @@ impl RetryCheck<'_> {
         for id in copies {
             tracing::info!(id, "cancelled a message whose retry was cancelled");
         }
+        self.queue.outbox.lock().update_unchecked(|it| it.remove(sends));
         Ok(())
     }
 

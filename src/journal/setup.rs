@@ -102,7 +102,9 @@ impl JournalSetup {
         let clock = Arc::clone(&parts.clock);
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
-        let first_start = FirstStart::open(store.disk(), data_dir);
+        let states = read_states(data_dir)?;
+        let first_start =
+            FirstStart::open(store.disk(), data_dir, !states.is_empty(), clock.wall_ms());
         let has_account = keys.is_encrypting();
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),
@@ -110,10 +112,11 @@ impl JournalSetup {
             brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
             first_log_end: first_start.log_end,
+            first_start_ms: first_start.started_ms,
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));
-        let supervisor = Supervisor::new(context, queues, read_states(data_dir)?);
+        let supervisor = Supervisor::new(context, queues, states);
         let journal = supervisor.journal();
         let task = async move {
             let save = first_start.save(store).map(Ok);

@@ -45,8 +45,9 @@ pub(super) struct UncheckedSends {
     /// The number of the search that the start of the process has caused.
     startup_search: Option<u64>,
     late: Option<LateArrivals>,
-    /// The time of this directory's last entry before a takeover.
-    lease_ms: Option<EpochMs>,
+    /// When this proxy was last known to respond, before the takeovers and pauses that are being
+    /// checked.
+    silent_ms: Option<EpochMs>,
     /// When the process was last seen running, while this proxy does not own the queue.
     running_at: Option<Duration>,
 }
@@ -105,19 +106,16 @@ impl UncheckedSends {
         self.search.take_if(|it| it.number == search.number && search.is_listed);
     }
 
-    /// Call it when a takeover is discovered. This directory's last entry was written at `lease_ms`.
-    pub(super) fn record_takeover(&mut self, lease_ms: EpochMs, now_ms: EpochMs, now: Duration) {
-        self.lease_ms = Some(lease_ms);
-        self.expect_late_arrivals(now_ms, now);
+    /// Call it when this proxy turns out to have been silent from `silent_ms` on.
+    pub(super) fn record_silence(&mut self, silent_ms: EpochMs, now_ms: EpochMs, now: Duration) {
+        if self.is_enabled {
+            self.silent_ms = self.silent_ms.into_iter().chain([silent_ms]).min();
+            self.late = Some(LateArrivals { born_before_ms: now_ms, until: now + LATE_ARRIVAL });
+        }
     }
 
-    fn expect_late_arrivals(&mut self, now_ms: EpochMs, now: Duration) {
-        let late = LateArrivals { born_before_ms: now_ms, until: now + LATE_ARRIVAL };
-        self.late = Some(late).filter(|_| self.is_enabled);
-    }
-
-    pub(super) fn lease_ms(&self) -> EpochMs {
-        self.lease_ms.unwrap_or(EpochMs::MIN)
+    pub(super) fn silent_ms(&self) -> Option<EpochMs> {
+        self.silent_ms
     }
 
     /// Call it often. Without a lease, nothing else shows that a standby may have responded in place
@@ -129,8 +127,14 @@ impl UncheckedSends {
         now: Duration,
     ) {
         self.late.take_if(|late| now >= late.until);
-        if let Some(end) = unowned_end.filter(|_| self.is_paused(now)) {
-            self.expect_late_arrivals(now_ms, now);
+        if self.late.is_none() && self.search.is_none() && self.sends.is_empty() {
+            self.silent_ms = None;
+        }
+        if let Some((end, running_at)) = unowned_end.zip(self.running_at)
+            && self.is_paused(now)
+        {
+            let pause_ms = i64::try_from(now.saturating_sub(running_at).as_millis());
+            self.record_silence(now_ms.saturating_sub(pause_ms.unwrap_or(i64::MAX)), now_ms, now);
             self.start_search(end);
         }
         self.running_at = Some(now).filter(|_| self.is_enabled && unowned_end.is_some());
@@ -242,11 +246,13 @@ mod tests {
 
         unchecked.record_running(Some(200), 9_000, 9 * SECOND);
         assert_eq!(unchecked.search().map(|it| it.end), Some(200));
+        assert_eq!(unchecked.silent_ms(), Some(500));
         assert!(unchecked.is_late(8_999, 9 * SECOND) && !unchecked.is_late(9_000, 9 * SECOND));
 
         unchecked.clear();
         unchecked.record_running(None, 200_000, 200 * SECOND);
         assert_eq!((unchecked.search(), unchecked.expiry()), (None, Duration::MAX));
         assert!(!unchecked.is_late(0, 200 * SECOND));
+        assert_eq!(unchecked.silent_ms(), None);
     }
 }

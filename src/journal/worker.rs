@@ -200,7 +200,7 @@ impl Worker {
                 break;
             }
             let is_unused = max == 0 && self.view.last.is_none();
-            self.report(|it| (it.is_unused, it.caught_up_at) = (is_unused, Some(started)));
+            self.report_unused(is_unused, started);
             self.report(|it| it.has_been_read |= is_unused);
             if self.queue.is_own() || !is_unused {
                 connection.create_topic().await?;

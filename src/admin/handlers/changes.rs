@@ -406,7 +406,10 @@ pub(crate) async fn cancelled_keys(
     let hashes = query.hashes().ok_or_else(|| {
         Problem::of("keyHashes", format!("must be 1 to {MAX_KEY_HASHES} hexadecimal numbers"))
     })?;
-    Ok(Json(api.timers.cancelled_keys(&hashes, query.since_ms).await?))
+    let mut found = api.timers.cancelled_keys(&hashes, query.since_ms).await?;
+    let directory_age_ms = api.status.journal.as_ref().and_then(|it| it.directory_age_ms());
+    found.age_ms = found.age_ms.max(directory_age_ms.unwrap_or_default());
+    Ok(Json(found))
 }
 
 fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::{POLL_INTERVAL, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::outbox::Mode;
+use crate::journal::unchecked_sends::UncheckedSends;
 use crate::store::LookupError;
 
 impl Worker {
@@ -52,14 +53,26 @@ impl Worker {
         self.queue.outbox.lock().unchecked().search().is_some()
     }
 
+    /// Reports whether the queue has neither messages nor an owner. Nobody can have responded in
+    /// place of this proxy then.
+    pub(super) fn report_unused(&self, is_unused: bool, caught_up_at: Duration) {
+        self.report(|it| {
+            it.is_unused = is_unused;
+            it.caught_up_at = Some(caught_up_at);
+        });
+        if is_unused {
+            self.queue.outbox.lock().update_unchecked(UncheckedSends::clear);
+        }
+    }
+
     /// Stops journaling, because `owner` has taken the queue over. It gets the cancels that have
     /// not reached the queue.
     pub(super) fn begin_removal(&self, owner: &Arc<str>) {
-        let lease_ms = self.view.header().map_or(EpochMs::MIN, |header| header.wall_ms);
+        let last_entry_ms = self.view.header().map_or(EpochMs::MIN, |header| header.wall_ms);
         let now_ms = self.context.wall_ms();
         let undone = {
             let mut outbox = self.queue.outbox.lock();
-            outbox.update_unchecked(|it| it.record_takeover(lease_ms, now_ms, since_boot()));
+            outbox.update_unchecked(|it| it.record_silence(last_entry_ms, now_ms, since_boot()));
             let undone = outbox.cancels.ids();
             outbox.set_mode(Mode::Removing(Arc::clone(owner)));
             undone

@@ -101,7 +101,7 @@ impl Worker {
             self.watch_owner(&mut watch, started_ms);
             let is_unused = self.view.unreadable.is_none()
                 && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
-            self.report(|it| (it.caught_up_at, it.is_unused) = (Some(started), is_unused));
+            self.report_unused(is_unused, started);
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
                 return self.forget_queue(Mode::Retired).await;
             }

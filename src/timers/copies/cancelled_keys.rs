@@ -24,6 +24,10 @@ pub(super) struct CancelEvidence {
 }
 
 impl TimerService {
+    pub(super) fn uptime_ms(&self) -> i64 {
+        i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
+    }
+
     pub(crate) async fn cancelled_keys(
         &self,
         hashes: &[u64],
@@ -45,7 +49,7 @@ impl TimerService {
             cancels: listed.cloned().collect(),
             lost_until_ms: found.lost_until_ms,
             imported_from_ms: found.imported_from_ms,
-            uptime_ms: i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX),
+            age_ms: self.uptime_ms(),
         })
     }
 
@@ -62,16 +66,16 @@ impl TimerService {
         let local = async {
             let found = self.cancelled_keys(hashes, since_ms).await?;
             // What this proxy cancelled, it has not cancelled in place of itself.
-            Ok::<_, Problem>(CancelledKeys { uptime_ms: i64::MAX, ..found })
+            Ok::<_, Problem>(CancelledKeys { age_ms: i64::MAX, ..found })
         };
         let responses = peers.gather(&request, Box::pin(local)).await;
         let has_older_peer = responses.errors.iter().any(|(_, problem)| problem.is_not_found());
         let mut merged = responses.merge().map_err(|problem| problem.detail)?;
         let elapsed_ms = self.now_ms().saturating_sub(since_ms);
         // Then each cancel is still in the store that made it, even if a broker is down.
-        let has_same_processes = peers.has_all_proxies() && merged.body.uptime_ms >= elapsed_ms;
+        let has_same_stores = peers.has_all_proxies() && merged.body.age_ms >= elapsed_ms;
         let mut complete_from_ms = merged.body.lost_until_ms;
-        if has_same_processes {
+        if has_same_stores {
             merged.unanswered.clear();
         } else {
             merged.problems.extend(peers.unsearched());

@@ -4,7 +4,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::cancelled_keys::{CancelEvidence, complete_body};
 use super::older_peers::{identity, message_path};
-use crate::api::cancelled_keys::MAX_CANCELS_PER_KEY;
+use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
 use crate::api::messages::{IdQuery, KeyQuery, Message, MessageState, Messages};
@@ -42,39 +42,46 @@ struct CancelBounds {
 }
 
 impl CancelBounds {
-    /// `lease_ms`: this proxy had a lease at that time, so nobody made a cancel in its place before.
-    fn of(send: &SendIdentity, lease_ms: EpochMs) -> Option<Self> {
-        let born_ms = send.born_ms.unwrap_or(send.accepted_ms);
-        let since_ms = born_ms.max(lease_ms).min(send.accepted_ms);
+    /// This process started at `started_ms`, and this proxy may have been silent from `silent_ms` on.
+    fn of(send: &SendIdentity, started_ms: EpochMs, silent_ms: Option<EpochMs>) -> Option<Self> {
+        let sent_ms = if send.accepted_ms >= started_ms {
+            silent_ms.unwrap_or(send.accepted_ms).max(started_ms)
+        } else {
+            // Only the producer's clock says whether an earlier process was frozen.
+            silent_ms.or(send.born_ms).unwrap_or(send.accepted_ms)
+        };
+        let since_ms = sent_ms.min(send.accepted_ms);
         // A frozen proxy accepts a send much later than it was made.
         let due_from_ms = accepted_at(send, since_ms).earliest_copy_ms();
         Some(Self { key_hash: send.key_hash?, since_ms, due_from_ms })
     }
 
-    /// The ids of the cancelled messages that may be copies.
-    fn matches<'a>(&self, evidence: &'a CancelEvidence) -> Vec<&'a str> {
-        let with_key = evidence.cancels.iter().filter(|it| it.key_hash == self.key_hash);
-        with_key.filter(|it| it.due_ms >= self.due_from_ms).map(|it| it.id.as_str()).collect()
+    fn matches<'a>(&self, evidence: &'a CancelEvidence) -> Vec<&'a CancelledKey> {
+        evidence.cancels.iter().filter(|it| it.key_hash == self.key_hash).collect()
     }
 
     fn is_covered_by(&self, evidence: &CancelEvidence) -> bool {
+        let mut possible_copies = self.matches(evidence);
+        possible_copies.retain(|it| it.due_ms >= self.due_from_ms);
         evidence.complete_from_ms <= self.since_ms.max(self.due_from_ms)
-            && self.matches(evidence).len() < MAX_CANCELS_PER_KEY
+            && possible_copies.len() < MAX_CANCELS_PER_KEY
     }
 }
 
 impl TimerService {
     /// Asks every proxy about up to [`crate::api::cancelled_keys::MAX_KEY_HASHES`] messages. Fails
-    /// with the cause if one gives no result and no other has its journal. `lease_ms` is a time at
-    /// which this proxy still had its lease.
+    /// with the cause if one gives no result and no other has its journal. This proxy may have been
+    /// silent from `silent_ms` on.
     pub(crate) async fn find_cancelled_retries(
         &self,
         peers: &FanOut,
         records: Vec<Found>,
-        lease_ms: EpochMs,
+        silent_ms: Option<EpochMs>,
     ) -> Result<Vec<(Found, Retry)>, String> {
+        let started_ms = self.now_ms().saturating_sub(self.uptime_ms());
         let with_bounds = |record: Found| {
-            let bounds = CancelBounds::of(&as_sent(&Timer::from(record.clone())), lease_ms)?;
+            let send = as_sent(&Timer::from(record.clone()));
+            let bounds = CancelBounds::of(&send, started_ms, silent_ms)?;
             Some((record, bounds))
         };
         let records: Vec<_> = records.into_iter().filter_map(with_bounds).collect();
@@ -105,7 +112,7 @@ impl TimerService {
         let mut retry = if is_covered { Retry::NotCancelled } else { Retry::MaybeCancelled };
         if !unexplained.is_empty() || !is_covered || evidence.has_older_peer {
             for (id, found) in self.look_up_cancelled(&mut peers, &record).await? {
-                unexplained.retain(|it| *it != id);
+                unexplained.retain(|it| it.id != id);
                 retry = retry.max(found);
             }
         }
@@ -234,7 +241,6 @@ fn accepted_at(send: &SendIdentity, accepted_ms: EpochMs) -> SendIdentity {
 mod tests {
     use super::Retry::{Cancelled, MaybeCancelled, NotCancelled};
     use super::*;
-    use crate::api::cancelled_keys::CancelledKey;
 
     const DELAY_MS: i64 = 3_600_000;
     /// How far the producer's clock is behind.
@@ -253,8 +259,21 @@ mod tests {
     }
 
     #[test]
+    fn the_producers_clock_bounds_a_cancel_only_if_nothing_else_does() {
+        let since_ms = |started_ms, silent_ms| {
+            CancelBounds::of(&send(100_000, 600_000), started_ms, silent_ms).unwrap().since_ms
+        };
+        assert_eq!(since_ms(0, None), 600_000);
+        assert_eq!(since_ms(0, Some(10_000)), 10_000);
+        assert_eq!(since_ms(500_000, Some(10_000)), 500_000);
+        assert_eq!(since_ms(700_000, Some(10_000)), 10_000);
+        assert_eq!(since_ms(700_000, Some(650_000)), 600_000);
+        assert_eq!(since_ms(700_000, None), 100_000 - SKEW_MS);
+    }
+
+    #[test]
     fn only_complete_cancel_records_rule_a_cancel_out() {
-        let bounds = CancelBounds::of(&send(100_000, 600_000), 90_000).unwrap();
+        let bounds = CancelBounds::of(&send(100_000, 600_000), 0, Some(90_000)).unwrap();
         let due_from_ms = 90_000 + DELAY_MS - 120_000;
         assert_eq!(bounds, CancelBounds { key_hash: 7, since_ms: 90_000, due_from_ms });
         let evidence = |complete_from_ms, cancels: &[(u64, i64)]| CancelEvidence {
@@ -268,8 +287,8 @@ mod tests {
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));
         assert!(!bounds.is_covered_by(&evidence(0, &[(7, i64::MAX); MAX_CANCELS_PER_KEY])));
-        let cancels = [(7, due_from_ms), (7, due_from_ms - 1), (8, due_from_ms)];
-        assert_eq!(bounds.matches(&evidence(0, &cancels)), ["1"]);
+        assert!(bounds.is_covered_by(&evidence(0, &[(7, 0); MAX_CANCELS_PER_KEY])));
+        assert_eq!(bounds.matches(&evidence(0, &[(7, 0), (8, due_from_ms)])).len(), 1);
     }
 
     #[test]

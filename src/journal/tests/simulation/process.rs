@@ -158,6 +158,7 @@ fn host(store: &MemoryStore) -> Host {
         brokers: Box::new(Network { shared: Arc::clone(&shared), machine: store.disk.machine }),
         peer_cancels: None,
         first_log_end: None,
+        first_start_ms: 0,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }

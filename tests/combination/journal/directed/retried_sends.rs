@@ -1,10 +1,13 @@
 //! A send that reaches a proxy around a takeover does not arrive if its retry was cancelled.
 
+use std::time::Duration;
+
 use rustix::process::Signal;
 
 use super::bad_input::set_aside;
 use super::{JOURNAL_A, Test};
 use crate::accounts::Sender;
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index, Promise};
 use crate::journal::{A, B, GROUP, TOPIC};
@@ -73,7 +76,7 @@ fn a_frozen_proxy_delivers_no_send_whose_retry_was_cancelled() {
 }
 
 /// Leaves `a` with the first attempt of a message that `b` has cancelled, and stops `b`.
-fn first_attempt_with_silent_peer() -> Test {
+fn first_attempt_with_silent_peer(delay_ms: i64) -> Test {
     let mut test = Test::new(Setup::default());
     // Without --standby-for, only b can say what it has cancelled.
     let [peer_a, peer_b] =
@@ -84,7 +87,7 @@ fn first_attempt_with_silent_peer() -> Test {
     test.start_owner();
     test.group.await_owner(B, B);
     test.freeze();
-    let retry = test.producer.send(B, Kind::Single, HOUR);
+    let retry = test.producer.send(B, Kind::Single, delay_ms);
     test.write_first_attempt(retry, |_| {});
     test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, retry), "never");
@@ -97,14 +100,14 @@ fn first_attempt_with_silent_peer() -> Test {
 
 #[test]
 fn a_forced_takeover_ends_the_wait_for_a_silent_peer() {
-    let test = first_attempt_with_silent_peer();
+    let test = first_attempt_with_silent_peer(HOUR);
     assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
     test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 2);
 }
 
 #[test]
 fn an_unjournaled_send_waits_for_a_silent_peer_across_restarts() {
-    let mut test = first_attempt_with_silent_peer();
+    let mut test = first_attempt_with_silent_peer(HOUR);
     test.group.crash(A);
     test.group.start(A);
     test.group.await_problem(A, A, "may have been cancelled elsewhere");
@@ -180,4 +183,19 @@ fn a_second_failure_before_the_handback_does_not_defeat_a_cancel() {
         test.await_cancelled_attempts(1);
         assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 12);
     }
+}
+
+#[test]
+#[ignore = "takes over a minute"]
+fn a_due_send_that_cannot_be_checked_is_set_aside_after_a_minute() {
+    let mut test = first_attempt_with_silent_peer(15_000);
+    let files = test.group.data_dir(A).join("journal/set-aside");
+    let has_file = || files.read_dir().ok()?.next().map(drop);
+    poll_until(2 * TIMEOUT + Duration::from_secs(60), || "a set-aside file".into(), has_file);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 1);
+    assert_eq!(test.broker.read_topic(TOPIC).len(), 0);
+    test.producer.disconnect();
+    let later = test.hold();
+    test.group.start(B);
+    test.deliver(A, later);
 }
