@@ -39,6 +39,8 @@ pub(crate) struct CancelledKeys {
     pub(crate) imported_from_ms: i64,
     /// For how long its store has had every cancel that the proxy has made.
     pub(crate) age_ms: i64,
+    /// A release without cancel records has used its store since the time in the query.
+    pub(crate) was_upgraded: bool,
 }
 
 impl CancelledKeysQuery {
@@ -61,6 +63,7 @@ impl Merge for CancelledKeys {
         self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
         self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
         self.age_ms = self.age_ms.min(other.age_ms);
+        self.was_upgraded |= other.was_upgraded;
     }
 }
 

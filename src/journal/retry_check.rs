@@ -20,7 +20,7 @@ use super::service::Journal;
 use super::unchecked_sends::{Search, UncheckedSend, UncheckedSends, may_have_retry};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
 use crate::clock::{EpochMs, since_boot};
-use crate::store::{Found, Held, LookupError, PageOrder};
+use crate::store::{Found, Held, LookupError, MessagePage, PageOrder};
 use crate::timers::Retry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -142,11 +142,15 @@ impl RetryCheck<'_> {
     async fn list_page(&self, search: Search) -> anyhow::Result<Duration> {
         let store = self.context.store();
         let order = PageOrder::Due(search.after);
-        let page = match store.list(&self.queue.lane_broker, order, false).await {
+        let ids = self.first_id..search.end;
+        let page = match ids.is_empty() {
+            true => Ok(MessagePage::default()),
+            false => store.list(&self.queue.lane_broker, order, false).await,
+        };
+        let page = match page {
             Err(LookupError::NotReady) => return Ok(POLL_INTERVAL),
             page => page.context("cannot list the unjournaled messages")?,
         };
-        let ids = self.first_id..search.end;
         let needs_check = |held: &&Held| ids.contains(&held.id.0) && may_have_retry(&held.hold);
         let messages = page.messages.iter().map(|(_, held)| held).filter(needs_check);
         let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();

@@ -19,8 +19,8 @@ pub(super) struct CancelEvidence {
     pub(super) cancels: Vec<CancelledKey>,
     /// A cancel may be missing if it was made, and was due, before this time.
     pub(super) complete_from_ms: EpochMs,
-    /// A peer of an earlier release has no cancel records, so each key must be looked up.
-    pub(super) has_older_peer: bool,
+    /// An earlier release may have made a cancel, without a record. Each key must be looked up.
+    pub(super) needs_lookups: bool,
 }
 
 impl TimerService {
@@ -50,6 +50,7 @@ impl TimerService {
             lost_until_ms: found.lost_until_ms,
             imported_from_ms: found.imported_from_ms,
             age_ms: self.uptime_ms(),
+            was_upgraded: self.settings.attempts.upgraded_ms() >= Some(since_ms),
         })
     }
 
@@ -81,8 +82,9 @@ impl TimerService {
             merged.problems.extend(peers.unsearched());
             complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
         }
-        let cancels = complete_body(merged)?.cancels;
-        Ok(CancelEvidence { cancels, complete_from_ms, has_older_peer })
+        let CancelledKeys { cancels, was_upgraded, .. } = complete_body(merged)?;
+        let needs_lookups = has_older_peer || was_upgraded;
+        Ok(CancelEvidence { cancels, complete_from_ms, needs_lookups })
     }
 }
 

@@ -110,7 +110,7 @@ impl TimerService {
         let mut unexplained = bounds.matches(evidence);
         let is_covered = bounds.is_covered_by(evidence);
         let mut retry = if is_covered { Retry::NotCancelled } else { Retry::MaybeCancelled };
-        if !unexplained.is_empty() || !is_covered || evidence.has_older_peer {
+        if !unexplained.is_empty() || !is_covered || evidence.needs_lookups {
             for (id, found) in self.look_up_cancelled(&mut peers, &record).await? {
                 unexplained.retain(|it| it.id != id);
                 retry = retry.max(found);
@@ -282,7 +282,7 @@ mod tests {
                 .map(|&(key_hash, due_ms)| CancelledKey { key_hash, id: "1".into(), due_ms })
                 .collect(),
             complete_from_ms,
-            has_older_peer: false,
+            needs_lookups: false,
         };
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));
