@@ -122,7 +122,11 @@ impl Peers {
 
     /// `None` without a journal.
     pub(crate) fn journal_scope(&self) -> Option<JournalScope> {
-        self.journal.get()?()
+        let mut scope = self.journal.get()?()?;
+        if scope.owned.iter().any(|journal| *journal != scope.name) {
+            scope.represented = self.members.represented_by(&scope);
+        }
+        Some(scope)
     }
 
     /// For a standby without peers: why a message that it does not find may still be pending.

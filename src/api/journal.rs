@@ -144,6 +144,9 @@ pub(crate) struct JournalScope {
     /// The names of the other proxies that own queues of the group.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) holders: BTreeSet<String>,
+    /// The addresses and `--peers` entries of the other proxies whose journals it owns.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) represented: BTreeSet<String>,
 }
 
 impl JournalScope {

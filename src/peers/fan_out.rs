@@ -160,7 +160,11 @@ impl FanOut {
                     *peer == it.address.to_string() || *peer == it.name || peer.contains(*store)
                 };
                 let mut named = members.iter().filter(is_named).peekable();
-                named.peek().is_none() || !named.all(|(_, it)| it.journal.iter().any(is_owned))
+                match named.peek() {
+                    Some(_) => !named.all(|(_, it)| it.journal.iter().any(is_owned)),
+                    // This proxy has never seen it, for example because its disk is new.
+                    None => !self.scopes.iter().any(|scope| scope.represented.contains(peer)),
+                }
             });
         }
         let changing = self.scopes.iter().flat_map(|it| &it.changing).filter(|it| !is_owned(it));

@@ -3,7 +3,7 @@
 //! A peer that drops out of DNS may still hold messages. It is remembered until it shuts down empty
 //! or an operator removes it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,6 +11,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use crate::api::journal::JournalScope;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::{Mutex, MutexGuard};
@@ -55,6 +56,19 @@ impl PeerMembers {
 
     pub(crate) fn all(&self) -> BTreeMap<String, Member> {
         self.lock().peers.clone()
+    }
+
+    /// The addresses and names under which only proxies have been seen whose journals `owner` has.
+    pub(super) fn represented_by(&self, owner: &JournalScope) -> BTreeSet<String> {
+        let is_owned = |journal: &String| *journal != owner.name && owner.owned.contains(journal);
+        let mut represented = BTreeSet::new();
+        let mut others = BTreeSet::new();
+        for member in self.lock().peers.values() {
+            let is_represented = member.journal.iter().any(is_owned);
+            let names = if is_represented { &mut represented } else { &mut others };
+            names.extend([member.address.to_string(), member.name.clone()]);
+        }
+        &represented - &others
     }
 
     pub(super) fn count(&self) -> usize {
