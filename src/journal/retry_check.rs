@@ -6,6 +6,7 @@
 //! those that arrive late, are not delivered until every proxy has been asked.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -66,6 +67,14 @@ impl Journal {
         is_current.then(|| self.context.wall_ms().saturating_sub(self.context.host.first_start_ms))
     }
 
+    /// Call it for each held send. A clock that is ahead makes a late send look recent.
+    pub(crate) fn record_born_time(&self, born_ms: EpochMs, arrival_ms: EpochMs) {
+        let lead_ms = born_ms.saturating_sub(arrival_ms);
+        if lead_ms > self.clock_lead_ms.load(Ordering::Relaxed) {
+            self.clock_lead_ms.fetch_max(lead_ms, Ordering::Relaxed);
+        }
+    }
+
     /// Whether a send with this born time must be held, even if it is due, so that it is checked.
     pub(crate) fn needs_retry_check(&self, broker: &str, born_ms: EpochMs) -> bool {
         let queue = self.queues.of_lane(broker);
@@ -73,7 +82,8 @@ impl Journal {
         // A takeover may not have been discovered yet.
         let has_lost_lease = *outbox.mode() == Mode::Journaled && !outbox.is_writable();
         let unchecked = outbox.unchecked();
-        unchecked.is_enabled() && (has_lost_lease || unchecked.is_late(born_ms, since_boot()))
+        let is_late = unchecked.is_late(born_ms, self.context.wall_ms(), since_boot());
+        unchecked.is_enabled() && (has_lost_lease || is_late)
     }
 }
 

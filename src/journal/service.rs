@@ -1,7 +1,7 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
+    /// How far a producer's clock has been seen ahead of this proxy's.
+    pub(super) clock_lead_ms: AtomicI64,
 }
 
 impl Journal {
@@ -47,6 +49,7 @@ impl Journal {
             has_started: false.into(),
             has_set_aside_files: false.into(),
             orphans: Mutex::default(),
+            clock_lead_ms: AtomicI64::new(0),
         }
     }
 

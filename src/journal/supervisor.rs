@@ -107,9 +107,11 @@ impl Supervisor {
         loop {
             let (now, queues) = (since_boot(), self.journal.queues.all());
             let now_ms = self.journal.context.wall_ms();
+            let lead_ms = self.journal.clock_lead_ms.load(Ordering::Relaxed);
             for queue in &queues {
                 let mut outbox = queue.outbox.lock();
                 outbox.expire_waiters(now);
+                outbox.update_unchecked(|it| it.set_clock_lead(lead_ms));
                 outbox.record_running(now_ms, now);
             }
             if now >= next_metrics {

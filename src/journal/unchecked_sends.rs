@@ -14,6 +14,9 @@ const LATE_ARRIVAL: Duration = Duration::from_secs(120);
 /// No producer retries a send, and no peer stops waiting for a response, sooner than this.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+/// A born time that is further ahead says nothing about when the send was made.
+const MAX_CLOCK_LEAD_MS: i64 = 1_000;
+
 /// A due time and a local id.
 pub(super) type UncheckedSend = (EpochMs, TimerId);
 
@@ -50,6 +53,8 @@ pub(super) struct UncheckedSends {
     silent_ms: Option<EpochMs>,
     /// When the process was last seen running, while this proxy does not own the queue.
     running_at: Option<Duration>,
+    /// How far a producer's clock has been seen ahead of this proxy's.
+    clock_lead_ms: i64,
 }
 
 impl UncheckedSends {
@@ -155,15 +160,26 @@ impl UncheckedSends {
             return false;
         }
         for record in records.iter().filter(|it| it.id.0 == it.lsn.0 && may_have_retry(it.hold)) {
-            if born_ms(record.hold).is_some_and(|born_ms| self.is_late(born_ms, now)) {
+            if born_ms(record.hold)
+                .is_some_and(|born_ms| self.is_late(born_ms, record.hold.accepted_ms, now))
+            {
                 self.sends.insert((record.hold.due_ms, record.id));
             }
         }
         true
     }
 
-    pub(super) fn is_late(&self, born_ms: EpochMs, now: Duration) -> bool {
-        self.is_paused(now) || self.late.is_some_and(|late| born_ms < late.born_before_ms)
+    pub(super) fn set_clock_lead(&mut self, lead_ms: i64) {
+        self.clock_lead_ms = lead_ms;
+    }
+
+    /// Whether a send may have been made before this proxy's silence ended.
+    pub(super) fn is_late(&self, born_ms: EpochMs, arrival_ms: EpochMs, now: Duration) -> bool {
+        let is_born_before = |late: LateArrivals| {
+            born_ms < late.born_before_ms.saturating_add(self.clock_lead_ms)
+                || born_ms > arrival_ms.saturating_add(MAX_CLOCK_LEAD_MS)
+        };
+        self.is_paused(now) || self.late.is_some_and(is_born_before)
     }
 
     pub(super) fn earliest(&self, limit: usize) -> Vec<UncheckedSend> {
@@ -242,17 +258,22 @@ mod tests {
         unchecked.record_running(Some(100), 0, Duration::ZERO);
         unchecked.record_running(Some(100), 500, SECOND / 2);
         assert_eq!((unchecked.search(), unchecked.expiry()), (None, SECOND * 3 / 2));
-        assert!(!unchecked.is_late(0, SECOND) && unchecked.is_late(0, 2 * SECOND));
+        assert!(!unchecked.is_late(0, 0, SECOND) && unchecked.is_late(0, 0, 2 * SECOND));
 
         unchecked.record_running(Some(200), 9_000, 9 * SECOND);
         assert_eq!(unchecked.search().map(|it| it.end), Some(200));
         assert_eq!(unchecked.silent_ms(), Some(500));
-        assert!(unchecked.is_late(8_999, 9 * SECOND) && !unchecked.is_late(9_000, 9 * SECOND));
+        let late = |it: &UncheckedSends| {
+            [8_999, 9_000, 15_000, 21_001].map(|born_ms| it.is_late(born_ms, 20_000, 9 * SECOND))
+        };
+        assert_eq!(late(&unchecked), [true, false, false, true]);
+        unchecked.set_clock_lead(6_000);
+        assert_eq!(late(&unchecked), [true, true, false, true]);
 
         unchecked.clear();
         unchecked.record_running(None, 200_000, 200 * SECOND);
         assert_eq!((unchecked.search(), unchecked.expiry()), (None, Duration::MAX));
-        assert!(!unchecked.is_late(0, 200 * SECOND));
+        assert!(!unchecked.is_late(0, 0, 200 * SECOND));
         assert_eq!(unchecked.silent_ms(), None);
     }
 }

@@ -123,6 +123,11 @@ impl RequestContext {
                 return Err(Rejection { code, why, remark });
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
+                if let Some(journal) = &self.shared.journal
+                    && let Some(born_ms) = Send::of(&send.header).and_then(|it| it.born_ms())
+                {
+                    journal.record_born_time(born_ms, arrival);
+                }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => Intent::Prepare { due_ms, kind },
                     false => {
