@@ -39,6 +39,8 @@ struct CancelBounds {
     since_ms: EpochMs,
     /// Its message was not due before this time.
     due_from_ms: EpochMs,
+    /// Whether the bounds depend on the producer's clock, and so rule no cancel record out.
+    is_estimate: bool,
 }
 
 impl CancelBounds {
@@ -53,18 +55,18 @@ impl CancelBounds {
         let since_ms = sent_ms.min(send.accepted_ms);
         // A frozen proxy accepts a send much later than it was made.
         let due_from_ms = accepted_at(send, since_ms).earliest_copy_ms();
-        Some(Self { key_hash: send.key_hash?, since_ms, due_from_ms })
+        let is_estimate = send.accepted_ms < started_ms && silent_ms.is_none();
+        Some(Self { key_hash: send.key_hash?, since_ms, due_from_ms, is_estimate })
     }
 
     fn matches<'a>(&self, evidence: &'a CancelEvidence) -> Vec<&'a CancelledKey> {
-        evidence.cancels.iter().filter(|it| it.key_hash == self.key_hash).collect()
+        let with_key = evidence.cancels.iter().filter(|it| it.key_hash == self.key_hash);
+        with_key.filter(|it| self.is_estimate || it.due_ms >= self.due_from_ms).collect()
     }
 
     fn is_covered_by(&self, evidence: &CancelEvidence) -> bool {
-        let mut possible_copies = self.matches(evidence);
-        possible_copies.retain(|it| it.due_ms >= self.due_from_ms);
         evidence.complete_from_ms <= self.since_ms.max(self.due_from_ms)
-            && possible_copies.len() < MAX_CANCELS_PER_KEY
+            && self.matches(evidence).len() < MAX_CANCELS_PER_KEY
     }
 }
 
@@ -275,7 +277,10 @@ mod tests {
     fn only_complete_cancel_records_rule_a_cancel_out() {
         let bounds = CancelBounds::of(&send(100_000, 600_000), 0, Some(90_000)).unwrap();
         let due_from_ms = 90_000 + DELAY_MS - 120_000;
-        assert_eq!(bounds, CancelBounds { key_hash: 7, since_ms: 90_000, due_from_ms });
+        assert_eq!(
+            bounds,
+            CancelBounds { key_hash: 7, since_ms: 90_000, due_from_ms, is_estimate: false }
+        );
         let evidence = |complete_from_ms, cancels: &[(u64, i64)]| CancelEvidence {
             cancels: cancels
                 .iter()
@@ -288,7 +293,9 @@ mod tests {
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));
         assert!(!bounds.is_covered_by(&evidence(0, &[(7, i64::MAX); MAX_CANCELS_PER_KEY])));
         assert!(bounds.is_covered_by(&evidence(0, &[(7, 0); MAX_CANCELS_PER_KEY])));
-        assert_eq!(bounds.matches(&evidence(0, &[(7, 0), (8, due_from_ms)])).len(), 1);
+        let found = evidence(0, &[(7, due_from_ms), (7, due_from_ms - 1), (8, due_from_ms)]);
+        assert_eq!(bounds.matches(&found).len(), 1);
+        assert_eq!(CancelBounds { is_estimate: true, ..bounds }.matches(&found).len(), 2);
     }
 
     #[test]
