@@ -31,6 +31,8 @@ use crate::store::{
     CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
 };
 
+const UNCHECKED: &str = "unjournaled messages cannot be checked for cancelled retries";
+
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
 const MAX_REPLAY_FACTOR: u64 = 3;
 const REPLAY_SLACK_BYTES: u64 = 64 << 20;
@@ -221,6 +223,9 @@ impl Worker {
             return starts_pass;
         } else if needs_backfill && self.is_checking_retries() {
             // A successor would deliver the messages unchecked.
+            self.report(|it| {
+                it.rewrite_problem = it.retry_check_problem.as_ref().map(|_| UNCHECKED.to_owned());
+            });
             return false;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
