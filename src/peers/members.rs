@@ -121,3 +121,29 @@ impl PeerMembers {
         self.state.lock()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_represents_an_address_only_if_it_has_every_journal_seen_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let members = PeerMembers::read(&Disk::default(), dir.path()).unwrap();
+        for (store, port, name, journal) in [
+            ("1", 1, "c:1", Some("c")),
+            ("2", 2, "group:2", Some("d")),
+            ("3", 3, "group:2", Some("e")),
+            ("4", 4, "plain:4", None),
+            ("5", 5, "former:5", Some("b")),
+        ] {
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            let member = Member { address, name: name.into(), journal: journal.map(Into::into) };
+            members.insert(store, &store.to_owned(), member);
+        }
+        let owned = ["b", "c", "d"].map(String::from).into();
+        let owner = JournalScope { name: "b".into(), owned, ..JournalScope::default() };
+        let represented = Vec::from_iter(members.represented_by(&owner));
+        assert_eq!(represented, ["127.0.0.1:1", "127.0.0.1:2", "c:1"]);
+    }
+}
