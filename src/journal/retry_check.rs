@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Each check reads all cancel files, so late arrivals wait this long to share one.
 const LATE_ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
-/// A failing check delays the queue's other messages for this long. Then the due sends are set aside.
+/// Once the check has been failing for this long, each send is set aside when it is due.
 const MAX_DELAY: Duration = Duration::from_secs(60);
 const SET_ASIDE_CAUSE: &str = "cannot tell whether these messages are copies of cancelled ones";
 
@@ -89,18 +89,12 @@ impl Journal {
 
 impl RetryCheck<'_> {
     async fn run(&self) {
-        let mut blocked_since = None;
+        let mut failing_since: Option<Duration> = None;
         while !self.context.is_finished() {
             let result = self.step().await;
             self.report(result.as_ref().err());
-            let first_due_ms = self.queue.outbox.lock().unchecked().first_due_ms();
-            let is_blocking = first_due_ms.is_some_and(|ms| ms <= self.context.wall_ms());
-            blocked_since = match result.is_err() && is_blocking {
-                true => blocked_since.or(Some(since_boot())),
-                false => blocked_since.filter(|_| is_blocking),
-            };
-            if result.is_err()
-                && blocked_since.is_some_and(|since| since_boot() >= since + MAX_DELAY)
+            failing_since = result.is_err().then(|| failing_since.unwrap_or_else(since_boot));
+            if failing_since.is_some_and(|since| since_boot() >= since + MAX_DELAY)
                 && let Err(err) = self.set_due_sends_aside().await
             {
                 tracing::debug!(cause = format!("{err:#}"), "cannot set unchecked sends aside");
@@ -143,6 +137,9 @@ impl RetryCheck<'_> {
         let now_ms = self.context.wall_ms();
         let mut sends = self.queue.outbox.lock().unchecked().earliest(MAX_KEY_HASHES);
         sends.retain(|(due_ms, _)| *due_ms <= now_ms);
+        if sends.is_empty() {
+            return Ok(());
+        }
         let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
         let records = self.peers.find_held(&ids).await.map_err(|cause| anyhow!(cause))?;
         let results = records.into_iter().map(|record| (record, Retry::MaybeCancelled));
@@ -180,10 +177,10 @@ impl RetryCheck<'_> {
         }
         let problem = failure.map(|cause| {
             format!(
-                "unjournaled messages may have been cancelled elsewhere during a takeover, and \
-                 are set aside if that is still unknown a minute after they are due; later \
-                 deliveries wait until then: {cause:#}. Start that proxy or broker, or run \
-                 `journal --force-takeover {journal}`, which can deliver cancelled messages"
+                "unjournaled messages may have been cancelled elsewhere during a takeover: \
+                 {cause:#}. Deliveries wait for them for up to a minute, and then the due ones are \
+                 set aside. Start that proxy or broker, or run `journal --force-takeover \
+                 {journal}`, which can deliver cancelled messages"
             )
         });
         if let Some(cause) = problem.as_ref().filter(|_| report.retry_check_problem.is_none()) {
