@@ -32,31 +32,33 @@ export_clients() {
     done
 }
 
-# run_unit_tests: they simulate the loss of unsynced writes, so real syncs only cost time. Their files are in memory if
-# there is room.
-run_unit_tests() {
+# test_in_memory ARGUMENT...: runs `cargo test` with the tests' files in memory, if there is room. Real syncs only cost
+# time where the loss of unsynced writes is simulated; the other targets use the disk.
+test_in_memory() {
     local files parent=${TMPDIR:-/tmp} free_kib
     free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
     ((free_kib < 8 << 20)) || parent=/dev/shm
     TMPDIR=$parent scratch_dir files
-    TMPDIR=$files unclaimed cargo test --locked --no-fail-fast --lib --bins
+    TMPDIR=$files unclaimed cargo test --locked --no-fail-fast "$@"
 }
 
-# run_all: the interop tests run one at a time and mostly wait for brokers, so the others run beside them.
+# run_all: the interop tests run one at a time and mostly wait for brokers, so they and the short targets run beside
+# the long ones.
 run_all() {
-    local log=$CACHE/logs/interop-tests.log interop status=0 target others=()
-    for target in tests/!(interop|fuzz)/main.rs; do
+    local log=$CACHE/logs/interop-tests.log background status=0 target others=()
+    for target in tests/!(combination|suite|fuzz)/main.rs; do
         others+=(--test "$(basename "$(dirname "$target")")")
     done
     unclaimed cargo test --locked --no-run
-    say "The interop tests run in the background (log: $log)"
+    say "The interop, conformance and crash tests run in the background (log: $log)"
     # A background command ignores Ctrl-C by default.
-    unclaimed env --default-signal=INT cargo test --locked --test interop >"$log" 2>&1 &
-    interop=$!
-    run_unit_tests || status=$?
-    unclaimed cargo test --locked --no-fail-fast "${others[@]}" || status=$?
+    unclaimed env --default-signal=INT cargo test --locked --no-fail-fast "${others[@]}" >"$log" 2>&1 &
+    background=$!
+    test_in_memory --lib --bins || status=$?
+    unclaimed cargo test --locked --test combination || status=$?
+    test_in_memory --test suite || status=$?
     unclaimed cargo test --locked --doc || status=$?
-    wait "$interop" || status=$?
+    wait "$background" || status=$?
     cat "$log"
     return "$status"
 }
