@@ -98,7 +98,9 @@ fn await_complete_entry(broker: &Model, topic: &str, min_base: u64) {
     let earlier = broker.read_topic(topic).len();
     let is_complete = |entry: &Record| {
         let number_at = |at: usize| entry.body.slice(at..).get_u64();
-        number_at(EXPECTED_OFFSET_AT) == entry.queue_offset.cast_unsigned()
+        // A standby's probe has no header.
+        entry.body.len() >= BASE_OFFSET_AT + 8
+            && number_at(EXPECTED_OFFSET_AT) == entry.queue_offset.cast_unsigned()
             && entry.body[FLAGS_AT] & REFILLING == 0
             && number_at(BASE_OFFSET_AT) >= min_base
     };
