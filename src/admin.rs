@@ -37,6 +37,7 @@ use tokio::net::TcpListener;
 use self::auth::AuthState;
 pub use self::compat::Pages;
 use self::handlers::AdminServices;
+use self::handlers::extract::extent_of;
 use self::listener::AdminListener;
 use self::readiness::Readiness;
 use self::stats::Stats;
@@ -48,7 +49,7 @@ use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::tls::ClientAcceptor;
-use crate::peers::Peers;
+use crate::peers::{Peers, ScopeSnapshot};
 use crate::shutdown::{Stage, Stopping};
 
 /// `/live` fails once the timing wheel has made no progress for this long while a message is due.
@@ -165,11 +166,20 @@ fn router(options: ServerOptions) -> Router {
 
 /// Adds the headers by which peers recognize this proxy.
 async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: Next) -> Response {
-    // Before the request, which may miss a message that is loaded meanwhile.
-    let scope = peers.journal_scope().and_then(|scope| serde_json::to_string(&scope).ok());
+    let scope = peers.scope_snapshot(extent_of(request.uri()));
+    // A proxy learns from this response that one of its `--peers` is itself. It has executed the
+    // request already.
+    let is_own = request.headers().get(header::PROCESS).is_some_and(|it| it == &peers.process);
+    let response = match is_own {
+        true => StatusCode::NO_CONTENT.into_response(),
+        false => next.run(request).await,
+    };
+    let scope = scope.map(ScopeSnapshot::finish).and_then(|mut scope| {
+        peers.add_presence(&mut scope);
+        Some([(header::JOURNAL, serde_json::to_string(&scope).ok()?)])
+    });
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
-    let scope = scope.map(|scope| [(header::JOURNAL, scope)]);
-    (identity, scope, [(header::EXACT_HEADERS, "1")], next.run(request).await).into_response()
+    (identity, scope, [(header::EXACT_HEADERS, "1")], response).into_response()
 }
 
 async fn live(Extract(state): Extract<State>) -> Response {

@@ -55,6 +55,7 @@ pub(crate) mod path {
     pub(crate) const REDIRECTS: &str = "/api/v1/redirects";
     pub(crate) const OVERRIDES: &str = "/api/v1/overrides";
     pub(crate) const PEERS: &str = "/api/v1/peers";
+    pub(crate) const PRESENCE: &str = "/api/v1/peers/presence";
     pub(crate) const OBSERVED: &str = "/api/v1/observed";
     pub(crate) const CHANGES: &str = "/api/v1/changes";
     pub(crate) const ACTIVITY: &str = "/api/v1/activity";
@@ -68,7 +69,7 @@ pub(crate) mod header {
     pub(crate) const PEER: &str = "x-timer-proxy-peer";
     /// The value of [`PEER`] from a proxy that understands transferred messages.
     pub(crate) const PEER_VERSION: &str = "2";
-    /// The id of the responding process.
+    /// The id of the responding process, or of the one that has forwarded a request.
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
     /// The store id of the responding proxy, or of the source of an import.
     pub(crate) const STORE: &str = "x-timer-proxy-store";
@@ -118,6 +119,15 @@ pub(crate) struct Merged<T> {
 }
 
 impl<T> Merged<T> {
+    /// Fails with the proxies and journals that gave no result.
+    pub(crate) fn into_complete(self) -> Result<T, String> {
+        if !self.is_partial() {
+            return Ok(self.body);
+        }
+        let silent = self.unanswered.iter().map(|peer| format!("no response from {peer}"));
+        Err(silent.chain(self.problems).collect::<Vec<_>>().join("; "))
+    }
+
     pub(crate) fn is_partial(&self) -> bool {
         !self.unanswered.is_empty() || !self.problems.is_empty()
     }

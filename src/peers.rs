@@ -5,8 +5,10 @@
 
 mod fan_out;
 mod members;
+mod presence;
 mod resolver;
 mod responses;
+mod scope;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +24,16 @@ use tokio::time::sleep;
 
 pub(crate) use self::fan_out::FanOut;
 pub(crate) use self::members::PeerMembers;
+use self::presence::{Announcements, MAX_VALIDITY};
 use self::resolver::Resolver;
+pub(crate) use self::responses::Responses;
+use self::scope::ScopeSource;
+pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 use crate::api::client::{AdminClient, ConnectionPool, Request, Response};
 use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, SystemClock, since_boot};
 use crate::disk::Disk;
 use crate::net::tls::UpstreamConnector;
 use crate::util::log_limit::LogLimiter;
@@ -44,9 +50,6 @@ const SUSPECT_PING_TIMEOUT: Duration = Duration::from_millis(400);
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// Reports which journals this proxy's store covers at the moment.
-pub(crate) type ScopeSource = Box<dyn Fn() -> Option<JournalScope> + Send + Sync>;
-
 pub(crate) struct Peers {
     /// The entries of `--peers`.
     names: Vec<String>,
@@ -60,7 +63,10 @@ pub(crate) struct Peers {
     suspects: DashSet<SocketAddr>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
-    journal: OnceLock<ScopeSource>,
+    /// With the journal's lease.
+    journal: OnceLock<(ScopeSource, Duration)>,
+    announcements: Announcements,
+    started_at: Duration,
     log: LogLimiter,
     clock: SystemClock,
 }
@@ -93,6 +99,8 @@ impl Peers {
             tls,
             token,
             journal: OnceLock::new(),
+            announcements: Announcements::default(),
+            started_at: since_boot(),
             log: LogLimiter::default(),
             clock: SystemClock::new(),
         })
@@ -116,17 +124,24 @@ impl Peers {
         self.members.all().contains_key(&format!("{store:x}"))
     }
 
-    pub(crate) fn set_journal(&self, scope: ScopeSource) {
-        self.journal.get_or_init(|| scope);
+    pub(crate) fn set_journal(&self, scope: ScopeSource, lease: Duration) {
+        self.journal.get_or_init(|| (scope, lease));
     }
 
     /// `None` without a journal.
     pub(crate) fn journal_scope(&self) -> Option<JournalScope> {
-        let mut scope = self.journal.get()?()?;
-        if scope.owned.iter().any(|journal| *journal != scope.name) {
-            scope.represented = self.members.represented_by(&scope);
-        }
-        Some(scope)
+        self.scope_snapshot(Extent::AllMessages).map(ScopeSnapshot::finish)
+    }
+
+    /// `None` without a journal.
+    pub(crate) fn scope_snapshot(&self, extent: Extent) -> Option<ScopeSnapshot> {
+        let (scope, _) = self.journal.get()?;
+        scope(extent)
+    }
+
+    /// How long an announcement may be valid. A standby waits longer after a lease has expired.
+    fn max_presence(&self) -> Duration {
+        self.journal.get().map_or(MAX_VALIDITY, |(_, lease)| *lease / 2)
     }
 
     /// For a standby without peers: why a message that it does not find may still be pending.

@@ -11,6 +11,7 @@
 //! frame. Relayed frames only have their prefix read and their header scanned. A frame is fully
 //! decoded only if it may request a delay or refer to held messages. [`listener`] starts sessions.
 
+mod backlog;
 mod broker_port;
 mod buffer_pool;
 mod classify;
@@ -24,6 +25,7 @@ mod handler;
 mod hold;
 mod in_flight;
 mod inbound;
+mod late_sends;
 pub mod listener;
 pub(crate) mod local_requests;
 mod mixed_batch;

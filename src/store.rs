@@ -32,6 +32,7 @@ mod journaled;
 mod key_hash;
 mod level;
 mod log;
+mod lookup_names;
 mod loss;
 mod lost_completions;
 mod marks;
@@ -72,6 +73,7 @@ pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub(crate) use self::key_hash::unique_key_hash;
 pub use self::level::Level;
+pub(crate) use self::lookup_names::LookupNames;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
 pub(crate) use self::marks::{Mark, Origin};
 pub use self::message::{

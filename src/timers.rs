@@ -26,7 +26,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-pub(crate) use self::copies::{Originals, Retry};
+pub(crate) use self::copies::{KeyedSend, LateSend, Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
@@ -67,7 +67,7 @@ pub(crate) enum TimerError {
     // Clients match the phrase before the number.
     #[error("matching messages: {0}. Nothing was changed: repeat it with expect={0}")]
     UnexpectedCount(usize),
-    #[error("undecided: a transaction with this key is being committed; retry")]
+    #[error("undecided: a message with this key is being committed or accepted; retry")]
     CommitPending,
     #[error("the request needs confirmation")]
     Unconfirmed(Preview),

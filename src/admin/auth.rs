@@ -30,15 +30,17 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimits {
     pub(super) max_bytes: usize,
-    /// How much of the body is copied to the audit log.
-    audited_bytes: usize,
+    /// How much of the body is copied to the audit log. `None`: the request is not logged.
+    audited_bytes: Option<usize>,
 }
 
 impl BodyLimits {
     /// Enough for 100,000 ids or keys.
-    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: 1_000 };
+    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: Some(1_000) };
     /// The contents of messages are not logged.
-    pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: 0 };
+    pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: Some(0) };
+    /// For a request that proxies repeat, and that changes no message or setting.
+    pub(super) const HEARTBEAT: Self = Self { max_bytes: 0, audited_bytes: None };
 }
 
 /// Decides which requests are allowed.
@@ -105,10 +107,10 @@ pub(super) async fn authorize(
     let (mut parts, body) = request.into_parts();
     parts.extensions.insert(Principal(Arc::clone(&principal)));
     parts.extensions.insert(permission);
-    if required == Permission::Read {
+    let Some(audited) = limits.audited_bytes.filter(|_| required != Permission::Read) else {
         return next.run(Request::from_parts(parts, body)).await;
-    }
-    let (max_bytes, audited) = (limits.max_bytes, limits.audited_bytes);
+    };
+    let max_bytes = limits.max_bytes;
     let forwarded = parts.headers.contains_key(header::PEER);
     let Ok(Ok(body)) = timeout(BODY_TIMEOUT, to_bytes(body, max_bytes)).await else {
         let why = format!(

@@ -28,7 +28,7 @@ use crate::api::overrides::{
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
-use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
+use crate::api::peers::{PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::{
     Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status,
@@ -168,6 +168,10 @@ fn status_routes() -> Vec<Route> {
         Route::new(Delete, path::PEERS, peers::remove, "remove a decommissioned peer")
             .query::<RemovePeerQuery>()
             .returns_merged::<PeerRemoved>(),
+        Route::new(Post, path::PRESENCE, peers::presence, "between proxies: announce a return")
+            .query::<PresenceQuery>()
+            .returns::<PresenceAccepted>()
+            .limits(BodyLimits::HEARTBEAT),
         Route::new(Get, path::CONFIG, status::config, "the effective flags").returns::<Config>(),
         Route::new(Get, path::OPENAPI, || async { Json(openapi(table())) }, "the OpenAPI document")
             .returns::<serde_json::Value>(),

@@ -1,13 +1,14 @@
-//! Asks a peer for its cancel records of messages with certain unique keys.
+//! Asks a peer for its cancelled and postponed messages with certain unique keys.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Merge;
+use super::copies::SendIdentity;
 
 /// The most hashes in one request.
 pub(crate) const MAX_KEY_HASHES: usize = 400;
-/// A proxy lists at most this many cancels for each hash, the latest due times first.
+/// A proxy lists at most this many messages of each kind for each hash, the latest due times first.
 pub(crate) const MAX_CANCELS_PER_KEY: usize = 64;
 
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
@@ -33,6 +34,9 @@ pub(crate) struct CancelledKey {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CancelledKeys {
     pub(crate) cancels: Vec<CancelledKey>,
+    /// The messages that are due later than they were sent for.
+    #[serde(default)]
+    pub(crate) postponed: Vec<SendIdentity>,
     /// The proxy's own cancels may be missing if they were made, and were due, before this time.
     pub(crate) lost_until_ms: i64,
     /// The same for the cancels that it has from a journal or an evacuation.
@@ -60,6 +64,7 @@ impl CancelledKeysQuery {
 impl Merge for CancelledKeys {
     fn merge(&mut self, other: Self) {
         self.cancels.extend(other.cancels);
+        self.postponed.extend(other.postponed);
         self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
         self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
         self.age_ms = self.age_ms.min(other.age_ms);

@@ -73,6 +73,11 @@ impl SendIdentity {
         [self.due_ms].into_iter().chain(self.sent_due_ms)
     }
 
+    /// Whether it may be due later than it was sent for.
+    pub(crate) fn is_postponed(&self) -> bool {
+        self.sent_due_ms < Some(self.due_ms)
+    }
+
     /// The earliest time at which a copy can have become due.
     pub(crate) fn earliest_copy_ms(&self) -> i64 {
         match self.sent_due_ms {

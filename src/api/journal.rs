@@ -1,6 +1,6 @@
 //! The state of the journal queues, and the operator's commands for them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -129,9 +129,12 @@ impl Merge for Journals {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalScope {
     pub(crate) name: String,
-    /// It has all of their messages, so their own proxies need not respond.
+    /// It has all of their journaled messages.
     #[serde(default)]
     pub(crate) owned: BTreeSet<String>,
+    /// It has the messages of some of their queues.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) shared: BTreeMap<String, SharedJournal>,
     /// Some of their messages may be in no proxy's store at the moment.
     #[serde(default)]
     pub(crate) changing: BTreeSet<String>,
@@ -144,14 +147,52 @@ pub(crate) struct JournalScope {
     /// The names of the other proxies that own queues of the group.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) holders: BTreeSet<String>,
-    /// The addresses and `--peers` entries of the other proxies whose journals it owns.
+    /// The addresses and `--peers` entries of the other proxies that need not respond.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) represented: BTreeSet<String>,
+    /// The other proxies that may have unjournaled messages. They must respond themselves.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) present: BTreeSet<String>,
+}
+
+/// The queues of a journal, each as the hash of its broker's name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedJournal {
+    pub(crate) owned: BTreeSet<u64>,
+    pub(crate) others: BTreeSet<u64>,
 }
 
 impl JournalScope {
+    /// Whether these proxies have all queues of a journal between them.
+    pub(crate) fn is_owned_among(scopes: &[Self], journal: &str) -> bool {
+        let shares = || scopes.iter().filter_map(|scope| scope.shared.get(journal));
+        let has_owner = |queue| shares().any(|share| share.owned.contains(queue));
+        scopes.iter().any(|scope| scope.owned.contains(journal))
+            || (shares().next().is_some() && shares().flat_map(|it| &it.others).all(has_owner))
+    }
+
     /// A journal of which the proxy's store may lack messages that no other proxy has.
     pub(crate) fn unrecovered(&self) -> Option<&String> {
         self.changing.first().or(self.unread.first())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn share(owned: &[u64], others: &[u64]) -> JournalScope {
+        let set = |queues: &[u64]| queues.iter().copied().collect();
+        let share = SharedJournal { owned: set(owned), others: set(others) };
+        JournalScope { shared: [("a".to_owned(), share)].into(), ..JournalScope::default() }
+    }
+
+    #[test]
+    fn a_shared_journal_needs_an_owner_for_every_queue_that_any_of_them_knows() {
+        let is_owned = |scopes: &[JournalScope]| JournalScope::is_owned_among(scopes, "a");
+        assert!(is_owned(&[share(&[1], &[2]), share(&[2], &[1])]));
+        assert!(!is_owned(&[share(&[1], &[2]), share(&[2], &[1, 3])]));
+        assert!(!is_owned(&[share(&[1], &[2])]));
+        assert!(!is_owned(&[JournalScope::default()]));
     }
 }

@@ -71,3 +71,27 @@ pub(crate) struct PeerRemoved {
 impl Merge for PeerRemoved {
     fn merge(&mut self, _other: Self) {}
 }
+
+/// Says that a proxy accepts sends, although another one may own its journal.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PresenceQuery {
+    /// Its `--name`.
+    pub(crate) name: String,
+    /// For how long no request may be complete without its response.
+    pub(crate) valid_ms: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PresenceAccepted {
+    /// May be less than requested.
+    pub(crate) valid_ms: u64,
+}
+
+impl Merge for PresenceAccepted {
+    fn merge(&mut self, other: Self) {
+        self.valid_ms = self.valid_ms.min(other.valid_ms);
+    }
+}

@@ -129,7 +129,7 @@ impl PendingResponse {
             opaque: send.header.opaque,
             serialize: send.serialize,
             oneway: send.is_oneway(),
-            needs_success: matches!(&send.header.language[..], b"CPP" | b"PYTHON"),
+            needs_success: send.header.is_resent_as_new_message(),
             queue: queue.max(0),
             host,
             port,

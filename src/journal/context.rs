@@ -10,7 +10,8 @@ use super::host::{Connection, Host, JournalStore, QueueAddress};
 use super::keys::Keyring;
 use super::owner_state::ProcessRecord;
 use super::queue::Queue;
-use crate::clock::Clock;
+use super::unchecked_sends::Moment;
+use crate::clock::{Clock, since_boot};
 use crate::config::journal::JournalSettings;
 use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
@@ -61,6 +62,10 @@ impl JournalContext {
 
     pub(super) fn wall_ms(&self) -> i64 {
         self.parts.clock.wall_ms()
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        Moment { wall_ms: self.wall_ms(), since_boot: since_boot() }
     }
 
     /// Whether this process must give its queues up for good.

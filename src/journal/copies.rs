@@ -1,32 +1,42 @@
 //! A standby's copies of one queue, in a [`Table`].
 //!
 //! ```text
-//! 'm' due time, key ─► the hold record       'k' key ─► due time
+//! 'm' due time, key ─► the hold record       'k' key ─► due time, hash of each lookup key
+//! 'n' hash of a lookup key, key ─► nothing
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
 //! 'c' latest due time, key ─► the tombstone record of a cancel
 //! 'w' hash in the cancel record of a transaction ─► the time until which it is needed
+//! 's' ─► the checkpoint, as JSON             'o' ─► the overrides, as JSON
 //! ```
+//!
+//! The lookup keys of a message are its unique key and its message keys.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+mod checkpoint;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
+pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use super::host::{Table, TableBatch};
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
-use crate::store::{CancelRecord, HistoryQuery, HistoryRecord, MessageKey};
+use crate::store::{
+    CancelRecord, HistoryQuery, HistoryRecord, Hold, LookupNames, MessageKey, TimerId,
+};
 use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
 pub(super) const TOMBSTONES: u8 = b'h';
 const CANCELS: u8 = b'c';
-const DUE_TIMES: u8 = b'k';
+const INDEX: u8 = b'k';
+pub(super) const LOOKUP_KEYS: u8 = b'n';
 const TRANSACTIONS: u8 = b't';
 const WITHDRAWN_TRANSACTIONS: u8 = b'w';
 
@@ -42,6 +52,42 @@ pub(super) const CANCEL_TTL_MS: i64 = 3_600_000;
 const ID_RANGE_BITS: u32 = 40;
 const MAX_ID_RANGES: usize = 4_096;
 const PAGE_BYTES: usize = 4 << 20;
+/// A lookup that needs a copy waits while one page is stored.
+pub(super) const MAX_PAGE_MESSAGES: usize = 512;
+
+/// The position of a pending message among the copies, which are loaded in this order.
+pub(super) type CopyPlace = (EpochMs, MessageKey);
+
+/// What is needed to find and remove a pending message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct IndexEntry {
+    due_ms: EpochMs,
+    hashes: Vec<u64>,
+}
+
+impl IndexEntry {
+    fn of(hold: &Hold) -> Self {
+        let mut hashes: Vec<_> = LookupNames::hashes_of(hold).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        Self { due_ms: hold.due_ms, hashes }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let hashes = self.hashes.iter().flat_map(|hash| hash.to_be_bytes());
+        self.due_ms.to_be_bytes().into_iter().chain(hashes).collect()
+    }
+
+    fn decode(encoded: &[u8]) -> anyhow::Result<Self> {
+        let (due, hashes) = encoded.as_chunks().0.split_first().context("a copy is corrupt")?;
+        let hashes = hashes.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
+        Ok(Self { due_ms: EpochMs::from_be_bytes(*due), hashes })
+    }
+
+    fn has_hash(&self, hash: u64) -> bool {
+        self.hashes.binary_search(&hash).is_ok()
+    }
+}
 
 /// The methods may block on the disk; see [`Copies::run`].
 pub(super) struct Copies {
@@ -49,7 +95,7 @@ pub(super) struct Copies {
     messages: AtomicU64,
     tombstones: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
-    highest_ids: Mutex<HashMap<u64, u64>>,
+    highest_ids: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Copies {
@@ -88,48 +134,47 @@ impl Copies {
         self.messages.load(Ordering::Relaxed)
     }
 
-    /// Only one thread may call this at a time.
-    pub(super) fn apply(&self, records: &[(Record, Bytes)]) -> anyhow::Result<()> {
+    /// Without `update`, no later process continues the copies. Only one thread may call this at
+    /// a time.
+    pub(super) fn apply(
+        &self,
+        records: &[(Record, Bytes)],
+        update: Option<ReplayUpdate>,
+    ) -> anyhow::Result<()> {
         let mut batch = self.table.batch();
         let mut count = self.len();
         // The batch is not readable before it is written.
-        let mut written = HashMap::<MessageKey, Option<[u8; 8]>>::with_capacity(records.len());
+        let mut written = HashMap::<MessageKey, Option<IndexEntry>>::with_capacity(records.len());
         for (record, encoded) in records {
             if let Record::Tombstone(key, tombstone) = record
                 && tombstone.completion().is_cancel()
             {
                 put_cancel(&mut *batch, *key, tombstone, encoded);
             }
-            let (key, due) = match record {
+            let (key, entry) = match record {
                 // A pending message with its key has been restored from a backup since.
                 Record::Tombstone(_, tombstone) if is_repeated_cancel(tombstone) => continue,
-                Record::Hold(key, hold) => (*key, Some(sortable(hold.due_ms))),
+                Record::Hold(key, hold) => (*key, Some(IndexEntry::of(hold))),
                 Record::Tombstone(key, _) => (*key, None),
                 Record::Overrides(_) => continue,
             };
-            let id = key_bytes(key);
-            let index_key = [&[DUE_TIMES], &id[..]].concat();
-            let message_key = |due: [u8; 8]| [&[MESSAGES], &due[..], &id].concat();
             let is_new = self.is_new(key.id.0);
-            let previous = match written.insert(key, due) {
+            let previous = match written.remove(&key) {
                 Some(previous) => previous,
                 None if is_new => None,
-                None => self.table.get(&index_key)?.and_then(|due| due.first_chunk().copied()),
+                None => self.index_entry(key)?,
             };
-            count = (count + u64::from(due.is_some())).saturating_sub(previous.is_some().into());
-            if let Some(previous) = previous.filter(|previous| Some(*previous) != due) {
-                batch.delete(&message_key(previous));
+            count = (count + u64::from(entry.is_some())).saturating_sub(previous.is_some().into());
+            update_index(&mut *batch, key, previous.as_ref(), entry.as_ref());
+            if let Some(entry) = &entry {
+                batch.put(&message_key((entry.due_ms, key)), encoded);
             }
-            if let Some(due) = due {
-                batch.put(&index_key, &due);
-                batch.put(&message_key(due), encoded);
-            }
-            if let Record::Tombstone(_, tombstone) = record {
-                batch.delete(&index_key);
-                if has_details(tombstone) {
-                    let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
-                    batch.put(&numbered(TOMBSTONES, position), encoded);
-                }
+            written.insert(key, entry);
+            if let Record::Tombstone(_, tombstone) = record
+                && has_details(tombstone)
+            {
+                let position = self.tombstones.fetch_add(1, Ordering::Relaxed) % MAX_TOMBSTONES;
+                batch.put(&numbered(TOMBSTONES, position), encoded);
             }
             if let Record::Hold(_, hold) = record {
                 for mark in hold.keys.split(|it| *it == b' ').filter(|it| is_transaction_mark(it)) {
@@ -140,6 +185,7 @@ impl Copies {
                 }
             }
         }
+        self.put_checkpoint(&mut *batch, update, count)?;
         batch.commit()?;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
@@ -158,7 +204,7 @@ impl Copies {
             Entry::Occupied(highest) if id <= *highest.get() => false,
             Entry::Vacant(_) if !has_room => false,
             range => {
-                range.insert_entry(id);
+                *range.or_default() = id;
                 true
             }
         }
@@ -175,7 +221,67 @@ impl Copies {
         if is_excluded {
             return Ok(false);
         }
-        Ok(self.table.get(&[&[DUE_TIMES], &key_bytes(key)[..]].concat())?.is_some())
+        Ok(self.index_entry(key)?.is_some())
+    }
+
+    fn index_entry(&self, key: MessageKey) -> anyhow::Result<Option<IndexEntry>> {
+        self.table.get(&index_key(key))?.as_deref().map(IndexEntry::decode).transpose()
+    }
+
+    /// Finds the pending messages that may have one of these names. Fails beyond `limit`.
+    pub(super) fn find(
+        &self,
+        names: &LookupNames,
+        limit: usize,
+    ) -> anyhow::Result<BTreeSet<CopyPlace>> {
+        let by_id = names.ids.iter().map(|id| numbered(INDEX, id.0));
+        let by_hash = names.hashes.iter().map(|hash| numbered(LOOKUP_KEYS, *hash));
+        let mut keys = Vec::new();
+        for prefix in by_id.chain(by_hash) {
+            self.collect_keys(&prefix, &mut keys, limit)?;
+        }
+        let mut places = BTreeSet::new();
+        for key in keys {
+            let entry = self.index_entry(key)?.context("a copy is missing")?;
+            places.insert((entry.due_ms, key));
+        }
+        Ok(places)
+    }
+
+    /// Adds the message key at the end of each table key that starts with `prefix`.
+    fn collect_keys(
+        &self,
+        prefix: &[u8],
+        keys: &mut Vec<MessageKey>,
+        limit: usize,
+    ) -> anyhow::Result<()> {
+        let mut next = Some(prefix.to_vec());
+        while let Some(from) = next.take() {
+            self.table.scan(&from, &mut |key, _| {
+                next = key.starts_with(prefix).then(|| [key, &[0]].concat());
+                if next.is_some() {
+                    ensure!(keys.len() < limit, "more than {limit} messages match");
+                    keys.push(trailing_key(key).context("a copy is corrupt")?);
+                }
+                Ok(next.is_some())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Reads the first of these messages, as many as fit in a page.
+    pub(super) fn read(&self, places: &[CopyPlace]) -> anyhow::Result<Vec<Record>> {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        for place in places {
+            let value = self.table.get(&message_key(*place))?.context("a copy is missing")?;
+            bytes += value.len();
+            page.push(take_record(&mut Bytes::from(value)).context("a copy is corrupt")?);
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok(page)
     }
 
     /// Whether a message with one of these marks has been in the queue, or was withdrawn from it.
@@ -196,6 +302,8 @@ impl Copies {
     /// as [`cancels_from`].
     pub(super) fn read_page(&self, cursor: &mut Vec<u8>) -> anyhow::Result<Vec<Record>> {
         let from = cursor.clone();
+        let is_for_messages = from.first() == Some(&MESSAGES);
+        let max_records = if is_for_messages { MAX_PAGE_MESSAGES } else { usize::MAX };
         let mut page = Vec::new();
         let mut bytes = 0;
         self.table.scan(&from, &mut |key, value| {
@@ -207,10 +315,43 @@ impl Copies {
             bytes += value.len();
             cursor.clear();
             cursor.extend(key.iter().chain(&[0]));
-            Ok(bytes < PAGE_BYTES)
+            Ok(bytes < PAGE_BYTES && page.len() < max_records)
         })?;
         Ok(page)
     }
+}
+
+/// Replaces the index entry of a message, and deletes what only the previous one led to.
+fn update_index(
+    batch: &mut dyn TableBatch,
+    key: MessageKey,
+    previous: Option<&IndexEntry>,
+    entry: Option<&IndexEntry>,
+) {
+    if previous == entry {
+        return;
+    }
+    match entry {
+        Some(entry) => batch.put(&index_key(key), &entry.encode()),
+        None => batch.delete(&index_key(key)),
+    }
+    if let Some(previous) = previous.filter(|it| entry.is_none_or(|new| new.due_ms != it.due_ms)) {
+        batch.delete(&message_key((previous.due_ms, key)));
+    }
+    for hash in hashes_only_in(previous, entry) {
+        batch.delete(&lookup_key(hash, key));
+    }
+    for hash in hashes_only_in(entry, previous) {
+        batch.put(&lookup_key(hash, key), &[]);
+    }
+}
+
+fn hashes_only_in(
+    entry: Option<&IndexEntry>,
+    other: Option<&IndexEntry>,
+) -> impl Iterator<Item = u64> {
+    let hashes = entry.into_iter().flat_map(|entry| entry.hashes.iter().copied());
+    hashes.filter(move |hash| other.is_none_or(|other| !other.has_hash(*hash)))
 }
 
 fn put_cancel(
@@ -229,6 +370,24 @@ fn put_cancel(
 /// The cursor for the cancels whose latest due time is at or after `due_ms`.
 pub(super) fn cancels_from(due_ms: EpochMs) -> Vec<u8> {
     [&[CANCELS], &sortable(due_ms)[..]].concat()
+}
+
+fn message_key((due_ms, key): CopyPlace) -> Vec<u8> {
+    [&[MESSAGES], &sortable(due_ms)[..], &key_bytes(key)].concat()
+}
+
+fn index_key(key: MessageKey) -> Vec<u8> {
+    [&[INDEX], &key_bytes(key)[..]].concat()
+}
+
+fn lookup_key(hash: u64, key: MessageKey) -> Vec<u8> {
+    [numbered(LOOKUP_KEYS, hash), key_bytes(key)].concat()
+}
+
+fn trailing_key(table_key: &[u8]) -> Option<MessageKey> {
+    let (rest, hash) = table_key.split_last_chunk()?;
+    let id = TimerId(u64::from_be_bytes(*rest.last_chunk()?));
+    Some(MessageKey { id, hash: u64::from_be_bytes(*hash) })
 }
 
 fn key_bytes(key: MessageKey) -> Vec<u8> {

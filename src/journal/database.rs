@@ -1,8 +1,9 @@
 //! The RocksDB database of a standby's copies. They are derived from the queue, so it has no
-//! write-ahead log and does not survive a restart.
+//! write-ahead log: after a crash, it has the batches up to its last flush.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use rocksdb::compaction_filter::Decision;
@@ -34,10 +35,13 @@ pub(super) struct Database {
 /// Fields are dropped in order: the database closes before its files are deleted.
 struct OpenDatabase {
     db: DB,
-    _dir: DirGuard,
+    dir: DirGuard,
 }
 
-struct DirGuard(PathBuf);
+struct DirGuard {
+    path: PathBuf,
+    is_kept: AtomicBool,
+}
 
 struct DatabaseBatch<'a> {
     database: &'a Database,
@@ -45,11 +49,12 @@ struct DatabaseBatch<'a> {
 }
 
 impl Database {
-    pub(super) fn create(dir: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
-        check_room(&Disk::default(), &dir)?;
-        let dir = DirGuard(dir);
-        let db = DB::open(&options(clock)?, &dir.0)?;
-        Ok(Self { open: Some(OpenDatabase { db, _dir: dir }) })
+    /// Creates the directory if it is missing. After an error, it is deleted.
+    pub(super) fn open(path: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
+        let dir = DirGuard { path, is_kept: AtomicBool::new(false) };
+        check_room(&Disk::default(), &dir.path)?;
+        let db = DB::open(&options(clock)?, &dir.path)?;
+        Ok(Self { open: Some(OpenDatabase { db, dir }) })
     }
 
     fn db(&self) -> anyhow::Result<&DB> {
@@ -79,6 +84,13 @@ impl Table for Database {
 
     fn batch(&self) -> Box<dyn TableBatch + '_> {
         Box::new(DatabaseBatch { database: self, changes: WriteBatch::default() })
+    }
+
+    fn keep(&self) -> anyhow::Result<()> {
+        let OpenDatabase { db, dir } = self.open.as_ref().context("the database is closed")?;
+        dir.is_kept.store(true, Ordering::Release);
+        check_room(&Disk::default(), &dir.path)?;
+        Ok(db.flush()?)
     }
 
     /// A blob file is deleted once a compaction has dropped all of its keys. The keys are small, so
@@ -120,8 +132,10 @@ impl Drop for Database {
 
 impl Drop for DirGuard {
     fn drop(&mut self) {
-        // What remains is deleted at the next start.
-        drop(std::fs::remove_dir_all(&self.0));
+        if !*self.is_kept.get_mut() {
+            // What remains is deleted after the next start.
+            drop(std::fs::remove_dir_all(&self.path));
+        }
     }
 }
 

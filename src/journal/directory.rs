@@ -1,5 +1,6 @@
 //! Implements [`JournalFiles`] in the data directory.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,24 +10,27 @@ use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
 use super::database::Database;
-use super::host::{JournalFiles, Table};
+use super::host::{JournalFiles, Table, TableFuture};
 use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::store::Held;
+use crate::sync::Mutex;
 use crate::timers::write_backup;
 
 pub(super) struct JournalDirectory {
     owner_files: OwnerFiles,
     copies_dir: PathBuf,
+    /// The directories of earlier processes, by queue name.
+    unopened_tables: Mutex<BTreeMap<String, PathBuf>>,
     set_aside_dir: PathBuf,
     account: Option<Arc<ProxyAccount>>,
     clock: Arc<dyn Clock>,
 }
 
 impl JournalDirectory {
-    /// Creates the directories, and deletes the copies of an earlier process.
+    /// Creates the directories, and deletes the copies that cannot be continued.
     pub(super) fn prepare(
         disk: &Disk,
         data_dir: &Path,
@@ -35,26 +39,46 @@ impl JournalDirectory {
     ) -> io::Result<Self> {
         let dir = data_dir.join("journal");
         let copies_dir = dir.join("copies");
-        // It is emptied and not replaced, because a full disk has no room for a new directory.
         std::fs::create_dir_all(&copies_dir)?;
-        for entry in std::fs::read_dir(&copies_dir)? {
-            let entry = entry?;
-            match entry.file_type()?.is_dir() {
-                true => std::fs::remove_dir_all(entry.path())?,
-                false => std::fs::remove_file(entry.path())?,
-            }
-        }
+        let unopened_tables = Mutex::new(find_tables(&copies_dir)?);
         std::fs::create_dir_all(owner_state::dir_of(data_dir))?;
         disk.sync_dir(&dir)?;
         disk.sync_dir(data_dir)?;
         Ok(Self {
             owner_files: OwnerFiles::new(disk.clone(), data_dir),
             copies_dir,
+            unopened_tables,
             set_aside_dir: dir.join("set-aside"),
             account,
             clock,
         })
     }
+
+    async fn open_database(&self, dir: PathBuf) -> anyhow::Result<Box<dyn Table>> {
+        let clock = Arc::clone(&self.clock);
+        Ok(Box::new(spawn_blocking(move || Database::open(dir, clock)).await??))
+    }
+}
+
+/// A table's directory is named `QUEUE.ID`. Deletes everything else, and all but one of a queue.
+fn find_tables(copies_dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
+    let mut tables = BTreeMap::new();
+    for entry in std::fs::read_dir(copies_dir)? {
+        let entry = entry?;
+        if !entry.file_type()?.is_dir() {
+            std::fs::remove_file(entry.path())?;
+            continue;
+        }
+        let name = entry.file_name();
+        let unused = match name.to_str().and_then(|name| name.rsplit_once('.')) {
+            Some((queue, _)) => tables.insert(queue.to_owned(), entry.path()),
+            None => Some(entry.path()),
+        };
+        if let Some(dir) = unused {
+            std::fs::remove_dir_all(dir)?;
+        }
+    }
+    Ok(tables)
 }
 
 impl JournalFiles for JournalDirectory {
@@ -66,13 +90,29 @@ impl JournalFiles for JournalDirectory {
         self.owner_files.remove(state).boxed()
     }
 
-    fn create_table(&self, id: u64) -> BoxFuture<'_, anyhow::Result<Box<dyn Table>>> {
-        let dir = self.copies_dir.join(format!("{id:016x}"));
-        let clock = Arc::clone(&self.clock);
+    fn create_table(&self, queue: String, id: u64) -> TableFuture<'_, Box<dyn Table>> {
+        self.open_database(self.copies_dir.join(format!("{queue}.{id:016x}"))).boxed()
+    }
+
+    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>> {
+        let dir = self.unopened_tables.lock().remove(&queue);
         Box::pin(async move {
-            let database = spawn_blocking(move || Database::create(dir, clock)).await??;
-            Ok(Box::new(database) as Box<dyn Table>)
+            let Some(dir) = dir else { return Ok(None) };
+            self.open_database(dir).await.map(Some)
         })
+    }
+
+    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()> {
+        let dirs = std::mem::take(&mut *self.unopened_tables.lock());
+        let delete = move || {
+            for dir in dirs.into_values() {
+                if let Err(err) = std::fs::remove_dir_all(&dir) {
+                    tracing::warn!(%err, dir = %dir.display(), "cannot delete unused copies");
+                }
+            }
+        };
+        // It fails only while the runtime shuts down.
+        Box::pin(async move { drop(spawn_blocking(delete).await) })
     }
 
     fn set_aside_dir(&self) -> &Path {

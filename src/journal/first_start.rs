@@ -32,11 +32,11 @@ pub(super) struct FirstStart {
 }
 
 impl FirstStart {
-    /// Call it before the store gets any request. Blocks. `has_queues`: the directory has journaled
-    /// messages, possibly from a release without this file.
-    pub(super) fn open(disk: &Disk, data_dir: &Path, has_queues: bool, now_ms: EpochMs) -> Self {
+    /// Call it before the store gets any request. Blocks. `had_journal`: the directory has been used
+    /// with a journal, so the file is lost or is not written by that release.
+    pub(super) fn open(disk: &Disk, data_dir: &Path, had_journal: bool, now_ms: EpochMs) -> Self {
         let path = data_dir.join("journal/first-start.json");
-        let is_first = !has_queues && matches!(path.try_exists(), Ok(false));
+        let is_first = !had_journal && matches!(path.try_exists(), Ok(false));
         let file = StateFile::<Contents>::new(disk.clone(), path, Policy::Cache);
         if let Some(Contents { log_end, started_ms }) = file.load_or_log() {
             return Self { file, log_end: Some(log_end), started_ms };

@@ -20,7 +20,7 @@ use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
     Lsn, MessageKey, MessagePage, Outcome, PageOrder, TimerId,
 };
-use crate::timers::Retry;
+use crate::timers::{LateSend, Retry};
 
 pub(super) struct Host {
     pub(super) store: Box<dyn JournalStore>,
@@ -98,25 +98,36 @@ pub(super) trait JournalStore: Send + Sync {
 pub(super) trait PeerCancels: Send + Sync {
     /// See [`crate::timers::TimerService::pass_on_cancels`].
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
-    /// The result for each of these messages that may be pending. This proxy may have been silent
-    /// from `silent_ms` on.
+    /// See [`crate::timers::TimerService::find_cancelled_retries`]. Has a result for each of these
+    /// messages that may be pending.
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
-        silent_ms: Option<EpochMs>,
+        absent_ms: Option<EpochMs>,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
+    /// See [`crate::timers::TimerService::check_late_sends`].
+    fn check_late_sends<'a>(
+        &'a self,
+        sends: &'a [LateSend],
+    ) -> BoxFuture<'a, Result<Vec<Retry>, String>>;
     /// The records of those of these messages that may be pending.
     fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>>;
     /// Cancels a message like a user. Fails if it may still be delivered.
     fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>>;
 }
 
+pub(super) type TableFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;
+
 /// The files in `journal/`.
 pub(super) trait JournalFiles: Send + Sync {
     fn save_state(&self, state: OwnerState, urgency: Urgency) -> BoxFuture<'_, io::Result<()>>;
     fn remove_state<'a>(&'a self, state: &'a OwnerState) -> BoxFuture<'a, io::Result<()>>;
-    /// An empty table for a standby's copies. It is deleted when it is dropped.
-    fn create_table(&self, id: u64) -> BoxFuture<'_, anyhow::Result<Box<dyn Table>>>;
+    /// An empty table for a standby's copies of the queue with this name.
+    fn create_table(&self, queue: String, id: u64) -> TableFuture<'_, Box<dyn Table>>;
+    /// The table that an earlier process has left for the queue. Each is opened only once.
+    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>>;
+    /// Deletes the tables of earlier processes that have not been opened.
+    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()>;
     fn set_aside_dir(&self) -> &Path;
     /// Writes the messages to a new export file in [`Self::set_aside_dir`].
     fn set_aside(&self, file_name: &str, messages: Vec<Held>) -> BoxFuture<'_, anyhow::Result<()>>;
@@ -126,13 +137,16 @@ pub(super) trait JournalFiles: Send + Sync {
 /// Gets each key and value. Returns whether the scan continues.
 pub(super) type TableVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> anyhow::Result<bool>;
 
-/// An ordered map of byte strings.
+/// An ordered map of byte strings. A crash loses any number of its last batches. It is deleted
+/// when it is dropped, unless it is kept.
 pub(super) trait Table: Send + Sync {
     /// Whether the other methods may wait for a disk.
     fn may_block(&self) -> bool;
     fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>>;
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()>;
     fn batch(&self) -> Box<dyn TableBatch + '_>;
+    /// Makes the batches so far durable, and keeps the table when it is dropped.
+    fn keep(&self) -> anyhow::Result<()>;
     /// Frees the space of deleted values, if it far exceeds `live_bytes`. May take long.
     fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()>;
 }

@@ -1,6 +1,8 @@
 //! The changes that wait for one journal queue, the requests that wait for them, and the permit to
 //! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
 
+mod absence;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::store::{
     CancelRecord, Completion, DelayCallback, HistoryRecord, MessageKey, Replicated,
-    ReplicatedCallback, StoredRecord,
+    ReplicatedCallback, StoredRecord, TimerId,
 };
 
 /// Beyond this, holds are dropped from memory and later read from the store.
@@ -24,7 +26,7 @@ const DELIVERY_LINGER: Duration = Duration::from_millis(10);
 /// The relation between the store's messages and the queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// None of them is in the queue, so they need no lease.
+    /// None of them is in the queue. They need no lease, but this proxy must not be absent.
     #[default]
     Local,
     Journaled,
@@ -64,12 +66,11 @@ struct Change {
 
 enum ChangeKind {
     /// One commit's records, so a producer's batch applies as a whole.
-    Holds {
-        first_lsn: u64,
-        rescheduled_ms: Option<EpochMs>,
-    },
+    Holds { first_lsn: u64, rescheduled_ms: Option<EpochMs> },
     Completion {
         is_delivery: bool,
+        /// Set unless the message came from another store.
+        local_id: Option<TimerId>,
         then: ReplicatedCallback,
     },
 }
@@ -98,6 +99,8 @@ pub(super) struct Acknowledgment {
 #[derive(Default)]
 pub(super) struct Outbox {
     mode: Mode,
+    /// During a removal, the new owner lacks the messages that were accepted from this id on.
+    unjournaled_from: Option<TimerId>,
     /// Counts changes of the mode.
     pub(super) mode_changes: u64,
     pub(super) permit: Arc<DeliveryPermit>,
@@ -111,10 +114,14 @@ pub(super) struct Outbox {
     buffered_from: u64,
     /// After the last record that the store has reported.
     stored_end: u64,
+    /// Whether that includes the records of earlier processes.
+    is_recovered: bool,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
     /// A successor assumes that no later message was sent, even if the wall clock has jumped.
     due_limit_ms: Option<EpochMs>,
+    /// The due time of an ordered message that was loaded before some of its predecessors.
+    load_limit_ms: Option<EpochMs>,
     coverage: Coverage,
     replicated: Coverage,
     code: i32,
@@ -124,8 +131,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(mode: Mode) -> Self {
-        let this = Self { mode, ..Self::default() };
+    pub(super) fn new(mode: Mode, unchecked: UncheckedSends) -> Self {
+        let this = Self { mode, unchecked, ..Self::default() };
         this.update_permit();
         this
     }
@@ -181,12 +188,13 @@ impl Outbox {
 
     fn update_permit(&self) {
         let expiry = match self.mode {
-            Mode::Local => self.unchecked.expiry(),
+            Mode::Local => self.unchecked.present_until(),
             Mode::Forced | Mode::Retired => Duration::MAX,
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
         let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
-        let limits_ms = [limit_ms, self.unchecked.first_due_ms()].into_iter().flatten();
+        let limits_ms = [limit_ms, self.load_limit_ms, self.unchecked.first_due_ms()];
+        let limits_ms = limits_ms.into_iter().flatten();
         let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limits_ms).min();
         self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
     }
@@ -196,7 +204,7 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
-        if self.unchecked.add_late(records, since_boot()) {
+        if self.unchecked.add_in_flight(records, since_boot()) {
             self.update_permit();
         }
         if self.mode != Mode::Journaled || self.buffered_bytes > MAX_BUFFERED_BYTES {
@@ -226,7 +234,8 @@ impl Outbox {
         transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     ) {
-        if let Some(replicated) = self.completion_without_queue() {
+        let local_id = Some(key.id).filter(|id| *id == record.ending.id);
+        if let Some(replicated) = self.completion_without_queue(local_id) {
             return then(replicated);
         }
         let is_delivery = record.completion() == Completion::Delivered;
@@ -235,7 +244,7 @@ impl Outbox {
             put_cancel(&mut encoded, transaction);
         }
         put_tombstone(&mut encoded, key, &record);
-        self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, then });
+        self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, local_id, then });
     }
 
     /// See [`crate::store::Replicator::on_cancel`].
@@ -262,21 +271,25 @@ impl Outbox {
 
     /// Adds cancels of messages that the queue has never had.
     pub(super) fn add_cancels(&mut self, cancels: &[CancelRecord], then: ReplicatedCallback) {
-        if let Some(replicated) = self.completion_without_queue() {
+        if let Some(replicated) = self.completion_without_queue(None) {
             return then(replicated);
         }
         let mut encoded = Vec::new();
         for cancel in cancels {
             put_cancel(&mut encoded, cancel);
         }
-        self.push(encoded, Vec::new(), ChangeKind::Completion { is_delivery: false, then });
+        let kind = ChangeKind::Completion { is_delivery: false, local_id: None, then };
+        self.push(encoded, Vec::new(), kind);
     }
 
-    fn completion_without_queue(&self) -> Option<Replicated> {
+    fn completion_without_queue(&self, local_id: Option<TimerId>) -> Option<Replicated> {
+        let is_unjournaled =
+            local_id.zip(self.unjournaled_from).is_some_and(|(id, from)| id >= from);
         match &self.mode {
             Mode::Journaled => None,
             Mode::Local | Mode::Retired => Some(Replicated::Done),
             Mode::Forced => Some(Replicated::Bypassed),
+            Mode::Removing(_) if is_unjournaled => Some(Replicated::Done),
             Mode::Removing(owner) => Some(Replicated::OwnerChanged(Arc::clone(owner))),
         }
     }
@@ -348,12 +361,20 @@ impl Outbox {
     pub(super) fn set_recovered_end(&mut self, log_end: u64) {
         self.buffered_from = self.buffered_from.max(log_end);
         self.stored_end = self.stored_end.max(log_end);
-        self.update_unchecked(|it| it.limit_startup_search(log_end));
+        self.is_recovered = true;
+        if self.mode == Mode::Local {
+            self.check_unjournaled();
+        }
     }
 
     /// The store has reported all of this queue's records before `log_end`.
     pub(super) fn skip_to(&mut self, log_end: u64) {
         self.stored_end = self.stored_end.max(log_end);
+    }
+
+    pub(super) fn begin_removal(&mut self, owner: Arc<str>, unjournaled_from: TimerId) {
+        self.unjournaled_from = Some(unjournaled_from);
+        self.set_mode(Mode::Removing(owner));
     }
 
     pub(super) fn set_mode(&mut self, mode: Mode) {
@@ -362,12 +383,15 @@ impl Outbox {
         }
         (self.mode, self.lease, self.code) = (mode, None, 0);
         (self.coverage, self.replicated) = Default::default();
+        self.load_limit_ms = None;
         self.mode_changes += 1;
-        if let Some(replicated) = self.completion_without_queue() {
+        if self.mode != Mode::Journaled {
             std::mem::take(&mut self.cancels).delay_all();
             for change in std::mem::take(&mut self.changes) {
-                if let ChangeKind::Completion { then, .. } = change.kind {
-                    then(replicated.clone());
+                if let ChangeKind::Completion { local_id, then, .. } = change.kind
+                    && let Some(replicated) = self.completion_without_queue(local_id)
+                {
+                    then(replicated);
                 }
             }
         }
@@ -375,25 +399,9 @@ impl Outbox {
         self.notify_waiters();
     }
 
-    pub(super) fn unchecked(&self) -> &UncheckedSends {
-        &self.unchecked
-    }
-
-    pub(super) fn update_unchecked(&mut self, update: impl FnOnce(&mut UncheckedSends)) {
-        update(&mut self.unchecked);
+    pub(super) fn set_load_limit(&mut self, due_ms: Option<EpochMs>) {
+        self.load_limit_ms = due_ms;
         self.update_permit();
-    }
-
-    /// Stops deliveries until the unjournaled sends so far are checked for cancelled retries.
-    pub(super) fn check_unjournaled(&mut self) {
-        let end = self.stored_end;
-        self.update_unchecked(|it| it.start_search(end));
-    }
-
-    /// See [`UncheckedSends::record_running`].
-    pub(super) fn record_running(&mut self, now_ms: EpochMs, now: Duration) {
-        let unowned_end = (self.mode == Mode::Local).then_some(self.stored_end);
-        self.update_unchecked(|it| it.record_running(unowned_end, now_ms, now));
     }
 
     pub(super) fn revoke_lease(&mut self) {

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::header::EntryHeader;
+use super::unchecked_sends::PastAbsence;
 use super::view::LastEntry;
 use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
@@ -66,6 +67,12 @@ pub(super) struct OwnerState {
     /// Another queue has shown that the directory is an older copy, and this one is unread since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_be_outdated: bool,
+    /// The messages before the start of the coverage must still be checked for cancelled retries.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_unchecked_sends: bool,
+    /// The absence that ended with the claim, or shortly before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) absence: Option<PastAbsence>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,12 +150,15 @@ impl OwnerFiles {
         self.file(state).remove().await
     }
 
-    /// A broker's name may contain any character, so the file name has its hash.
     fn file(&self, state: &OwnerState) -> StateFile<OwnerState> {
-        let broker = xxh3_64(state.broker.as_bytes());
-        let path = self.dir.join(format!("{}-{broker:016x}.json", state.journal));
+        let path = self.dir.join(format!("{}.json", file_stem(&state.journal, &state.broker)));
         StateFile::new(self.disk.clone(), path, Policy::Required)
     }
+}
+
+/// Names the files of a queue. A broker's name may contain any character, so it is hashed.
+pub(super) fn file_stem(journal: &str, broker: &str) -> String {
+    format!("{journal}-{:016x}", xxh3_64(broker.as_bytes()))
 }
 
 pub(super) fn dir_of(data_dir: &Path) -> PathBuf {

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::host::PeerCancels;
 use crate::clock::EpochMs;
-use crate::peers::{FanOut, Peers};
+use crate::peers::{Extent, FanOut, Peers};
 use crate::store::{Found, TimerId};
-use crate::timers::{Operation, Retry, Timer, TimerService};
+use crate::timers::{LateSend, Operation, Retry, Timer, TimerService};
 
 /// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -22,6 +22,13 @@ pub(super) struct PeerAdapter {
     pub(super) peers: Arc<Peers>,
 }
 
+impl PeerAdapter {
+    fn fan_out(&self) -> FanOut {
+        FanOut::new(&self.peers, self.peers.own_token(), LOOKUP_TIMEOUT)
+            .for_messages(Extent::AllMessages)
+    }
+}
+
 impl PeerCancels for PeerAdapter {
     fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()> {
         let Self { timers, peers } = self.clone();
@@ -31,14 +38,19 @@ impl PeerCancels for PeerAdapter {
     fn find_cancelled_retries<'a>(
         &'a self,
         ids: &'a [TimerId],
-        silent_ms: Option<EpochMs>,
+        absent_ms: Option<EpochMs>,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>> {
         Box::pin(async move {
             let records = self.find_held(ids).await?;
-            let token = self.peers.own_token();
-            let peers = FanOut::new(&self.peers, token, LOOKUP_TIMEOUT).for_messages();
-            self.timers.find_cancelled_retries(&peers, records, silent_ms).await
+            self.timers.find_cancelled_retries(&self.fan_out(), records, absent_ms).await
         })
+    }
+
+    fn check_late_sends<'a>(
+        &'a self,
+        sends: &'a [LateSend],
+    ) -> BoxFuture<'a, Result<Vec<Retry>, String>> {
+        Box::pin(async move { self.timers.check_late_sends(&self.fan_out(), sends).await })
     }
 
     fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>> {

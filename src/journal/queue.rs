@@ -1,12 +1,13 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use dashmap::DashMap;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
 
 use super::broker_facts::BrokerFacts;
@@ -14,16 +15,20 @@ use super::connection::topic_of;
 use super::copies::Copies;
 use super::former_names::FormerNames;
 use super::outbox::{Confirmation, Mode, Outbox};
+use super::running_loads::RunningLoads;
+use super::unchecked_sends::UncheckedSends;
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::store::{
-    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, HistoryRecord, LaneKey,
-    MessageKey, ReplicatedCallback, Replicator, StoredRecord,
+    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, Held, HistoryRecord, LaneKey,
+    LookupNames, MessageKey, ReplicatedCallback, Replicator, StoredRecord,
 };
 use crate::sync::Mutex;
 
 const FORCED: &str = "the new time applies at this proxy, but during a forced redirect it is not \
     journaled: after a takeover, the message would have its old due time";
+const UNCHECKED: &str = "the peers are being asked whether the message was cancelled during a \
+    takeover; if this lasts, run `journal` for the cause";
 
 /// Queue 0 of one proxy's journal topic on one broker.
 pub(super) struct Queue {
@@ -88,8 +93,8 @@ pub(super) struct Report {
     pub(super) load_problem: Option<String>,
     /// Why messages cannot be checked for cancelled retries.
     pub(super) retry_check_problem: Option<String>,
-    /// An operator has ended that check.
-    pub(super) skips_retry_check: bool,
+    /// Why the unjournaled messages wait for the queue to be claimed.
+    pub(super) presence_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     /// Entries had expired or were skipped when this proxy took the queue over.
@@ -162,15 +167,9 @@ pub(super) struct Queues {
     by_lane: DashMap<String, Arc<Queue>>,
     /// The outboxes have been told of every record before this position.
     log_end: AtomicU64,
-    /// Set if this proxy's own queues are checked for cancelled retries.
-    retry_check: OnceLock<StartupCheck>,
-}
-
-/// Whether an earlier process may have left unjournaled sends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StartupCheck {
-    Needed,
-    NotNeeded,
+    /// Whether this proxy's own queues are checked for cancelled retries.
+    has_retry_check: AtomicBool,
+    pub(super) loads: RunningLoads,
 }
 
 impl Queues {
@@ -180,27 +179,20 @@ impl Queues {
             wait,
             by_lane: DashMap::new(),
             log_end: AtomicU64::new(0),
-            retry_check: OnceLock::new(),
+            has_retry_check: AtomicBool::new(false),
+            loads: RunningLoads::default(),
         }
     }
 
-    /// Call it once, before any queue is used.
-    pub(super) fn enable_retry_check(&self, at_startup: StartupCheck) {
+    /// Call it before any queue is used.
+    pub(super) fn enable_retry_check(&self) {
         assert!(self.by_lane.is_empty(), "no queue may deliver before its check");
-        self.retry_check.get_or_init(|| at_startup);
+        self.has_retry_check.store(true, Ordering::Release);
     }
 
     fn new_outbox(&self, is_own: bool) -> Outbox {
-        let mut outbox = Outbox::new(Mode::Local);
-        if let Some(at_startup) = self.retry_check.get().filter(|_| is_own) {
-            outbox.update_unchecked(|unchecked| {
-                unchecked.enable();
-                if *at_startup == StartupCheck::Needed {
-                    unchecked.start_startup_search();
-                }
-            });
-        }
-        outbox
+        let is_checked = is_own && self.has_retry_check.load(Ordering::Acquire);
+        Outbox::new(Mode::Local, UncheckedSends::new(is_checked))
     }
 
     /// Lets the queue's next entry cover the records of the other queues too. So every queue shows
@@ -288,16 +280,21 @@ impl Replicator for Queues {
         queue.wakeup.notify_one();
     }
 
-    fn begin_change(&self, lane: &LaneKey) -> Result<ChangeConfirmation, String> {
-        let (queue, wait) = (self.of_lane(&lane.broker), self.wait);
+    fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String> {
+        let (queue, wait) = (self.of_lane(&message.hold.lane.broker), self.wait);
         let outbox = queue.outbox.lock();
         let needs_queue = matches!(outbox.mode(), Mode::Journaled | Mode::Removing(_));
         let is_forced = *outbox.mode() == Mode::Forced;
-        let (is_blocked, mode_changes) =
-            (needs_queue && !outbox.is_writable(), outbox.mode_changes);
+        let is_blocked =
+            (needs_queue && !outbox.is_writable()) || outbox.absent_since_ms().is_some();
+        // A reschedule would journal the message, and a transfer would take it elsewhere.
+        let is_unchecked = outbox.unchecked().may_include(message);
+        let mode_changes = outbox.mode_changes;
         drop(outbox);
         if is_blocked {
             return Err(queue.unavailable());
+        } else if is_unchecked {
+            return Err(UNCHECKED.to_owned());
         }
         let confirmation = async move {
             if is_forced {
@@ -309,5 +306,9 @@ impl Replicator for Queues {
             if is_stored && is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
         };
         Ok(confirmation.boxed())
+    }
+
+    fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
+        self.loads.load_matches(names)
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! A proxy that crashes or freezes can have a send on its disk or in its socket, without a
 //! response. The producer sends it again, to another proxy. A standby then confirms a cancel in
-//! place of this proxy, but cannot know about the first attempt. So the unjournaled messages, and
-//! those that arrive late, are not delivered until every proxy has been asked.
+//! place of this proxy, but cannot know about the first attempt. So after an absence, the
+//! unjournaled messages are not delivered, journaled or moved until every proxy has been asked.
+//! [`super::late_sends`] checks those that arrive later.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -20,17 +20,17 @@ use super::queue::Queue;
 use super::service::Journal;
 use super::unchecked_sends::{Search, UncheckedSend, UncheckedSends, may_have_retry};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::since_boot;
 use crate::store::{Found, Held, LookupError, MessagePage, PageOrder};
 use crate::timers::Retry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Each check reads all cancel files, so late arrivals wait this long to share one.
-const LATE_ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Once the check has been failing for this long, each send is set aside when it is due.
 const MAX_DELAY: Duration = Duration::from_secs(60);
-const SET_ASIDE_CAUSE: &str = "cannot tell whether these messages are copies of cancelled ones";
+const SET_ASIDE_CAUSE: &str = "these messages may be copies of cancelled or rescheduled ones";
+const SET_ASIDE_POLICY: &str = "Start that proxy or broker. After a minute, the due messages are \
+    set aside";
 
 struct RetryCheck<'a> {
     context: &'a JournalContext,
@@ -51,9 +51,16 @@ pub(super) async fn run(context: Arc<JournalContext>, queue: Arc<Queue>, log_end
 
 /// Lets the messages be delivered unchecked, if their check is failing. Returns whether it is.
 pub(super) fn skip(queue: &Queue) -> bool {
-    let mut report = queue.report.lock();
-    report.skips_retry_check = report.retry_check_problem.is_some();
-    report.skips_retry_check
+    let is_failing = {
+        let report = queue.report.lock();
+        report.retry_check_problem.is_some() || report.presence_problem.is_some()
+    };
+    if is_failing {
+        let Queue { journal, broker, .. } = queue;
+        tracing::warn!(journal, broker, "not checking messages for cancelled retries");
+        queue.outbox.lock().update_unchecked(UncheckedSends::skip);
+    }
+    is_failing
 }
 
 impl Journal {
@@ -61,75 +68,65 @@ impl Journal {
     /// queue has shown that it is not an older copy.
     pub(crate) fn directory_age_ms(&self) -> Option<i64> {
         let queues = self.queues.of_journal(&self.context.settings.name);
-        let reports: Vec<_> = queues.iter().map(|queue| queue.report.lock().clone()).collect();
-        let is_current = reports.iter().any(|it| it.has_been_owned || it.has_been_read)
-            && !reports.iter().any(|it| it.was_ahead_of_directory);
+        let is_known = |queue: &Arc<Queue>| {
+            let report = queue.report.lock();
+            report.has_been_owned || report.has_been_read
+        };
+        let is_current = queues.iter().any(is_known)
+            && !queues.iter().any(|queue| queue.report.lock().was_ahead_of_directory);
         is_current.then(|| self.context.wall_ms().saturating_sub(self.context.host.first_start_ms))
-    }
-
-    /// Call it for each held send. A clock that is ahead makes a late send look recent.
-    pub(crate) fn record_born_time(&self, born_ms: EpochMs, arrival_ms: EpochMs) {
-        let lead_ms = born_ms.saturating_sub(arrival_ms);
-        if lead_ms > self.clock_lead_ms.load(Ordering::Relaxed) {
-            self.clock_lead_ms.fetch_max(lead_ms, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether a send with this born time must be held, even if it is due, so that it is checked.
-    pub(crate) fn needs_retry_check(&self, broker: &str, born_ms: EpochMs) -> bool {
-        let queue = self.queues.of_lane(broker);
-        let outbox = queue.outbox.lock();
-        // A takeover may not have been discovered yet.
-        let has_lost_lease = *outbox.mode() == Mode::Journaled && !outbox.is_writable();
-        let unchecked = outbox.unchecked();
-        let is_late = unchecked.is_late(born_ms, self.context.wall_ms(), since_boot());
-        unchecked.is_enabled() && (has_lost_lease || is_late)
     }
 }
 
 impl RetryCheck<'_> {
     async fn run(&self) {
+        let wakeup = Arc::clone(&self.queue.outbox.lock().unchecked().wakeup);
         let mut failing_since: Option<Duration> = None;
         while !self.context.is_finished() {
-            let result = self.step().await;
-            self.report(result.as_ref().err());
-            failing_since = result.is_err().then(|| failing_since.unwrap_or_else(since_boot));
-            if failing_since.is_some_and(|since| since_boot() >= since + MAX_DELAY)
+            let Err(mut failure) = self.step().await else {
+                failing_since = None;
+                self.report(None);
+                if !self.queue.outbox.lock().unchecked().is_checking() {
+                    wakeup.notified().await;
+                }
+                continue;
+            };
+            if since_boot() >= *failing_since.get_or_insert_with(since_boot) + MAX_DELAY
                 && let Err(err) = self.set_due_sends_aside().await
             {
-                tracing::debug!(cause = format!("{err:#}"), "cannot set unchecked sends aside");
+                failure = anyhow!("{failure:#}; cannot set the due ones aside: {err:#}");
             }
-            sleep(result.unwrap_or(RETRY_INTERVAL)).await;
+            self.report(Some(&failure));
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Lists a page or checks some messages. Returns how long to wait before the next step.
-    async fn step(&self) -> anyhow::Result<Duration> {
-        let (search, sends, silent_ms) = {
+    /// Lists a page or checks some messages.
+    async fn step(&self) -> anyhow::Result<()> {
+        // Nothing is delivered, and nothing can be cancelled, during a removal.
+        while matches!(self.queue.mode(), Mode::Removing(_)) {
+            sleep(POLL_INTERVAL).await;
+        }
+        let (search, sends, absent_ms) = {
             let outbox = self.queue.outbox.lock();
-            // Nothing is delivered, and nothing can be cancelled, during a removal.
-            if matches!(outbox.mode(), Mode::Removing(_)) {
-                return Ok(POLL_INTERVAL);
-            }
             let unchecked = outbox.unchecked();
-            (unchecked.search(), unchecked.earliest(MAX_KEY_HASHES), unchecked.silent_ms())
+            (unchecked.search(), unchecked.earliest(MAX_KEY_HASHES), unchecked.checked_since_ms())
         };
         if !sends.is_empty() {
             let ids: Vec<_> = sends.iter().map(|(_, id)| *id).collect();
-            let results = self.peers.find_cancelled_retries(&ids, silent_ms).await;
-            self.apply(&sends, results.map_err(|cause| anyhow!(cause))?).await?;
+            let results = self.peers.find_cancelled_retries(&ids, absent_ms).await;
+            let results = results.map_err(|cause| anyhow!("{cause}. {SET_ASIDE_POLICY}"))?;
+            self.apply(&sends, results).await?;
         }
-        match search {
-            _ if sends.len() == MAX_KEY_HASHES => Ok(Duration::ZERO),
+        match search.filter(|_| sends.len() < MAX_KEY_HASHES) {
             Some(search) if search.is_listed => {
                 self.queue.outbox.lock().update_unchecked(|it| it.end_search(search));
-                self.queue.wakeup.notify_one();
-                Ok(POLL_INTERVAL)
             }
-            Some(search) => self.list_page(search).await,
-            None if sends.is_empty() => Ok(POLL_INTERVAL),
-            None => Ok(LATE_ARRIVAL_INTERVAL),
+            Some(search) => self.list_page(search).await?,
+            None => {}
         }
+        self.queue.wakeup.notify_one();
+        Ok(())
     }
 
     /// Lets the other messages be delivered while the check fails.
@@ -146,7 +143,7 @@ impl RetryCheck<'_> {
         self.apply(&sends, results.collect()).await
     }
 
-    async fn list_page(&self, search: Search) -> anyhow::Result<Duration> {
+    async fn list_page(&self, search: Search) -> anyhow::Result<()> {
         let store = self.context.store();
         let order = PageOrder::Due(search.after);
         let ids = self.first_id..search.end;
@@ -155,32 +152,27 @@ impl RetryCheck<'_> {
             false => store.list(&self.queue.lane_broker, order, false).await,
         };
         let page = match page {
-            Err(LookupError::NotReady) => return Ok(POLL_INTERVAL),
+            Err(LookupError::NotReady) => {
+                sleep(POLL_INTERVAL).await;
+                return Ok(());
+            }
             page => page.context("cannot list the unjournaled messages")?,
         };
         let needs_check = |held: &&Held| ids.contains(&held.id.0) && may_have_retry(&held.hold);
         let messages = page.messages.iter().map(|(_, held)| held).filter(needs_check);
         let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();
         self.queue.outbox.lock().update_unchecked(|it| it.add_page(search, sends, page.next));
-        Ok(Duration::ZERO)
+        Ok(())
     }
 
     fn report(&self, failure: Option<&anyhow::Error>) {
         let Queue { journal, broker, .. } = self.queue;
-        let count = self.queue.outbox.lock().unchecked().count();
         let mut report = self.queue.report.lock();
-        if std::mem::take(&mut report.skips_retry_check) {
-            report.retry_check_problem = None;
-            drop(report);
-            tracing::warn!(journal, broker, count, "not checking messages for cancelled retries");
-            return self.queue.outbox.lock().update_unchecked(UncheckedSends::clear);
-        }
         let problem = failure.map(|cause| {
             format!(
-                "unjournaled messages may have been cancelled elsewhere during a takeover: \
-                 {cause:#}. Deliveries wait for them for up to a minute, and then the due ones are \
-                 set aside. Start that proxy or broker, or run `journal --force-takeover \
-                 {journal}`, which can deliver cancelled messages"
+                "deliveries wait for unjournaled messages that may have been cancelled elsewhere \
+                 during a takeover: {cause:#}. `journal --force-takeover {journal}` ends the wait, \
+                 but can deliver cancelled messages"
             )
         });
         if let Some(cause) = problem.as_ref().filter(|_| report.retry_check_problem.is_none()) {

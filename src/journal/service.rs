@@ -1,21 +1,22 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
 use super::known_orphans::KnownOrphans;
+use super::late_sends::LateSendChecker;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome};
@@ -37,19 +38,24 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
-    /// How far a producer's clock has been seen ahead of this proxy's.
-    pub(super) clock_lead_ms: AtomicI64,
+    pub(crate) late_sends: LateSendChecker,
+    pub(super) started_ms: EpochMs,
 }
 
 impl Journal {
-    pub(super) fn new(context: Arc<JournalContext>, queues: Arc<Queues>) -> Self {
+    pub(super) fn new(
+        context: Arc<JournalContext>,
+        queues: Arc<Queues>,
+        late_sends: LateSendChecker,
+    ) -> Self {
         Self {
+            started_ms: context.wall_ms(),
             context,
             queues,
             has_started: false.into(),
             has_set_aside_files: false.into(),
             orphans: Mutex::default(),
-            clock_lead_ms: AtomicI64::new(0),
+            late_sends,
         }
     }
 
@@ -266,9 +272,13 @@ impl Journal {
 
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
     pub(crate) async fn stop(&self) {
+        // Before the workers drop them.
+        let copies = self.queues.all().iter().filter_map(|it| it.copies.load_full()).collect();
         self.context.is_closing.store(true, Ordering::Release);
         self.wake_all();
-        if !self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner()).await {
+        let release = self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner());
+        let (is_released, _) = join(release, timeout(STOP_TIMEOUT, keep_copies(copies))).await;
+        if !is_released {
             tracing::warn!("cannot release the journal; the latest deliveries may be repeated");
         }
         for queue in self.describe().iter().filter(|queue| queue.unprotected > 0) {
@@ -314,5 +324,13 @@ impl Journal {
             sleep(POLL_INTERVAL).await;
         }
         true
+    }
+}
+
+/// After an error, the next process reads more entries.
+async fn keep_copies(all: Vec<Arc<Copies>>) {
+    let results = join_all(all.iter().map(|copies| copies.run(Copies::keep))).await;
+    for err in results.into_iter().filter_map(Result::err) {
+        tracing::warn!(%err, "cannot save journal/copies");
     }
 }

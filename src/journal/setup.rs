@@ -100,11 +100,11 @@ impl JournalSetup {
         let store = timers.store.clone();
         let peer_cancels = PeerAdapter { timers, peers: Arc::clone(&parts.peers) };
         let clock = Arc::clone(&parts.clock);
+        let had_journal = !matches!(data_dir.join("journal").try_exists(), Ok(false));
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
         let states = read_states(data_dir)?;
-        let first_start =
-            FirstStart::open(store.disk(), data_dir, !states.is_empty(), clock.wall_ms());
+        let first_start = FirstStart::open(store.disk(), data_dir, had_journal, clock.wall_ms());
         let has_account = keys.is_encrypting();
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),

@@ -1,6 +1,5 @@
-//! Reports the state of the queues to operators, metrics and peers.
+//! Reports the state of the queues to operators and metrics.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +7,7 @@ use std::time::Duration;
 use super::outbox::Mode;
 use super::queue::{Queue, Report};
 use super::service::Journal;
-use crate::api::journal::{JournalQueue, JournalScope, Replication, Role};
+use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::dispatch::overrides::drop_command;
@@ -128,91 +127,6 @@ impl Journal {
         }
     }
 
-    /// Whether a lookup may miss messages that a redirect would recover.
-    pub(super) fn misses_former_names(&self, queue: &Queue) -> bool {
-        let is_accepted = queue.report.lock().former_names.is_accepted;
-        !is_accepted && !self.context.former_name_warnings(&self.queues, queue).is_empty()
-    }
-
-    /// Whether the directory is known to be current on some broker, and outdated on none.
-    pub(super) fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
-        let own = || queues.iter().filter(|queue| queue.is_own());
-        own().any(|queue| queue.report.lock().has_been_owned)
-            && !own().any(|queue| queue.report.lock().was_ahead_of_directory)
-    }
-
-    /// Which journals a response of this proxy covers.
-    pub(super) fn scope(&self) -> JournalScope {
-        let name = self.context.settings.name.clone();
-        let mut scope = JournalScope { name, ..JournalScope::default() };
-        let mut partial = BTreeSet::new();
-        let queues = self.relevant_queues();
-        let is_directory_current = Self::is_directory_current(&queues);
-        if !queues.iter().any(|queue| queue.is_own()) {
-            scope.unread.insert(scope.name.clone());
-        }
-        self.add_holders(&queues, &mut scope);
-        for queue in queues {
-            let is_unused = self.is_unused(&queue);
-            let (role, has_been_owned, is_assumed) = {
-                let report = queue.report.lock();
-                // One broker that is down must not make every request incomplete.
-                let is_down = report.problem.is_some() && !report.has_obstacle;
-                let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
-                (report.role, report.has_been_owned, is_assumed)
-            };
-            let has_copies = queue.copies.load().is_some();
-            let is_in_store = match queue.mode() {
-                Mode::Journaled => (has_been_owned || is_assumed) && !has_copies,
-                Mode::Forced => !has_copies,
-                Mode::Local | Mode::Removing(_) | Mode::Retired => false,
-            };
-            let journal = queue.journal.clone();
-            if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
-                partial.insert(journal.clone());
-                scope.changing.insert(journal);
-                continue;
-            } else if role == Role::Owner {
-                scope.owned.insert(journal);
-                continue;
-            }
-            partial.insert(journal.clone());
-            if is_in_store && !has_been_owned && queue.mode() == Mode::Journaled {
-                scope.unread.insert(journal);
-            } else if is_unused || is_in_store || role == Role::Retired {
-                continue;
-            } else if queue.is_own() || queue.mode() != Mode::Local {
-                scope.changing.insert(journal);
-            } else {
-                scope.followed.insert(journal);
-            }
-        }
-        scope.owned.retain(|journal| !partial.contains(journal));
-        scope
-    }
-
-    /// Names the proxies that have the messages of the other journals.
-    fn add_holders(&self, queues: &[Arc<Queue>], scope: &mut JournalScope) {
-        let overrides = self.context.parts.overrides.snapshot();
-        let is_elsewhere =
-            |it: &&Arc<Queue>| !it.is_own() && it.mode() == Mode::Local && !self.is_unused(it);
-        for queue in queues.iter().filter(is_elsewhere) {
-            let listed = overrides.listed_owner(&queue.journal, &queue.broker);
-            let writer = queue.report.lock().owner.clone();
-            let holder = writer.as_deref().or(listed).unwrap_or(&queue.journal);
-            if holder == scope.name {
-                // This proxy had them on an earlier disk, or has just released them.
-                scope.changing.insert(queue.journal.clone());
-            } else {
-                scope.holders.insert(holder.to_owned());
-            }
-        }
-        for listed in self.unfollowed_queues(&overrides) {
-            scope.followed.insert(listed.journal.to_owned());
-            scope.holders.insert(listed.owner.to_owned());
-        }
-    }
-
     /// The brokers whose due messages wait for a lease, with the reason.
     pub(crate) fn blocked_brokers(&self) -> Vec<(String, String)> {
         let queues = self.queues.all().into_iter();
@@ -232,6 +146,7 @@ fn explain_missing(queue: &Queue) -> String {
 /// Each says what is at risk.
 fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String> {
     let consequence = match queue.mode() {
+        Mode::Local if report.presence_problem.is_some() => "New messages are only on this disk",
         Mode::Local if queue.is_own() => "New messages are delivered, but are only on this disk",
         Mode::Local => "This proxy cannot take over",
         Mode::Journaled | Mode::Removing(_) => {
@@ -249,6 +164,7 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
     [
         report.problem.as_ref().map(|cause| format!("{cause}. {consequence}")),
         report.retry_check_problem.clone(),
+        report.presence_problem.clone(),
         report.load_problem.as_ref().filter(|_| is_owner).map(|cause| format!("loading is paused: {cause}")),
         report.rewrite_problem.as_ref().filter(|_| is_owner).map(|cause| {
             format!("compaction and backfill are paused, and old entries may expire: {cause}")

@@ -6,18 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::context::JournalContext;
 use super::coverage::Coverage;
+use super::late_sends::LateSendChecker;
 use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
-use super::queue::{Queues, StartupCheck};
+use super::queue::Queues;
 use super::retry_check;
 use super::service::Journal;
-use super::unchecked_sends::UncheckedSends;
 use super::worker::Worker;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
@@ -29,9 +30,13 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(250);
 /// Counting scans every index, so the pause after it is a second for this many messages.
 const SAMPLED_PER_SECOND: u64 = 50_000;
 const MAX_SAMPLE_SECONDS: u64 = 60;
+/// How long the copies of an earlier process wait for their broker.
+const UNOPENED_COPIES_TTL: Duration = Duration::from_secs(600);
 
 pub(super) struct Supervisor {
     journal: Arc<Journal>,
+    /// Until it is spawned.
+    late_send_task: Option<BoxFuture<'static, ()>>,
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     started: HashSet<String>,
@@ -48,22 +53,18 @@ impl Supervisor {
         states: Vec<OwnerState>,
     ) -> Self {
         if context.host.peer_cancels.is_some() {
-            queues.enable_retry_check(match context.host.first_log_end {
-                Some(_) => StartupCheck::Needed,
-                None => StartupCheck::NotNeeded,
-            });
+            queues.enable_retry_check();
         }
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
             let mut outbox = queue.outbox.lock();
             outbox.set_mode(Mode::Journaled);
-            // The backfill waits for the check, and a takeover since then causes a new one.
-            let header = &state.last.header;
-            match header.coverage.is_backfilled() || header.is_refilling {
-                true => outbox.update_unchecked(UncheckedSends::clear),
-                false => {
-                    outbox.update_unchecked(|it| it.limit_startup_search(header.coverage.start))
-                }
+            if let Some(absence) = state.absence {
+                outbox.update_unchecked(|it| it.resume_absence(absence, context.now()));
+            }
+            if state.has_unchecked_sends {
+                let end = state.last.header.coverage.start;
+                outbox.update_unchecked(|it| it.start_search(end, since_boot()));
             }
             drop(outbox);
             queue.report.lock().was_ahead_of_directory = state.may_be_outdated;
@@ -75,12 +76,16 @@ impl Supervisor {
         let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
         // Only the journal sets it, and a proxy has one.
         drop(context.parts.overrides.observer.set(Box::new(observer)));
-        let journal = Arc::new(Journal::new(Arc::new(context), queues));
+        let context = Arc::new(context);
+        let (late_sends, late_send_task) = LateSendChecker::new(Arc::clone(&context));
+        let journal = Arc::new(Journal::new(context, queues, late_sends));
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;
-        peers.set_journal(Box::new(move || Some(scope_of.upgrade()?.scope())));
+        let lease = journal.context.settings.lease;
+        peers.set_journal(Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))), lease);
         Self {
             journal,
+            late_send_task: Some(late_send_task),
             states,
             started: HashSet::new(),
             overrides_version: None,
@@ -99,20 +104,22 @@ impl Supervisor {
         let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
         self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
         self.tasks.spawn(self.journal().maintain_roster());
+        self.tasks.spawn(self.journal().maintain_presence());
+        self.tasks.extend(self.late_send_task.take());
         self.tasks.spawn(self.journal().watch_topic_routes());
         self.tasks.spawn(self.journal().watch_group());
         self.tasks.spawn(self.journal().watch_topics());
         self.tasks.spawn(watch_files(Arc::clone(&self.journal)));
+        let context = Arc::clone(&self.journal.context);
+        self.tasks.spawn(async move {
+            sleep(UNOPENED_COPIES_TTL).await;
+            context.host.files.delete_unopened_tables().await;
+        });
         let mut next_metrics = Duration::ZERO;
         loop {
             let (now, queues) = (since_boot(), self.journal.queues.all());
-            let now_ms = self.journal.context.wall_ms();
-            let lead_ms = self.journal.clock_lead_ms.load(Ordering::Relaxed);
             for queue in &queues {
-                let mut outbox = queue.outbox.lock();
-                outbox.expire_waiters(now);
-                outbox.update_unchecked(|it| it.set_clock_lead(lead_ms));
-                outbox.record_running(now_ms, now);
+                queue.outbox.lock().expire_waiters(now);
             }
             if now >= next_metrics {
                 next_metrics = now + METRICS_INTERVAL;

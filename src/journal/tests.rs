@@ -9,6 +9,7 @@ mod owner_state;
 mod records;
 mod settings;
 mod simulation;
+mod unchecked_sends;
 mod view;
 
 use std::path::PathBuf;

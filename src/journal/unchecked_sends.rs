@@ -1,24 +1,60 @@
-//! The messages of a queue that wait for [`super::retry_check`]. Does no I/O.
+//! When this proxy was absent, and which messages of a queue therefore wait for
+//! [`super::retry_check`]. Does no I/O.
+//!
+//! A proxy is *absent* while it cannot rule out that another one responds to cancels in its place.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
 use crate::clock::EpochMs;
-use crate::remoting::send::Send;
-use crate::remoting::stored;
-use crate::store::{Hold, Place, StoredRecord, TimerId};
+use crate::store::{Held, Hold, Place, StoredRecord, TimerId};
 
-/// How long after a takeover is discovered a send from before it may still arrive. TCP retransmits
-/// at least this often.
-const LATE_ARRIVAL: Duration = Duration::from_secs(120);
-/// No producer retries a send, and no peer stops waiting for a response, sooner than this.
-const MAX_PAUSE: Duration = Duration::from_secs(1);
-
-/// A born time that is further ahead says nothing about when the send was made.
-const MAX_CLOCK_LEAD_MS: i64 = 1_000;
+/// How long after an absence a send from that time may still arrive. TCP retransmits at least this
+/// often.
+pub(crate) const LATE_ARRIVAL_MS: i64 = 120_000;
+pub(super) const LATE_ARRIVAL: Duration = Duration::from_millis(LATE_ARRIVAL_MS.unsigned_abs());
+/// The start of an absence that may have begun at any time before this process.
+pub(super) const UNKNOWN_START: EpochMs = EpochMs::MIN;
 
 /// A due time and a local id.
 pub(super) type UncheckedSend = (EpochMs, TimerId);
+
+/// One instant on both clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Moment {
+    pub(super) since_boot: Duration,
+    pub(super) wall_ms: EpochMs,
+}
+
+/// Evidence that no proxy responds in place of this one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Presence {
+    pub(super) observed: Moment,
+    /// It also covers the past from this time on.
+    pub(super) since_ms: Option<EpochMs>,
+    /// It also covers the future up to this time.
+    pub(super) until: Duration,
+}
+
+/// One or more absences whose sends are being checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Absence {
+    since_ms: EpochMs,
+    end: Option<Moment>,
+}
+
+/// An absence that has ended, as the next process must know it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PastAbsence {
+    /// `None` if that time is unknown.
+    since_ms: Option<EpochMs>,
+    ended_ms: EpochMs,
+}
 
 /// A search of the store for unjournaled sends, in due order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,61 +67,133 @@ pub(super) struct Search {
     pub(super) is_listed: bool,
 }
 
-/// Sends that arrive late are checked too.
-#[derive(Debug, Clone, Copy)]
-struct LateArrivals {
-    born_before_ms: EpochMs,
-    until: Duration,
-}
-
-#[derive(Default)]
 pub(super) struct UncheckedSends {
     /// False for another proxy's queue, and without peers. Nothing is checked then.
     is_enabled: bool,
+    /// When this proxy was last known to be present.
+    last_present: Moment,
+    present_until: Duration,
+    absence: Option<Absence>,
     sends: BTreeSet<UncheckedSend>,
     search: Option<Search>,
     searches: u64,
-    /// The number of the search that the start of the process has caused.
-    startup_search: Option<u64>,
-    late: Option<LateArrivals>,
-    /// When this proxy was last known to respond, before the takeovers and pauses that are being
-    /// checked.
-    silent_ms: Option<EpochMs>,
-    /// When the process was last seen running, while this proxy does not own the queue.
-    running_at: Option<Duration>,
-    /// How far a producer's clock has been seen ahead of this proxy's.
-    clock_lead_ms: i64,
+    /// Notified when there is something to check.
+    pub(super) wakeup: Arc<Notify>,
+}
+
+impl Default for UncheckedSends {
+    fn default() -> Self {
+        Self::new(false)
+    }
 }
 
 impl UncheckedSends {
-    pub(super) fn enable(&mut self) {
-        self.is_enabled = true;
+    pub(super) fn new(is_enabled: bool) -> Self {
+        Self {
+            is_enabled,
+            last_present: Moment { since_boot: Duration::ZERO, wall_ms: UNKNOWN_START },
+            present_until: Duration::ZERO,
+            absence: None,
+            sends: BTreeSet::new(),
+            search: None,
+            searches: 0,
+            wakeup: Arc::default(),
+        }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// Stops deliveries until the sends with ids before `end` have been checked.
-    pub(super) fn start_search(&mut self, end: u64) {
-        self.searches += 1;
-        let search = Search { number: self.searches, end, after: None, is_listed: false };
-        self.search = Some(search).filter(|_| self.is_enabled);
+    // === Absences ===
+
+    /// Unjournaled messages are not delivered without a lease from this time on.
+    pub(super) fn present_until(&self) -> Duration {
+        if self.is_enabled { self.present_until } else { Duration::MAX }
     }
 
-    /// Starts the search for the sends of earlier processes, whose end is not known yet.
-    pub(super) fn start_startup_search(&mut self) {
-        self.start_search(u64::MAX);
-        self.startup_search = self.search.map(|search| search.number);
+    pub(super) fn last_present_ms(&self) -> EpochMs {
+        self.last_present.wall_ms
     }
 
-    /// Excludes the ids from `end` on from that search.
-    pub(super) fn limit_startup_search(&mut self, end: u64) {
-        if let Some(search) =
-            self.search.as_mut().filter(|it| Some(it.number) == self.startup_search)
-        {
-            search.end = search.end.min(end);
+    /// Call it when another proxy has taken the queue over, after this one's entry at that time.
+    pub(super) fn begin_absence(&mut self, last_entry_ms: EpochMs) {
+        self.last_present.wall_ms = last_entry_ms;
+        self.present_until = Duration::ZERO;
+    }
+
+    /// If this ends an absence, the sends with ids before `log_end` are checked.
+    pub(super) fn record_presence(&mut self, presence: Presence, log_end: u64) {
+        let Presence { observed, since_ms, until } = presence;
+        if !self.is_enabled || observed.since_boot < self.last_present.since_boot {
+            return;
         }
+        let covers = |time_ms| since_ms.is_some_and(|since_ms| since_ms <= time_ms);
+        if observed.since_boot >= self.present_until && !covers(self.last_present.wall_ms) {
+            self.start_search(log_end, observed.since_boot);
+            self.absence.iter_mut().for_each(|absence| absence.end = Some(observed));
+        } else if self.absence.is_some_and(|absence| covers(absence.since_ms)) {
+            self.clear();
+        }
+        self.last_present = observed;
+        self.present_until = self.present_until.max(until);
+    }
+
+    /// When the absence that is being checked began. `None` if that is unknown.
+    pub(super) fn checked_since_ms(&self) -> Option<EpochMs> {
+        self.absence.map(|absence| absence.since_ms).filter(|since_ms| *since_ms != UNKNOWN_START)
+    }
+
+    /// When the last absence ended, if sends from that time may still arrive.
+    pub(super) fn recent_return(&self, now: Duration) -> Option<Moment> {
+        self.absence?.end.filter(|end| now < end.since_boot + LATE_ARRIVAL)
+    }
+
+    /// The last absence, if sends from that time may still arrive.
+    pub(super) fn past_absence(&self, now: Duration) -> Option<PastAbsence> {
+        let ended_ms = self.recent_return(now)?.wall_ms;
+        Some(PastAbsence { since_ms: self.checked_since_ms(), ended_ms })
+    }
+
+    /// Continues to expect the late sends of an earlier process.
+    pub(super) fn resume_absence(&mut self, past: PastAbsence, now: Moment) {
+        let elapsed_ms = now.wall_ms.saturating_sub(past.ended_ms).try_into().unwrap_or(0);
+        let elapsed = Duration::from_millis(elapsed_ms);
+        if self.is_enabled && elapsed < LATE_ARRIVAL {
+            let since_boot = now.since_boot.saturating_sub(elapsed);
+            let end = Some(Moment { since_boot, wall_ms: past.ended_ms });
+            self.absence = Some(Absence { since_ms: past.since_ms.unwrap_or(UNKNOWN_START), end });
+        }
+    }
+
+    /// Ends all checks, and starts none before the next takeover.
+    pub(super) fn skip(&mut self) {
+        self.clear();
+        self.present_until = Duration::MAX;
+    }
+
+    fn clear(&mut self) {
+        self.sends.clear();
+        self.search = None;
+        self.absence = None;
+    }
+
+    // === Messages ===
+
+    /// Stops deliveries until the sends with ids before `end` have been checked.
+    pub(super) fn start_search(&mut self, end: u64, now: Duration) {
+        if !self.is_enabled {
+            return;
+        }
+        let is_relevant = self.is_checking() || self.recent_return(now).is_some();
+        let new = Absence { since_ms: self.last_present.wall_ms, end: None };
+        self.absence = Some(match self.absence.filter(|_| is_relevant) {
+            Some(old) => Absence { since_ms: old.since_ms.min(new.since_ms), ..old },
+            None => new,
+        });
+        self.searches += 1;
+        self.search = Some(Search { number: self.searches, end, after: None, is_listed: false });
+        self.wakeup.notify_one();
     }
 
     pub(super) fn search(&self) -> Option<Search> {
@@ -111,75 +219,33 @@ impl UncheckedSends {
         self.search.take_if(|it| it.number == search.number && search.is_listed);
     }
 
-    /// Call it when this proxy turns out to have been silent from `silent_ms` on.
-    pub(super) fn record_silence(&mut self, silent_ms: EpochMs, now_ms: EpochMs, now: Duration) {
-        if self.is_enabled {
-            self.silent_ms = self.silent_ms.into_iter().chain([silent_ms]).min();
-            self.late = Some(LateArrivals { born_before_ms: now_ms, until: now + LATE_ARRIVAL });
-        }
-    }
-
-    pub(super) fn silent_ms(&self) -> Option<EpochMs> {
-        self.silent_ms
-    }
-
-    /// Call it often. Without a lease, nothing else shows that a standby may have responded in place
-    /// of this proxy. `unowned_end` is the end of the log while this proxy does not own the queue.
-    pub(super) fn record_running(
-        &mut self,
-        unowned_end: Option<u64>,
-        now_ms: EpochMs,
-        now: Duration,
-    ) {
-        self.late.take_if(|late| now >= late.until);
-        if self.late.is_none() && self.search.is_none() && self.sends.is_empty() {
-            self.silent_ms = None;
-        }
-        if let Some((end, running_at)) = unowned_end.zip(self.running_at)
-            && self.is_paused(now)
-        {
-            let pause_ms = i64::try_from(now.saturating_sub(running_at).as_millis());
-            self.record_silence(now_ms.saturating_sub(pause_ms.unwrap_or(i64::MAX)), now_ms, now);
-            self.start_search(end);
-        }
-        self.running_at = Some(now).filter(|_| self.is_enabled && unowned_end.is_some());
-    }
-
-    fn is_paused(&self, now: Duration) -> bool {
-        now >= self.expiry()
-    }
-
-    /// Deliveries stop at this time, unless the process is seen running before.
-    pub(super) fn expiry(&self) -> Duration {
-        self.running_at.map_or(Duration::MAX, |at| at + MAX_PAUSE)
-    }
-
-    /// Adds the sends that were under way during a takeover. Returns whether there may be any.
-    pub(super) fn add_late(&mut self, records: &[StoredRecord<'_>], now: Duration) -> bool {
-        if self.late.is_none() {
+    /// Adds the records that a search may miss, because they were being written when it began.
+    /// Returns whether there are any.
+    pub(super) fn add_in_flight(&mut self, records: &[StoredRecord<'_>], now: Duration) -> bool {
+        let Some(end) = self.recent_return(now) else { return false };
+        let may_be_missed = |record: &&StoredRecord<'_>| match record.id.0 == record.lsn.0 {
+            true => record.hold.accepted_ms < end.wall_ms,
+            false => self.search.is_some_and(|search| record.id.0 < search.end),
+        };
+        let missed = records.iter().filter(may_be_missed).filter(|it| may_have_retry(it.hold));
+        let missed: Vec<_> = missed.map(|record| (record.hold.due_ms, record.id)).collect();
+        if missed.is_empty() {
             return false;
         }
-        for record in records.iter().filter(|it| it.id.0 == it.lsn.0 && may_have_retry(it.hold)) {
-            if born_ms(record.hold)
-                .is_some_and(|born_ms| self.is_late(born_ms, record.hold.accepted_ms, now))
-            {
-                self.sends.insert((record.hold.due_ms, record.id));
-            }
-        }
+        self.sends.extend(missed);
+        self.wakeup.notify_one();
         true
     }
 
-    pub(super) fn set_clock_lead(&mut self, lead_ms: i64) {
-        self.clock_lead_ms = lead_ms;
+    pub(super) fn is_checking(&self) -> bool {
+        self.search.is_some() || !self.sends.is_empty()
     }
 
-    /// Whether a send may have been made before this proxy's silence ended.
-    pub(super) fn is_late(&self, born_ms: EpochMs, arrival_ms: EpochMs, now: Duration) -> bool {
-        let is_born_before = |late: LateArrivals| {
-            born_ms < late.born_before_ms.saturating_add(self.clock_lead_ms)
-                || born_ms > arrival_ms.saturating_add(MAX_CLOCK_LEAD_MS)
-        };
-        self.is_paused(now) || self.late.is_some_and(is_born_before)
+    /// Whether the message may still have to be checked.
+    pub(super) fn may_include(&self, message: &Held) -> bool {
+        let is_searched = self.search.is_some_and(|search| message.id.0 < search.end);
+        (is_searched && may_have_retry(&message.hold))
+            || self.sends.contains(&(message.hold.due_ms, message.id))
     }
 
     pub(super) fn earliest(&self, limit: usize) -> Vec<UncheckedSend> {
@@ -192,88 +258,15 @@ impl UncheckedSends {
         }
     }
 
-    /// Lets all messages be delivered unchecked.
-    pub(super) fn clear(&mut self) {
-        self.sends.clear();
-        self.search = None;
-    }
-
     /// Nothing may be delivered from this due time on.
     pub(super) fn first_due_ms(&self) -> Option<EpochMs> {
         let listing = self.search.filter(|search| !search.is_listed);
         let unlisted_ms = listing.map(|it| it.after.map_or(EpochMs::MIN, |(due_ms, _)| due_ms));
         self.sends.first().map(|(due_ms, _)| *due_ms).into_iter().chain(unlisted_ms).min()
     }
-
-    pub(super) fn count(&self) -> usize {
-        self.sends.len()
-    }
 }
 
 /// A message from another proxy's store has been checked there.
 pub(super) fn may_have_retry(hold: &Hold) -> bool {
-    hold.original_id().is_none() && hold.journal_id().is_none() && !hold.unique_key.is_empty()
-}
-
-fn born_ms(hold: &Hold) -> Option<EpochMs> {
-    Send::of(&stored::decode(&hold.header).ok()?)?.born_ms()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::Lsn;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn enabled() -> UncheckedSends {
-        let mut unchecked = UncheckedSends::default();
-        unchecked.enable();
-        unchecked
-    }
-
-    #[test]
-    fn a_search_blocks_the_messages_that_it_has_not_listed() {
-        let mut unchecked = enabled();
-        unchecked.start_search(100);
-        assert_eq!(unchecked.first_due_ms(), Some(EpochMs::MIN));
-        let first = unchecked.search().unwrap();
-        unchecked.add_page(first, vec![(5, TimerId(1))], Some((9, Lsn(2))));
-        assert_eq!(unchecked.first_due_ms(), Some(5));
-        unchecked.remove(&[(5, TimerId(1))]);
-        unchecked.end_search(unchecked.search().unwrap());
-        assert_eq!(unchecked.first_due_ms(), Some(9));
-
-        unchecked.add_page(first, Vec::new(), None);
-        let listed = unchecked.search().unwrap();
-        unchecked.start_search(200);
-        unchecked.add_page(first, Vec::new(), None);
-        unchecked.end_search(listed);
-        assert_eq!(unchecked.first_due_ms(), Some(EpochMs::MIN), "the new search starts anew");
-    }
-
-    #[test]
-    fn a_pause_of_the_process_starts_a_search_unless_it_has_a_lease() {
-        let mut unchecked = enabled();
-        unchecked.record_running(Some(100), 0, Duration::ZERO);
-        unchecked.record_running(Some(100), 500, SECOND / 2);
-        assert_eq!((unchecked.search(), unchecked.expiry()), (None, SECOND * 3 / 2));
-        assert!(!unchecked.is_late(0, 0, SECOND) && unchecked.is_late(0, 0, 2 * SECOND));
-
-        unchecked.record_running(Some(200), 9_000, 9 * SECOND);
-        assert_eq!(unchecked.search().map(|it| it.end), Some(200));
-        assert_eq!(unchecked.silent_ms(), Some(500));
-        let late = |it: &UncheckedSends| {
-            [8_999, 9_000, 15_000, 21_001].map(|born_ms| it.is_late(born_ms, 20_000, 9 * SECOND))
-        };
-        assert_eq!(late(&unchecked), [true, false, false, true]);
-        unchecked.set_clock_lead(6_000);
-        assert_eq!(late(&unchecked), [true, true, false, true]);
-
-        unchecked.clear();
-        unchecked.record_running(None, 200_000, 200 * SECOND);
-        assert_eq!((unchecked.search(), unchecked.expiry()), (None, Duration::MAX));
-        assert!(!unchecked.is_late(0, 0, 200 * SECOND));
-        assert_eq!(unchecked.silent_ms(), None);
-    }
+    !hold.has_origin() && !hold.unique_key.is_empty()
 }

@@ -17,9 +17,11 @@ mod owner;
 mod read;
 mod removal;
 mod renamed;
+mod replay;
 mod resume;
 mod rewrite;
 mod standby;
+mod successor_check;
 mod unread_brokers;
 
 use std::sync::Arc;
@@ -76,6 +78,8 @@ pub(super) struct Worker {
     is_process_saved: bool,
     /// Another proxy may have a lease although the last entry is this directory's.
     must_wait: bool,
+    /// Set if the queue has lost all entries, and they may have included another proxy's claim.
+    successor: Option<successor_check::Successor>,
     is_handback_requested: bool,
     /// The first entry of this process's refill.
     refill_base: Option<Base>,
@@ -83,7 +87,7 @@ pub(super) struct Worker {
     rewrite_progress: rewrite::RewriteProgress,
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
-    replay: Option<standby::Replay>,
+    replay: Option<replay::Replay>,
     old_copies: Option<old_copies::OldCopies>,
     reclaim: Option<copy_space::Reclaim>,
     load: Option<load::Load>,
@@ -108,6 +112,7 @@ impl Worker {
             saving: None,
             is_process_saved: false,
             must_wait: false,
+            successor: None,
             is_handback_requested: false,
             refill_base: None,
             rewrite_progress: rewrite::RewriteProgress::default(),
@@ -195,12 +200,15 @@ impl Worker {
     /// A new leader may have a topic's entries without its configuration.
     async fn ensure_topic(&mut self, connection: &Connection) -> anyhow::Result<()> {
         while !self.is_done() {
-            let (started, (_, max)) = (since_boot(), connection.bounds().await?);
+            let (started, (_, max)) = (self.context.now(), connection.bounds().await?);
             if connection.has_topic(max).await? {
                 break;
             }
             let is_unused = max == 0 && self.view.last.is_none();
-            self.report_unused(is_unused, started);
+            self.report_unused(is_unused, started.since_boot);
+            if is_unused {
+                self.record_presence(is_unused, started);
+            }
             self.report(|it| it.has_been_read |= is_unused);
             if self.queue.is_own() || !is_unused {
                 connection.create_topic().await?;
@@ -271,6 +279,7 @@ impl Worker {
             removed.context("cannot update journal/owned")?;
         }
         (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
+        self.successor = None;
         self.refill_base = None;
         self.diverged_at = None;
         self.rewrite_progress = rewrite::RewriteProgress::default();

@@ -14,11 +14,13 @@ use super::Peers;
 use super::members::Member;
 use super::resolver::DNS_TIMEOUT;
 use super::responses::{LOCAL, Responses};
+use super::scope::{Extent, ScopeSnapshot};
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
 use crate::api::{Merge, Merged, header};
+use crate::clock::since_boot;
 
 /// Forwards one request to the peers, possibly in several rounds.
 #[derive(Clone)]
@@ -33,8 +35,8 @@ pub(crate) struct FanOut {
     unanswered: BTreeSet<String>,
     /// Peers that responded without a store id, as release 89519ed does.
     legacy: HashSet<SocketAddr>,
-    /// Whether the request concerns messages, for which a journal's owner responds.
-    is_for_messages: bool,
+    /// Set if the request concerns messages, for which a journal's owner responds.
+    extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last round.
     scopes: Vec<JournalScope>,
 }
@@ -48,7 +50,7 @@ impl FanOut {
             timeout,
             unanswered: BTreeSet::new(),
             legacy: HashSet::new(),
-            is_for_messages: false,
+            extent: None,
             scopes: Vec::new(),
         }
     }
@@ -57,12 +59,16 @@ impl FanOut {
         Self { peers: None, local: None, ..self }
     }
 
-    pub(crate) fn for_messages(self) -> Self {
-        Self { is_for_messages: true, ..self }
+    pub(crate) fn for_messages(self, extent: Extent) -> Self {
+        Self { extent: Some(extent), ..self }
     }
 
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
+    }
+
+    pub(super) fn scopes(&self) -> &[JournalScope] {
+        &self.scopes
     }
 
     pub(crate) async fn gather<T: Merge>(
@@ -88,17 +94,21 @@ impl FanOut {
         self.combine(own_scope, local, remote)
     }
 
-    /// Call it before the local request, which may miss a message that is loaded meanwhile.
-    fn own_scope(&self) -> Option<JournalScope> {
-        self.local.as_ref().filter(|_| self.is_for_messages)?.journal_scope()
+    /// Call it before the local request.
+    fn own_scope(&self) -> Option<ScopeSnapshot> {
+        self.local.as_ref()?.scope_snapshot(self.extent?)
     }
 
     fn combine<T: Merge>(
         &mut self,
-        own_scope: Option<JournalScope>,
+        own_scope: Option<ScopeSnapshot>,
         local: Result<T, Problem>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
+        let mut own_scope = own_scope.map(ScopeSnapshot::finish);
+        if let Some((peers, scope)) = self.peers.as_ref().zip(own_scope.as_mut()) {
+            peers.add_presence(scope);
+        }
         self.scopes.extend(own_scope);
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
         all.unsearched = self.unsearched();
@@ -114,7 +124,7 @@ impl FanOut {
 
     /// Why a message that the last round has not found may exist, although all proxies responded.
     pub(crate) fn unsearched(&self) -> Option<String> {
-        let peers = self.local.as_ref().filter(|_| self.is_for_messages)?;
+        let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
             return if peers.is_enabled() { self.silent_holder() } else { peers.owned_elsewhere() };
         };
@@ -127,32 +137,38 @@ impl FanOut {
     /// Whether every proxy that is known from the flags or the journals has responded in the last
     /// round, and none is recovering the messages of one that has not.
     pub(crate) fn has_all_proxies(&self) -> bool {
-        let has_responded = |name: &String| self.scopes.iter().any(|scope| scope.name == *name);
         let mut names = self.scopes.iter().flat_map(|scope| {
-            [&scope.owned, &scope.changing, &scope.unread, &scope.holders].into_iter().flatten()
+            let names = [&scope.owned, &scope.changing, &scope.unread, &scope.holders];
+            names.into_iter().flatten().chain(scope.shared.keys())
         });
-        self.unanswered.is_empty() && names.all(has_responded)
+        self.unanswered.is_empty() && names.all(|name| self.has_responded(name))
+    }
+
+    fn has_responded(&self, name: &str) -> bool {
+        self.scopes.iter().any(|scope| scope.name == name)
     }
 
     /// A proxy with an empty disk knows of a peer that is gone only through the journals.
     fn silent_holder(&self) -> Option<String> {
-        let has_responded = |name: &String| self.scopes.iter().any(|scope| scope.name == *name);
         let mut holders = self.scopes.iter().flat_map(|scope| &scope.holders);
-        let holder = holders.find(|name| !has_responded(name))?;
+        let holder = holders.find(|name| !self.has_responded(name))?;
         Some(format!(
             "not found, but the proxy {holder} may have it, and has not responded; check --peers, \
              and run `journal` for the state of its messages"
         ))
     }
 
-    /// The peers that did not respond. For messages: those whose journal no other proxy has taken
-    /// over, and the journals that are changing hands.
+    /// The peers that did not respond. For messages: those that no journal's owner responds for,
+    /// and the journals that are changing hands.
     fn missing_responses(&self) -> Vec<String> {
         let mut missing = self.unanswered.clone();
-        let Some(peers) = self.local.as_ref().filter(|_| self.is_for_messages) else {
+        let Some(peers) = self.local.as_ref().filter(|_| self.extent.is_some()) else {
             return missing.into_iter().collect();
         };
-        let is_owned = |name: &String| self.scopes.iter().any(|it| it.owned.contains(name));
+        let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
+        let mut present = peers.announcements.names(since_boot());
+        present.extend(self.scopes.iter().flat_map(|scope| &scope.present).cloned());
+        let is_represented = |name: &String| is_owned(name) && !present.contains(name);
         if !missing.is_empty() && !self.scopes.is_empty() {
             let members = peers.members.all();
             missing.retain(|peer| {
@@ -161,7 +177,7 @@ impl FanOut {
                 };
                 let mut named = members.iter().filter(is_named).peekable();
                 match named.peek() {
-                    Some(_) => !named.all(|(_, it)| it.journal.iter().any(is_owned)),
+                    Some(_) => !named.all(|(_, it)| it.journal.iter().any(is_represented)),
                     // This proxy has never seen it, for example because its disk is new.
                     None => !self.scopes.iter().any(|scope| scope.represented.contains(peer)),
                 }
@@ -272,7 +288,7 @@ impl FanOut {
 
     /// Whether the owner of every journal has responded in the last round.
     fn has_all_journals(&self) -> bool {
-        let is_owned = |name| self.scopes.iter().any(|scope| scope.owned.contains(name));
+        let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
         !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched().is_none()
     }
@@ -305,7 +321,8 @@ impl FanOut {
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(unresolved);
         let authorized = |address: String| {
-            request(&address, candidates.len()).forwarded().token(self.token.as_deref())
+            let request = request(&address, candidates.len()).forwarded();
+            request.header(header::PROCESS, Some(&peers.process)).token(self.token.as_deref())
         };
         let requests: Vec<_> =
             candidates.iter().map(|peer| authorized(peer.client.address.to_string())).collect();

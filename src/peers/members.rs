@@ -17,6 +17,8 @@ use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::{Mutex, MutexGuard};
 
 const MAX_MEMBERS: usize = 1_000;
+/// Their addresses are listed in a response header.
+const MAX_DEPARTED: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
@@ -34,6 +36,9 @@ struct State {
     /// The stores of the last peers that left or were removed.
     #[serde(default, rename = "former")]
     removed_stores: VecDeque<String>,
+    /// The last peers with a journal that left. `--peers` may still list their addresses.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    departed: VecDeque<Member>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
@@ -58,14 +63,18 @@ impl PeerMembers {
         self.lock().peers.clone()
     }
 
-    /// The addresses and names under which only proxies have been seen whose journals `owner` has.
+    /// The addresses and names under which only proxies have been seen that `owner` responds for.
     pub(super) fn represented_by(&self, owner: &JournalScope) -> BTreeSet<String> {
-        let is_owned = |journal: &String| *journal != owner.name && owner.owned.contains(journal);
+        let is_owned = |name: &String| {
+            *name != owner.name && owner.owned.contains(name) && !owner.present.contains(name)
+        };
         let mut represented = BTreeSet::new();
         let mut others = BTreeSet::new();
-        for member in self.lock().peers.values() {
-            let is_represented = member.journal.iter().any(is_owned);
-            let names = if is_represented { &mut represented } else { &mut others };
+        let state = self.lock();
+        let is_represented = |member: &Member| member.journal.iter().any(is_owned);
+        let departed = state.departed.iter().filter(|member| is_represented(member));
+        for member in state.peers.values().chain(departed) {
+            let names = if is_represented(member) { &mut represented } else { &mut others };
             names.extend([member.address.to_string(), member.name.clone()]);
         }
         &represented - &others
@@ -85,6 +94,7 @@ impl PeerMembers {
         let known = state.peers.get(store);
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
+            state.departed.retain(|it| it.address != member.address);
             state.peers.insert(store.to_owned(), member);
             state.is_unsaved = true;
         }
@@ -96,7 +106,13 @@ impl PeerMembers {
         let before = state.peers.len();
         let removed =
             state.peers.extract_if(.., |store, it| store == name || it.address.to_string() == name);
-        state.removed_stores.extend(removed.map(|(store, _)| store));
+        for (store, member) in removed {
+            state.removed_stores.push_back(store);
+            if leaving_process.is_some() && member.journal.is_some() {
+                state.departed.push_back(member);
+            }
+        }
+        state.departed.drain(..state.departed.len().saturating_sub(MAX_DEPARTED));
         state.stopped_processes.extend(leaving_process);
         for list in [&mut state.removed_stores, &mut state.stopped_processes] {
             list.drain(..list.len().saturating_sub(MAX_MEMBERS));
@@ -145,5 +161,7 @@ mod tests {
         let owner = JournalScope { name: "b".into(), owned, ..JournalScope::default() };
         let represented = Vec::from_iter(members.represented_by(&owner));
         assert_eq!(represented, ["127.0.0.1:1", "127.0.0.1:2", "c:1"]);
+        let owner = JournalScope { present: ["c".to_owned()].into(), ..owner };
+        assert_eq!(Vec::from_iter(members.represented_by(&owner)), ["127.0.0.1:2"]);
     }
 }

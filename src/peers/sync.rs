@@ -6,9 +6,9 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::sleep;
 
-use super::Peers;
+use super::{FanOut, Peers};
 use crate::api::client::Request;
-use crate::api::path;
+use crate::api::{Merged, path};
 use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::overrides::Overrides;
@@ -28,16 +28,8 @@ impl Peers {
         let mut last_push = None;
         loop {
             let mut fan_out = self.fan_out();
-            let responses = fan_out.send(|_| Request::get(path::OVERRIDES)).await;
-            let mut others = Vec::new();
-            for (peer, response) in responses {
-                match response.json::<Overrides>() {
-                    Ok(theirs) => others.push(theirs),
-                    // Release 89519ed has no such route.
-                    Err(problem) if problem.is_not_found() => {}
-                    Err(problem) => self.log_sync_error(&format!("{peer}: {problem}")),
-                }
-            }
+            let (others, errors) = read_overrides(&mut fan_out).await;
+            errors.iter().for_each(|cause| self.log_sync_error(cause));
             match overrides.merge(&others).await {
                 Ok(()) => guard = None,
                 Err(err) if guard.is_some() => self.log_sync_error(&format!(
@@ -65,6 +57,13 @@ impl Peers {
         }
     }
 
+    pub(crate) async fn fetch_overrides(self: &Arc<Self>) -> Merged<Vec<Overrides>> {
+        let mut fan_out = self.fan_out();
+        let (body, problems) = read_overrides(&mut fan_out).await;
+        let unanswered = fan_out.unanswered().iter().cloned().collect();
+        Merged { body, unanswered, problems }
+    }
+
     fn log_sync_error(&self, cause: &str) {
         // Log at most once per minute.
         if let Some(unlogged) = self.log.may_log("sync", self.clock.monotonic() / 60) {
@@ -75,4 +74,19 @@ impl Peers {
             );
         }
     }
+}
+
+/// The overrides of the peers that respond, and their errors.
+async fn read_overrides(fan_out: &mut FanOut) -> (Vec<Overrides>, Vec<String>) {
+    let mut all = Vec::new();
+    let mut errors = Vec::new();
+    for (peer, response) in fan_out.send(|_| Request::get(path::OVERRIDES)).await {
+        match response.json::<Overrides>() {
+            Ok(overrides) => all.push(overrides),
+            // Release 89519ed has no such route.
+            Err(problem) if problem.is_not_found() => {}
+            Err(problem) => errors.push(format!("{peer}: {problem}")),
+        }
+    }
+    (all, errors)
 }

@@ -107,6 +107,11 @@ impl FromIterator<(Bytes, Bytes)> for ExtFields {
 }
 
 impl Header {
+    /// C++ and Python clients repeat a send under a new unique key, after any result but code 0.
+    pub(crate) fn is_resent_as_new_message(&self) -> bool {
+        matches!(&self.language[..], b"CPP" | b"PYTHON")
+    }
+
     /// Decodes a header. JSON values may be strings, numbers, booleans or null, which is treated as
     /// absent. Keys and strings may use any quoting that fastjson accepts.
     pub fn decode(serialize: SerializeType, bytes: &[u8]) -> Result<Self, HeaderError> {

@@ -11,6 +11,7 @@ use crate::intercept::decide::{
 use crate::intercept::hold::lane;
 use crate::intercept::order::is_ordered;
 use crate::intercept::validate;
+use crate::journal::LATE_ARRIVAL_MS;
 use crate::metrics::{Why, why};
 use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
@@ -123,11 +124,6 @@ impl RequestContext {
                 return Err(Rejection { code, why, remark });
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
-                if let Some(journal) = &self.shared.journal
-                    && let Some(born_ms) = Send::of(&send.header).and_then(|it| it.born_ms())
-                {
-                    journal.record_born_time(born_ms, arrival);
-                }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => Intent::Prepare { due_ms, kind },
                     false => {
@@ -146,7 +142,7 @@ impl RequestContext {
         self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
     }
 
-    /// The messages, if they have become due on their way here, around a takeover. Their retry may
+    /// The messages, if they may have become due on their way during an absence. Their retry may
     /// have been cancelled meanwhile.
     fn hold_for_retry_check(
         &self,
@@ -155,11 +151,11 @@ impl RequestContext {
         policy: &Policy,
     ) -> Option<ValidatedMessages> {
         let journal = self.shared.journal.as_ref().filter(|_| !is_half(send))?;
-        let born_ms = Send::of(&send.header)?.born_ms()?;
-        if !journal.needs_retry_check(&self.port.broker.name, born_ms) {
-            return None;
-        }
-        let Decision::Hold { kind, .. } = decide(send, born_ms, true, policy) else { return None };
+        let absent_ms = journal.absent_since_ms(&self.port.broker.name);
+        let late_ms = self.late_check(send, arrival).map(|check| check.absent_ms);
+        // It may have been sent that long before, and a pause may have kept its retry pending.
+        let since_ms = absent_ms.into_iter().chain(late_ms).min()?.saturating_sub(LATE_ARRIVAL_MS);
+        let Decision::Hold { kind, .. } = decide(send, since_ms, true, policy) else { return None };
         self.validate_messages(send, arrival, arrival, kind, policy).ok()
     }
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::SessionShared;
+use super::backlog::ConnectionBacklog;
 use super::broker_port::BrokerPort;
 use super::context::RequestContext;
 use super::frame_tracker::RawHeader;
@@ -78,6 +79,7 @@ impl Session {
         port: Arc<BrokerPort>,
         peer: SocketAddr,
         local: IpAddr,
+        accepted_at: Duration,
     ) -> Self {
         let (client, responses) = (peer.to_string(), ResponseQueue::new());
         let admission = Arc::new(shared.admission(port.broker.clone(), client.clone()));
@@ -88,6 +90,7 @@ impl Session {
             responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),
+            backlog: ConnectionBacklog::new(accepted_at),
         });
         Self {
             shared,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
+use super::backlog::ConnectionBacklog;
 use super::broker_port::BrokerPort;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
@@ -27,6 +28,7 @@ pub(super) struct RequestContext {
     pub(super) responses: Arc<ResponseQueue>,
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
+    pub(super) backlog: ConnectionBacklog,
 }
 
 /// A response, and a permit to keep until it is written.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::classify::{Intent, RequestClass};
 use super::context::{LocalResponse, RequestContext};
+use super::late_sends::LateCheck;
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
@@ -58,7 +59,10 @@ impl RequestContext {
             }
         };
         let topic = topic_of(&request).clone();
-        let mut deciding = Box::pin(Arc::clone(self).decide(request, intent));
+        // Now, because the connection may be drained by the time the request is admitted.
+        let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
+        let late_check = may_be_held.then(|| self.late_check(&request, arrival)).flatten();
+        let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, late_check));
         if self.sequencer.is_idle(&topic)
             && let Poll::Ready(decided) =
                 deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -82,14 +86,25 @@ impl RequestContext {
         None
     }
 
-    async fn decide(self: Arc<Self>, request: Command, mut intent: Intent) -> AdmissionDecision {
+    async fn decide(
+        self: Arc<Self>,
+        request: Command,
+        mut intent: Intent,
+        late_check: Option<LateCheck>,
+    ) -> AdmissionDecision {
         if let Intent::AwaitLevels { arrival } = intent {
             match Box::pin(self.classify_with_levels(&request, arrival)).await {
                 Ok(RequestClass::Admit(next)) => intent = next,
                 other => return AdmissionDecision { request, intent, result: other.map(|_| None) },
             }
         }
-        let result = self.admit(&request, &intent).await;
+        let mut result = self.admit(&request, &intent).await;
+        if let (Ok(Some(_)), Intent::Hold(messages)) = (&result, &mut intent)
+            && let Some(check) = late_check
+            && let Err(rejection) = Box::pin(self.check_late(&request, messages, check)).await
+        {
+            result = Err(rejection);
+        }
         AdmissionDecision { request, intent, result }
     }
 
@@ -169,8 +184,13 @@ impl RequestContext {
             (Ok(None), _) | (Ok(Some(_)), Intent::AwaitLevels { .. }) => {
                 return Some((Forward::Unchanged, request, reservation));
             }
-            (Ok(Some(admitted)), Intent::Hold(messages) | Intent::HoldForOrder(messages)) => {
+            (
+                Ok(Some(admitted)),
+                Intent::Hold(mut messages) | Intent::HoldForOrder(mut messages),
+            ) => {
+                let announced = std::mem::take(&mut messages.announced);
                 self.hold(&request, messages, &admitted, reservation);
+                self.release_when_stored(announced);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
                 let ignores_timers = match &config {

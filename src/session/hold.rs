@@ -20,12 +20,15 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::session::local_requests::recall::cancel_target;
+use crate::timers::PendingCommit;
 
 /// The validated contents of a send request.
 pub(super) struct ValidatedMessages {
-    arrival: EpochMs,
+    pub(super) arrival: EpochMs,
     largest: StoredSize,
     contents: SendContents,
+    /// Set if cancels wait for these messages.
+    pub(super) announced: Vec<PendingCommit>,
 }
 
 enum SendContents {
@@ -41,6 +44,20 @@ enum SendContents {
 }
 
 impl ValidatedMessages {
+    fn new(arrival: EpochMs, largest: StoredSize, contents: SendContents) -> Self {
+        Self { arrival, largest, contents, announced: Vec::new() }
+    }
+
+    /// Each message of `request` that is to be held, with its due time.
+    pub(super) fn due_times<'a>(&'a self, request: &'a Command) -> Vec<(&'a Command, EpochMs)> {
+        match &self.contents {
+            SendContents::Single { due_ms, .. } => vec![(request, *due_ms)],
+            SendContents::Batch { held, .. } => {
+                held.iter().map(|member| (&member.send, member.due_ms)).collect()
+            }
+        }
+    }
+
     /// The admission action for `request`, which contained these messages.
     pub(super) fn action<'a>(&'a self, request: &'a Command) -> AdmissionAction<'a> {
         let (first, cancels) = match &self.contents {
@@ -74,7 +91,7 @@ impl RequestContext {
         };
         if !Send::of(&send.header).is_some_and(|view| view.is_batch()) {
             let contents = SendContents::Single { due_ms, kind };
-            return Ok(ValidatedMessages { arrival, largest: validate(send, None)?, contents });
+            return Ok(ValidatedMessages::new(arrival, validate(send, None)?, contents));
         }
         let (mut largest, mut held, mut cancels) = (StoredSize::default(), Vec::new(), Vec::new());
         for (position, member) in split_batch(send, arrival, policy).into_iter().enumerate() {
@@ -85,7 +102,7 @@ impl RequestContext {
                 held.push(member);
             }
         }
-        Ok(ValidatedMessages { arrival, largest, contents: SendContents::Batch { held, cancels } })
+        Ok(ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels }))
     }
 
     pub(super) fn hold(

@@ -99,6 +99,8 @@ impl<'a> Inbound<'a> {
             if is_halting && self.is_at_boundary() {
                 return Ok(());
             }
+            let backlog = &self.session.context.backlog;
+            let wait_start = backlog.is_draining().then(Instant::now);
             tokio::select! {
                 biased;
                 () = self.client.readable() => {}
@@ -106,6 +108,9 @@ impl<'a> Inbound<'a> {
                     is_halting = true;
                     continue;
                 }
+            }
+            if let Some(start) = wait_start {
+                backlog.record_wait(start.elapsed());
             }
             self.read(is_halting).await?;
         }

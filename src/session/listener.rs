@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::broker_port::BrokerPort;
 use super::{BrokerEndpoint, SessionShared, relay};
+use crate::clock::since_boot;
 use crate::metrics::Why;
 use crate::namesrv::endpoints::{EndpointListener, NewEndpoint};
 use crate::net::accept;
@@ -98,6 +99,7 @@ pub(super) async fn serve_client(
     shared: Arc<SessionShared>,
     revoked: CancellationToken,
 ) {
+    let accepted_at = since_boot();
     let mut stopping = shared.stopping.clone();
     let client = match &shared.tls.clients {
         None => client,
@@ -114,7 +116,7 @@ pub(super) async fn serve_client(
             }
         }
     };
-    relay::serve(client, peer, port, shared, revoked).await;
+    relay::serve(client, peer, accepted_at, port, shared, revoked).await;
 }
 
 fn report_tls_rejection(

@@ -9,6 +9,7 @@
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -31,6 +32,7 @@ const MAX_DISCARD_BYTES: usize = 1024 * 1024;
 pub(super) async fn serve(
     mut client: ClientStream,
     peer: SocketAddr,
+    accepted_at: Duration,
     port: Arc<BrokerPort>,
     shared: Arc<SessionShared>,
     revoked: CancellationToken,
@@ -43,7 +45,8 @@ pub(super) async fn serve(
     }
     let mut is_reconnect = false;
     loop {
-        let session = Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local.ip());
+        let session =
+            Session::new(Arc::clone(&shared), Arc::clone(&port), peer, local.ip(), accepted_at);
         let reason = connect_and_relay(&session, &mut client, is_reconnect, &revoked).await;
         report_close(&session, &reason);
         match reason {

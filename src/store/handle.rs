@@ -15,6 +15,7 @@ use super::error::{HoldError, OpenError, ReadError};
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
+use super::lookup_names::LookupNames;
 use super::loss::Loss;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
@@ -24,7 +25,7 @@ use super::query::history::{
 };
 use super::query::key_index::NotReady;
 use super::query::scan::{Filter, MessagePage, Scan, check_completions};
-use super::query::{Finder, Found, LookupError, OnCorrupt};
+use super::query::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::CommitQueue;
@@ -159,7 +160,7 @@ impl Store {
         key: &[u8],
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.shared.finder.find_key(topic, key, limit).await
+        self.lookup(&KeyQuery::any_key(topic, key), limit).await
     }
 
     /// Looks up many keys or ids. Returns each message with the indexes of the `names` it matches.
@@ -171,6 +172,8 @@ impl Store {
         ids: &[Option<TimerId>],
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
+        let wanted = || LookupNames::new(ids.iter().flatten().copied(), names.iter().copied());
+        self.load_matches(wanted).await;
         self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await
     }
 
@@ -192,6 +195,7 @@ impl Store {
         hashes: Vec<u64>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
+        self.load_matches(|| LookupNames { ids: Vec::new(), hashes: hashes.clone() }).await;
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 

@@ -8,7 +8,8 @@ use futures_util::future::BoxFuture;
 use super::cancel_reschedule::Changed;
 use super::error::HoldError;
 use super::handle::Store;
-use super::message::{LaneKey, Lsn, TimerId};
+use super::lookup_names::LookupNames;
+use super::message::{Held, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 use super::query::scan::totals::BrokerTotals;
@@ -20,9 +21,17 @@ impl Store {
     /// See [`super::Replicator::begin_change`]. `None` without a journal.
     pub(crate) fn begin_change(
         &self,
-        lane: &LaneKey,
+        message: &Held,
     ) -> Result<Option<ChangeConfirmation>, String> {
-        self.shared.replicator.as_ref().map(|it| it.begin_change(lane)).transpose()
+        self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
+    }
+
+    /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
+    pub(super) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
+        let replicator = self.shared.replicator.as_ref();
+        if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
+            load.await;
+        }
     }
 
     /// Counts the pending messages by [`LaneKey::broker`], and those for which `select` is true.

@@ -247,9 +247,14 @@ impl Hold {
     /// Marks a message from a journal like an import, so that importing an export of its former
     /// owner creates no duplicate. An earlier origin is enough for that.
     pub(crate) fn ensure_origin(&mut self, id: TimerId) {
-        if Mark::all(&self.keys).find_map(Mark::into_origin).is_none() {
+        if !self.has_origin() {
             self.add_mark(&Mark::Origin(Origin::new(id, self)));
         }
+    }
+
+    /// Whether the message was imported, or loaded from a journal.
+    pub(crate) fn has_origin(&self) -> bool {
+        Mark::all(&self.keys).any(|mark| matches!(mark, Mark::Origin(_)))
     }
 
     /// The latest due time that the message has had, including its current one.

@@ -53,6 +53,7 @@ impl Store {
         query: &KeyQuery,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
+        self.load_matches(|| query.names()).await;
         self.shared.finder.lookup(query, limit).await
     }
 
@@ -64,6 +65,7 @@ impl Store {
         limit: usize,
         patience: Duration,
     ) -> Result<Candidates, LookupError> {
+        self.load_matches(|| query.names()).await;
         let candidates = self.search_key(query, limit, patience).await?;
         if candidates == Candidates::default() {
             // The key index does not have their messages, which may still be delivered.

@@ -32,6 +32,7 @@ use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
+use super::lookup_names::LookupNames;
 use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
 
@@ -121,6 +122,10 @@ impl KeyQuery {
         if let Some(id) = self.id.filter(|id| found.iter().any(|it| it.held.has_id(*id))) {
             found.retain(|it| it.held.has_id(id));
         }
+    }
+
+    pub(super) fn names(&self) -> LookupNames {
+        LookupNames::new(self.id, [&self.key[..]])
     }
 
     fn searches_all_topics(&self) -> bool {
@@ -225,16 +230,6 @@ impl Finder {
         }
         self.key_index.wait_caught_up().await?;
         self.run_batched(move |finder| finder.find_in_slots(id)).await
-    }
-
-    /// See [`super::Store::find_key`].
-    pub(super) async fn find_key(
-        &self,
-        topic: Option<&[u8]>,
-        key: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        self.lookup(&KeyQuery::any_key(topic, key), limit).await
     }
 
     /// Returns the first `limit` messages that match, whether or not they are pending.

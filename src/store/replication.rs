@@ -9,7 +9,8 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::cancel_record::CancelRecord;
-use super::message::{Hold, LaneKey, Lsn, TimerId};
+use super::lookup_names::LookupNames;
+use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 
@@ -67,6 +68,10 @@ pub(crate) trait Replicator: Send + Sync {
         then: ReplicatedCallback,
     );
 
-    /// Fails with the reason if this proxy may not change the lane's messages at the moment.
-    fn begin_change(&self, lane: &LaneKey) -> Result<ChangeConfirmation, String>;
+    /// Fails with the reason if this proxy may not change the message at the moment.
+    fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String>;
+
+    /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
+    /// `None` unless a queue is being loaded.
+    fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
 }

@@ -4,16 +4,20 @@ mod cancelled_keys;
 mod cancelled_retries;
 mod content;
 mod everywhere;
+mod keyed_retries;
 mod older_peers;
 mod results;
+mod retry_comparison;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
 use tokio::time::Instant;
 
-pub(crate) use self::cancelled_retries::Retry;
+pub(crate) use self::cancelled_retries::LateSend;
 pub(crate) use self::everywhere::Originals;
+pub(crate) use self::keyed_retries::KeyedSend;
+pub(crate) use self::retry_comparison::Retry;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
 use super::select::CHANGE_TIMEOUT;
@@ -113,6 +117,10 @@ impl TimerService {
         let sends = &request.of;
         let limit = if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT } else { CHANGE_TIMEOUT };
         let deadline = Instant::now() + limit;
+        let hashes: Vec<_> = sends.iter().filter_map(|it| it.key_hash).collect();
+        if !self.commits.wait_for_hashes(&hashes).await.is_empty() {
+            return Err(TimerError::CommitPending);
+        }
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;

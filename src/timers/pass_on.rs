@@ -10,7 +10,7 @@ use super::TimerService;
 use crate::api::changes::{NameResult, Outcome};
 use crate::api::client::Request;
 use crate::api::path;
-use crate::peers::Peers;
+use crate::peers::{Extent, Peers};
 use crate::remoting::message_id;
 use crate::store::TimerId;
 
@@ -50,7 +50,8 @@ impl TimerService {
         let request = Request::new(Method::POST, path::BULK_CANCEL).body(lines.join("\n"));
         // A handback may bring the messages back first.
         let local = || async { Ok(self.cancel_all(None, &lines, false).await?) };
-        let Ok(merged) = peers.fan_out().for_messages().change(&request, local).await else {
+        let Ok(merged) = peers.fan_out().for_messages(Extent::Names).change(&request, local).await
+        else {
             return names.to_vec();
         };
         let is_open = |it: &NameResult| {

@@ -1,5 +1,6 @@
 //! Tracks the keys of transactions that are committed but not held yet. Commits are one-way, so a
-//! cancel can overtake one; the cancel must then wait instead of reporting "not found".
+//! cancel can overtake one; the cancel must then wait instead of reporting "not found". The same
+//! applies to a late send that waits for its check.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ impl PendingCommits {
         self.register(keys.unwrap_or_else(|| [hash].into()))
     }
 
-    /// Like [`Self::begin`], for a half message that has been fetched from its broker.
+    /// Like [`Self::begin`], for a message whose keys are known.
     pub(crate) fn begin_with_keys(
         self: &Arc<Self>,
         unique_key: &[u8],
@@ -142,10 +143,16 @@ impl PendingCommits {
         if self.lock().pending.is_empty() {
             return Vec::new();
         }
-        let (deadline, mut open): (_, Vec<_>) =
-            (Instant::now() + COMMIT_TIMEOUT, (0..keys.len()).collect());
+        let hashes: Vec<_> = keys.iter().map(|key| xxh3_64(key)).collect();
+        self.wait_for_hashes(&hashes).await
+    }
+
+    /// Like [`Self::wait`], for the [`Self::hash_of`] of each key.
+    pub(super) async fn wait_for_hashes(&self, hashes: &[u64]) -> Vec<usize> {
+        let deadline = Instant::now() + COMMIT_TIMEOUT;
+        let mut open: Vec<_> = (0..hashes.len()).collect();
         loop {
-            open.retain(|at| self.lock().pending.contains_key(&xxh3_64(keys[*at])));
+            open.retain(|at| self.lock().pending.contains_key(&hashes[*at]));
             if open.is_empty() || Instant::now() >= deadline {
                 return open;
             }

@@ -110,7 +110,7 @@ impl TimerService {
     /// `None` unless the message's cancel waits for a journal that is not writable.
     fn unconfirmed_state(&self, timer: &Timer) -> Option<TimerState> {
         let record = timer.record.as_ref().filter(|_| self.store.is_unconfirmed(timer.local_id))?;
-        let cause = self.store.begin_change(&record.held.hold.lane).err()?;
+        let cause = self.store.begin_change(&record.held).err()?;
         Some(TimerState::Unknown(format!("{UNCONFIRMED}; {cause}")))
     }
 
@@ -165,7 +165,7 @@ impl TimerService {
             Operation::Cancel if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS => {
                 Ok(None)
             }
-            _ => self.store.begin_change(&record.held.hold.lane),
+            _ => self.store.begin_change(&record.held),
         };
         let confirmation = match change {
             Ok(confirmation) => confirmation,

@@ -236,7 +236,7 @@ impl Evacuator {
         });
         self.losses.extend(page.losses);
         for (_, held) in &page.messages {
-            let change = self.timers.store.begin_change(&held.hold.lane);
+            let change = self.timers.store.begin_change(held);
             change.map(drop).map_err(TransferError::JournalUnavailable)?;
         }
         let Some(handoff) = self.begin(page.messages, to, target).await? else {

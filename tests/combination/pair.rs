@@ -14,7 +14,7 @@ mod changes;
 mod directed;
 mod node;
 mod pauses;
-mod relay;
+pub(crate) mod relay;
 mod seeded;
 mod sends;
 mod step;

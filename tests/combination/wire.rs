@@ -87,6 +87,8 @@ pub(crate) struct Packet {
     pub(crate) flag: i32,
     pub(crate) opaque: i32,
     pub(crate) binary: bool,
+    /// Written instead of the default.
+    pub(crate) language: Option<&'static str>,
     pub(crate) remark: String,
     pub(crate) ext: Fields,
     pub(crate) body: Bytes,
@@ -138,6 +140,9 @@ impl Socket {
         let header = &mut command.header;
         (header.flag, header.opaque, header.version) = (packet.flag, packet.opaque, self.version);
         header.remark = (!packet.remark.is_empty()).then(|| packet.remark.clone().into());
+        if let Some(language) = packet.language {
+            header.language = language.into();
+        }
         if packet.binary {
             command.serialize = SerializeType::RocketMq;
         }
@@ -171,6 +176,7 @@ fn decode(frame: &Frame) -> Packet {
         flag: header.flag,
         opaque: header.opaque,
         binary: serialize == SerializeType::RocketMq,
+        language: None,
         remark: text(&header.remark.unwrap_or_default()),
         ext: header.ext.iter().map(|(name, value)| (text(name), text(value))).collect(),
         body,

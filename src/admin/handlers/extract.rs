@@ -19,7 +19,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merge, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
-use crate::peers::{FanOut, SHORT_TIMEOUT};
+use crate::peers::{Extent, FanOut, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
 
 /// How long a route waits for a peer that is alive.
@@ -61,7 +61,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
         let peers = FanOut::new(&api.peers, token.clone(), timeout);
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
         let is_for_messages = parts.uri.path().starts_with(path::TIMERS);
-        let peers = if is_for_messages { peers.for_messages() } else { peers };
+        let peers = if is_for_messages { peers.for_messages(extent_of(&parts.uri)) } else { peers };
         let request = Request::new(
             parts.method.clone(),
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),
@@ -76,8 +76,7 @@ impl ApiCall {
     }
 
     pub(super) fn has_param(&self, parameter: &str) -> bool {
-        form_urlencoded::parse(self.uri.query().unwrap_or_default().as_bytes())
-            .any(|(name, _)| name == parameter)
+        has_param(&self.uri, parameter)
     }
 
     pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
@@ -97,10 +96,25 @@ impl ApiCall {
         &self,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Reply<T> {
-        let mut peers = self.peers.clone().for_messages();
+        let mut peers = self.peers.clone().for_messages(Extent::AllMessages);
         let responses = peers.gather(&self.request, local).await;
         responses.only_missing(peers.unanswered()).merge().map(Json)
     }
+}
+
+fn has_param(uri: &Uri, parameter: &str) -> bool {
+    form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+        .any(|(name, _)| name == parameter)
+}
+
+pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
+    let is_by_name = match uri.path().strip_prefix(path::TIMERS) {
+        Some("") => has_param(uri, "key"),
+        // An id, or the bulk cancel.
+        Some(rest) => rest.starts_with('/'),
+        None => [path::RECALL, path::COPIES].contains(&uri.path()),
+    };
+    if is_by_name { Extent::Names } else { Extent::AllMessages }
 }
 
 fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
@@ -193,6 +207,17 @@ mod tests {
         ] {
             let detail = parse_query::<ChangeByKeyQuery>(query).unwrap_err().detail;
             assert!(detail.starts_with(error), "{detail}");
+        }
+    }
+
+    #[test]
+    fn only_requests_by_id_or_key_may_precede_the_end_of_a_load() {
+        let extent = |path: &str| extent_of(&format!("/api/v1/{path}").parse().unwrap());
+        for path in ["timers/7F01", "timers/cancel", "timers?topic=a&key=b", "recall", "copies"] {
+            assert_eq!(extent(path), Extent::Names, "{path}");
+        }
+        for path in ["timers", "timers?to=1h", "copies/cancelled", "transactions", "export?key=a"] {
+            assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }
     }
 

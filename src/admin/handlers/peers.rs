@@ -1,4 +1,6 @@
-//! Lists and removes peers.
+//! Lists and removes peers, and accepts their announcements.
+
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -7,10 +9,13 @@ use axum::http::StatusCode;
 use super::extract::ApiCall;
 use super::{Api, Reply};
 use crate::api::client::Request;
-use crate::api::peers::{Peer, PeerList, PeerRemoved, ProxyHealth, RemovePeerQuery};
+use crate::api::peers::{
+    Peer, PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, ProxyHealth, RemovePeerQuery,
+};
 use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
+use crate::config::journal::parse_name;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
     call.query::<NoQuery>()?;
@@ -57,6 +62,22 @@ pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemo
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
     };
     call.run_on_all(local).await
+}
+
+pub(crate) async fn presence(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<PresenceAccepted>, Problem> {
+    if !call.is_forwarded() {
+        return Err(Problem::new(StatusCode::FORBIDDEN, "this endpoint is for other proxies"));
+    }
+    let PresenceQuery { name, valid_ms } = call.query()?;
+    let name = parse_name(&name).map_err(|err| Problem::of("name", err.to_string()))?;
+    let validity = api.peers.accept_presence(name, Duration::from_millis(valid_ms));
+    let validity = validity.ok_or_else(|| {
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many proxies have announced themselves")
+    })?;
+    Ok(Json(PresenceAccepted { valid_ms: u64::try_from(validity.as_millis()).unwrap_or(valid_ms) }))
 }
 
 fn save_error(err: std::io::Error) -> Problem {

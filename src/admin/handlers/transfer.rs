@@ -19,6 +19,7 @@ use crate::api::transfer::{
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
 use crate::config::times::stamp;
+use crate::peers::Extent;
 use crate::shutdown::Stage;
 use crate::store::Filter;
 use crate::timers::MAX_MESSAGES;
@@ -77,7 +78,7 @@ pub(crate) async fn import(
         _ => ImportSource::File { again },
     };
     let peers = PeerCheck {
-        peers: call.peers.for_messages(),
+        peers: call.peers.for_messages(Extent::AllMessages),
         ignores_missing: again || query.ignore_peers == Some(true),
     };
     let lacks_cancels = text(header::STORE).is_some() && text(header::CANCELS).is_none();

@@ -1,18 +1,23 @@
 //! [`Copies`]: a standby's database of pending messages, tombstones and transaction marks.
 
+use std::path::Path;
+
 use tempfile::TempDir;
 
 use super::*;
 use crate::clock::ManualClock;
 use crate::dispatch::overrides::Overrides;
-use crate::journal::copies::{Copies, MESSAGES, TOMBSTONES, cancels_from};
+use crate::journal::copies::{
+    Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
+};
 use crate::journal::database::Database;
 use crate::journal::record::put_cancel;
-use crate::store::CancelRecord;
+use crate::journal::view::LastEntry;
+use crate::store::{CancelRecord, LookupNames};
 
 fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
-    let database = Database::create(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS)));
+    let database = Database::open(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS)));
     (dir, Copies::new(Box::new(database.unwrap())))
 }
 
@@ -25,7 +30,7 @@ fn cancelled(number: u64) -> Record {
 }
 
 fn apply(copies: &Copies, records: &[Record]) {
-    copies.apply(&decode_all(encode_records(records)).unwrap()).unwrap();
+    copies.apply(&decode_all(encode_records(records)).unwrap(), None).unwrap();
 }
 
 fn pages(copies: &Copies, kind: u8) -> Vec<Vec<Record>> {
@@ -48,7 +53,7 @@ fn a_repeated_cancel_leaves_a_restored_message_pending() {
     apply(&copies, &[due(1, 100)]);
     let mut encoded = Vec::new();
     put_cancel(&mut encoded, &CancelRecord::from_journal(key(1), 100, "a", Completion::Cancelled));
-    copies.apply(&decode_all(encoded.into()).unwrap()).unwrap();
+    copies.apply(&decode_all(encoded.into()).unwrap(), None).unwrap();
     assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (1, vec![due(1, 100)]));
     assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
 }
@@ -78,6 +83,29 @@ fn the_last_record_of_a_key_wins_however_the_records_are_batched() {
         assert_eq!(pages(&copies, TOMBSTONES).concat(), [2, 2, 9, 4, 5].map(cancelled));
         assert_eq!(copies.len(), 3, "batches of {size}");
     }
+}
+
+fn find(copies: &Copies, ids: &[u64], keys: &[&str]) -> Vec<Record> {
+    let ids = ids.iter().copied().map(TimerId);
+    let names = LookupNames::new(ids, keys.iter().map(|key| key.as_bytes()));
+    copies.read(&Vec::from_iter(copies.find(&names, 10).unwrap())).unwrap()
+}
+
+#[test]
+fn pending_messages_are_found_by_id_unique_key_and_key() {
+    let (_dir, copies) = create();
+    apply(&copies, &[due(1, 300), due(2, 200), due(3, 100), cancelled(3)]);
+    apply(&copies, &[due(1, 50)]);
+    assert_eq!(find(&copies, &[1], &[]), [due(1, 50)]);
+    assert_eq!(find(&copies, &[], &["UNIQUE2"]), [due(2, 200)]);
+    assert_eq!(find(&copies, &[2], &["customer-2"]), [due(1, 50), due(2, 200)]);
+    assert_eq!(find(&copies, &[3, 4], &["UNIQUE3", "order", ""]), []);
+    assert!(copies.find(&LookupNames::new([], [&b"order-1"[..]]), 1).is_err());
+
+    let other_keys = Record::Hold(key(2), Hold { keys: "order-1 new new".into(), ..hold(2) });
+    apply(&copies, &[other_keys.clone(), cancelled(1)]);
+    assert_eq!(find(&copies, &[], &["customer-2"]), []);
+    assert_eq!(find(&copies, &[], &["new", "order-1"]), [other_keys]);
 }
 
 /// A copied directory issues the same ids again.
@@ -122,6 +150,61 @@ fn dropping_the_copies_deletes_their_files() {
     assert!(dir.path().join("db").is_dir());
     drop(copies);
     assert!(!dir.path().join("db").exists());
+}
+
+fn position(offset: u64) -> ReplayPosition {
+    let last = LastEntry { offset, digest: 1, key_id: 2, header: header() };
+    ReplayPosition { last, base_offset: Some(8) }
+}
+
+fn apply_at(copies: &Copies, records: &[Record], offset: u64, overrides: Option<Overrides>) {
+    let update = ReplayUpdate { position: position(offset), overrides };
+    copies.apply(&decode_all(encode_records(records)).unwrap(), Some(update)).unwrap();
+}
+
+fn reopen(dir: &Path) -> Option<SavedCopies> {
+    let database = Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)));
+    Copies::reopen(Box::new(database.unwrap())).unwrap()
+}
+
+#[test]
+fn kept_copies_continue_where_they_were() {
+    let (dir, copies) = create();
+    let mut overrides = Overrides::default();
+    overrides.record_rename("old", "new", 1);
+    apply_at(&copies, &[due(1, 100), due(2, 200), due(3, 300)], 20, Some(overrides.clone()));
+    apply_at(&copies, &[cancelled(3)], 21, None);
+    copies.keep().unwrap();
+    drop(copies);
+
+    let saved = reopen(&dir.path().join("db")).unwrap();
+    assert_eq!((saved.position, saved.overrides), (position(21), overrides));
+    let copies = saved.copies;
+    assert_eq!(copies.len(), 2);
+    apply(&copies, &[due(2, 50), cancelled(1)]);
+    assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (1, vec![due(2, 50)]));
+    assert_eq!(pages(&copies, TOMBSTONES).concat(), [3, 1].map(cancelled));
+
+    // That batch had no position.
+    copies.keep().unwrap();
+    drop(copies);
+    assert!(reopen(&dir.path().join("db")).is_none());
+}
+
+#[test]
+fn after_a_crash_the_position_matches_the_messages() {
+    let (dir, copies) = create();
+    apply_at(&copies, &[due(1, 100)], 20, None);
+    copies.keep().unwrap();
+    apply_at(&copies, &[cancelled(1), due(2, 200), due(3, 300)], 21, None);
+    let image = dir.path().join("image");
+    std::fs::create_dir(&image).unwrap();
+    for file in std::fs::read_dir(dir.path().join("db")).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), image.join(file.file_name())).unwrap();
+    }
+    let SavedCopies { copies, position: saved, .. } = reopen(&image).unwrap();
+    assert_eq!((saved, copies.len()), (position(20), 1));
+    assert_eq!(pages(&copies, MESSAGES).concat(), [due(1, 100)]);
 }
 
 #[test]

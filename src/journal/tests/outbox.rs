@@ -19,7 +19,7 @@ fn removing() -> Mode {
 
 /// The outbox of an owner with a lease and an empty log.
 fn owner() -> Outbox {
-    let mut outbox = Outbox::new(Mode::Journaled);
+    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
     outbox.confirm(&ack(&Batch::default(), Some(0)));
     outbox
 }
@@ -169,7 +169,8 @@ fn after_a_timeout_requests_do_not_wait_until_the_queue_responds() {
 
 #[test]
 fn a_timeout_during_the_backfill_does_not_affect_new_records() {
-    let (mut outbox, coverage) = (Outbox::new(Mode::Journaled), Coverage::starting_at(100));
+    let (mut outbox, coverage) =
+        (Outbox::new(Mode::Journaled, Default::default()), Coverage::starting_at(100));
     outbox.set_recovered_end(100);
     outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(0), lease: FOREVER });
     let old = wait(&mut outbox, 50);
@@ -212,7 +213,7 @@ fn an_overflow_drops_holds_but_keeps_completions_and_stops_deliveries() {
 
 #[test]
 fn the_records_of_an_earlier_process_come_before_any_delivery() {
-    let mut outbox = Outbox::new(Mode::Journaled);
+    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
     outbox.set_recovered_end(100);
     for (end, is_caught_up) in [(99, false), (100, true)] {
         outbox.confirm(&ack(&Batch { end, ..Batch::default() }, Some(0)));
@@ -223,7 +224,7 @@ fn the_records_of_an_earlier_process_come_before_any_delivery() {
 
 #[test]
 fn the_permit_needs_an_unexpired_lease() {
-    let mut outbox = Outbox::new(Mode::Journaled);
+    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
     assert!(!outbox.permit.allows(NOW_MS));
     let later = since_boot() + Duration::from_hours(1);
     for (lease, is_allowed) in
@@ -355,4 +356,26 @@ fn a_cancel_that_a_takeover_undoes_is_in_the_store() {
         let expected = [None, Some(Replicated::OwnerChanged("b".into()))];
         assert_eq!(calls.try_iter().collect::<Vec<_>>(), expected);
     }
+}
+
+#[test]
+fn a_takeover_does_not_undo_the_completion_of_a_message_that_the_queue_never_had() {
+    let cancel = |outbox: &mut Outbox, id: u64, local_id: u64| {
+        let mut record = completion(Completion::Cancelled);
+        record.ending.id = TimerId(local_id);
+        let (sender, receiver) = channel();
+        outbox.add_completion((key(id), record), None, Box::new(move |it| drop(sender.send(it))));
+        receiver
+    };
+    // A journaled message, an unjournaled one, and one that was loaded from the queue.
+    let cancel_all = |outbox: &mut Outbox| {
+        [(19, 19), (20, 20), (900, 21)].map(|(id, local_id)| cancel(outbox, id, local_id))
+    };
+    let moved = Some(Replicated::OwnerChanged("b".into()));
+    let expected = [moved.clone(), Some(Replicated::Done), moved];
+    let mut outbox = owner();
+    let waiting = cancel_all(&mut outbox);
+    outbox.begin_removal("b".into(), TimerId(20));
+    assert_eq!(waiting.each_ref().map(result), expected);
+    assert_eq!(cancel_all(&mut outbox).each_ref().map(result), expected);
 }

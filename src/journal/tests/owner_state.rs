@@ -41,6 +41,8 @@ fn state() -> OwnerState {
         is_loaded: true,
         needs_reset: false,
         may_be_outdated: false,
+        has_unchecked_sends: false,
+        absence: None,
     }
 }
 

@@ -10,6 +10,7 @@ mod directed;
 mod faults;
 mod files;
 mod ledger;
+mod lookups;
 mod process;
 mod store;
 mod workload;
@@ -46,6 +47,7 @@ fn random_faults_keep_the_guarantees() {
         assert!(mean(|it| it.takeovers) >= 2);
         assert!(mean(|it| it.acknowledged) >= 40);
         assert!(mean(|it| it.cancelled) >= 5);
+        assert!(mean(|it| it.lookups_during_loads) >= 1);
     }
 }
 
@@ -92,4 +94,11 @@ fn a_cancelled_message_that_returns_is_detected() {
 #[test]
 fn a_lost_message_is_detected() {
     assert_detected(Defect::CopiesDropMessages, |it| matches!(it, Violation::Missing { .. }));
+}
+
+#[test]
+fn a_lookup_that_misses_an_unloaded_message_is_detected() {
+    assert_detected(Defect::CopiesLackLookupKeys, |it| {
+        matches!(it, Violation::MissedByLookup { .. })
+    });
 }

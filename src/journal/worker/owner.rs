@@ -38,6 +38,8 @@ struct Session {
     overrides_version: Option<u64>,
     /// When the position was saved, and [`EntryHeader::changes`] at that time.
     saved: (Duration, u64),
+    /// More than the position has changed since.
+    is_state_changed: bool,
 }
 
 impl Worker {
@@ -126,7 +128,7 @@ impl Worker {
         let is_caught_up = header.coverage.end >= self.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
             || session.overrides_version != Some(overrides.version())
-            || (is_caught_up && matches!(self.load, Some(Load::Stored(_))));
+            || (is_caught_up && self.load.as_ref().is_some_and(Load::is_stored));
         let next_change = next_change.filter(|_| is_caught_up);
         let due = [Some(session.next_heartbeat), next_change, session.rewriter.next_append()];
         let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
@@ -234,8 +236,17 @@ impl Worker {
         let (now, changes) = (since_boot(), header.changes);
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
         let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
-        if (is_flag_changed || now >= session.saved.0 + interval) && self.save_in_background() {
+        let is_checking = self.is_checking_retries();
+        if let Some(state) = self.state.as_mut().filter(|it| it.has_unchecked_sends != is_checking)
+        {
+            state.has_unchecked_sends = is_checking;
+            session.is_state_changed = true;
+        }
+        session.is_state_changed |= is_flag_changed;
+        let is_due = session.is_state_changed || now >= session.saved.0 + interval;
+        if is_due && self.save_in_background() {
             session.saved = (now, changes);
+            session.is_state_changed = false;
         }
         if had_problem {
             self.set_problem(None);
@@ -300,6 +311,7 @@ impl Worker {
             EntryKind::Release
         } else if is_loaded
             && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_end())
+            && !self.is_checking_retries()
         {
             EntryKind::Retire
         } else if is_loaded && self.is_handback_requested && self.is_replayable(header) {

@@ -17,7 +17,9 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::LastEntry;
-use crate::store::{Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder};
+use crate::store::{
+    Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// New messages for the queue are not delivered during that wait.
@@ -26,7 +28,7 @@ const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 /// What the queue knows about this directory's messages.
 #[derive(Debug, Clone, Copy)]
 enum Knowledge {
-    /// It was started anew, and has never had them.
+    /// It was started anew while this process had them.
     Unrelated,
     /// `is_complete`: it or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
@@ -49,6 +51,15 @@ impl Knowledge {
         }
     }
 
+    /// The queue has no message that was accepted from this position on.
+    fn unjournaled_from(self) -> u64 {
+        match self {
+            Self::Unrelated => 0,
+            Self::Covers { coverage, .. } => coverage.end,
+            Self::Forgotten => u64::MAX,
+        }
+    }
+
     /// Whether [`Journaled::Unknown`] is more than a rare exception.
     fn needs_bodies(self) -> bool {
         matches!(self, Self::Forgotten | Self::Covers { is_complete: false, .. })
@@ -66,12 +77,16 @@ impl Worker {
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(&mut self, connection: &Connection) -> anyhow::Result<()> {
         let mut tail = self.read_tail(connection).await?;
-        let has_other_copy =
-            tail.is_complete() || self.await_successor(connection, &mut tail).await?;
+        let is_refilling = tail.last.as_ref().is_some_and(|last| last.header.is_refilling);
+        let has_other_copy = (tail.is_complete() && !is_refilling)
+            || self.await_successor(connection, &mut tail).await?;
         let Some(state) = &self.state else { return Ok(()) };
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
+        let is_new_lineage = latest.lineage != state.last.header.lineage;
         let knowledge = match latest.coverage_of(state.owner()) {
-            _ if latest.lineage != state.last.header.lineage => Knowledge::Unrelated,
+            _ if is_new_lineage && self.report(|it| it.has_been_owned) => Knowledge::Unrelated,
+            // The lost entries may have included a takeover while this directory was not in use.
+            _ if is_new_lineage => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: self.diverged_at.unwrap_or(u64::MAX),
@@ -88,7 +103,7 @@ impl Worker {
             || latest.writer == self.context.settings.name
                 && latest.changes != state.last.header.changes;
         let owner: Arc<str> = latest.writer.as_str().into();
-        self.begin_removal(&owner);
+        self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
         self.report(|it| it.was_ahead_of_directory |= is_outdated);
         self.stop_load().await;
@@ -114,16 +129,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether a later owner is running, and has loaded the messages of this directory. Updates
-    /// the tail meanwhile.
+    /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
+    /// its refill while that makes progress, and updates the tail meanwhile.
     async fn await_successor(
         &self,
         connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
         let Some(owner) = self.state.as_ref().map(OwnerState::owner) else { return Ok(false) };
-        let lease = self.context.settings.lease;
-        let deadline = since_boot() + lease * MAX_SUCCESSOR_WAIT_LEASES;
+        let max_wait = self.context.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
+        let mut deadline = since_boot() + max_wait;
         let mut silent_since = since_boot();
         while let Some(LastEntry { offset, header, .. }) = tail.last.clone()
             && header.owner != owner
@@ -134,8 +149,14 @@ impl Worker {
             sleep(POLL_INTERVAL).await;
             *tail = self.read_tail(connection).await?;
             if let Some(last) = tail.last.as_ref().filter(|last| last.offset > offset) {
-                if last.header.is_loaded {
+                if last.header.is_loaded && !last.header.is_refilling {
                     return Ok(true);
+                }
+                if last.header.is_refilling && last.header.coverage.filled > header.coverage.filled
+                {
+                    deadline = since_boot() + max_wait;
+                    self.report(|it| it.is_outage = false);
+                    self.set_problem(Some(format!("{} is refilling the queue", header.writer)));
                 }
                 silent_since = since_boot();
             }

@@ -8,6 +8,7 @@ use anyhow::bail;
 use tokio::time::{Instant, sleep};
 
 use super::rewrite::RewriteProgress;
+use super::successor_check::Successor;
 use super::{Obstacle, POLL_INTERVAL, Worker};
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
@@ -55,7 +56,11 @@ impl Worker {
             if let Some(missed) = self.move_by_successor() {
                 self.skip_or_fail(&self.explain_outdated(&missed))?;
             }
+            if let Some(cause) = self.explain_successor().await {
+                self.skip_or_fail(&cause)?;
+            }
             if self.may_resume() {
+                self.successor = None;
                 return self.own(connection).await;
             }
             let sequence = self.view.header().map(|it| it.sequence);
@@ -128,6 +133,7 @@ impl Worker {
         let Some(known) = self.view.last.take() else { return Ok(false) };
         self.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
         self.must_wait = true;
+        self.successor = Successor::of(&tail, &known);
         if let Some(why) = tail.unreadable {
             self.skip_or_fail(&self.explain(why))?;
         }
@@ -150,11 +156,13 @@ impl Worker {
                 (known.generation, known.base) = (header.generation, header.base);
             }
         }
-        tracing::warn!(
-            journal = self.queue.journal,
-            broker = self.queue.broker,
-            "the broker has lost or deleted journal entries; writing the pending messages again"
-        );
+        if !self.report(|it| it.has_obstacle) {
+            tracing::warn!(
+                journal = self.queue.journal,
+                broker = self.queue.broker,
+                "the broker has lost or deleted journal entries; writing the pending messages again"
+            );
+        }
         self.state.iter_mut().for_each(|state| state.needs_reset = true);
         let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
         if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped() {

@@ -1,28 +1,23 @@
 //! Follows a queue that this directory does not own, and claims it when its owner is gone.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
 use rand::Rng;
 use tokio::time::sleep;
 
+use super::replay::Replay;
 use super::unread_brokers::Wait;
 use super::{POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
-use crate::dispatch::overrides::Overrides;
-use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
-use crate::journal::entry::{Entry, PROBE, Unreadable};
+use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
-use crate::journal::record::{Record, decode_all};
-use crate::journal::view::QueueView;
 use crate::shutdown::Stage;
 
 const MAX_SKEW_MS: i64 = 100;
@@ -30,37 +25,6 @@ const MAX_SKEW_MS: i64 = 100;
 const SKEW_SAMPLES: u32 = 5;
 /// How often a claim that waits for another broker is checked, which may read its whole topic.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The copies, and how far they can be trusted.
-pub(super) struct Replay {
-    pub(super) copies: Arc<Copies>,
-    pub(super) overrides: Overrides,
-    generation: Option<u64>,
-    /// The offset of the base when the replay started.
-    base_offset: Option<u64>,
-    /// The broker had deleted the entries before this offset. Holds may be missing.
-    expired_before: Option<u64>,
-    /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
-    gap: Option<(u64, Option<Unreadable>)>,
-}
-
-impl Replay {
-    pub(super) fn is_complete(&self) -> bool {
-        self.expired_before.is_none() && self.gap.is_none()
-    }
-
-    pub(super) fn has_unreadable_gap(&self) -> bool {
-        matches!(self.gap, Some((_, Some(_))))
-    }
-
-    /// Whether starting again at this entry's base gives a better result.
-    fn is_superseded_by(&self, header: &EntryHeader) -> bool {
-        let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
-        self.generation != Some(header.generation)
-            || (missing_before.is_some_and(|offset| header.base.offset >= offset)
-                && self.base_offset != Some(header.base.offset))
-    }
-}
 
 /// The owner's activity, as seen between two reads at the end of the queue.
 #[derive(Default)]
@@ -81,13 +45,11 @@ impl Worker {
     pub(super) async fn stand_by(&mut self, connection: &Connection) -> anyhow::Result<()> {
         assert!(self.load.is_none(), "a standby loads nothing");
         assert!(self.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
-        if self.replay.is_none() || !self.verify_view(connection).await? {
-            self.start_replay(connection).await?;
-        }
+        self.prepare_replay(connection).await?;
         self.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         while !self.is_done() && self.follow_location() {
-            let (started, started_ms) = (since_boot(), self.context.wall_ms());
+            let started = self.context.now();
             let Some(is_last) = self.copy_page(connection).await? else {
                 self.start_replay(connection).await?;
                 continue;
@@ -98,10 +60,11 @@ impl Worker {
             self.backoff.reset();
             self.adopt_locations().await?;
             self.resolve_old_copies().await?;
-            self.watch_owner(&mut watch, started_ms);
+            self.watch_owner(&mut watch, started.wall_ms);
             let is_unused = self.view.unreadable.is_none()
                 && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
-            self.report_unused(is_unused, started);
+            self.report_unused(is_unused, started.since_boot);
+            self.record_presence(is_unused, started);
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
                 return self.forget_queue(Mode::Retired).await;
             }
@@ -127,20 +90,16 @@ impl Worker {
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
                 if may_claim {
-                    if watch.is_alive && self.is_released_by_standby() {
-                        // It may have responded in place of this proxy until now.
-                        self.queue.outbox.lock().check_unjournaled();
-                    }
                     match self.claim(connection).await? {
                         true => return Ok(()),
                         false => continue,
                     }
                 } else if self.is_owned_by_standby()
-                    && started >= watch.next_request
+                    && started.since_boot >= watch.next_request
                     // The standby keeps delivering while the check waits.
                     && !self.is_checking_retries()
                 {
-                    watch.next_request = started + self.context.settings.lease;
+                    watch.next_request = started.since_boot + self.context.settings.lease;
                     watch.refusal = self.explain_no_handback(connection).await?;
                     if watch.refusal.is_none() {
                         self.request_handback(connection).await?;
@@ -178,105 +137,16 @@ impl Worker {
         if watch.is_alive {
             return None;
         }
-        // First, because the other checks depend on what those brokers record.
+        if let Some(problem) = self.explain_listed_owner().await {
+            return Some(Wait::Blocked(problem));
+        }
+        // Next, because the other checks depend on what those brokers record.
         let wait = self.await_unread_brokers().await;
         match self.check_reused_name().await {
             Some(problem) => Some(Wait::Blocked(problem)),
             // Another queue may have recorded a move since the caller looked for an obstacle.
             None => wait.or_else(|| self.obstacle().map(Wait::Blocked)),
         }
-    }
-
-    /// Discards the copies, and positions the view at the start of the last complete pass.
-    async fn start_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let tail = self.read_tail(connection).await?;
-        if let Some(replay) = &mut self.replay
-            && replay.copies.len() > 0
-            && tail.last.is_none()
-        {
-            // These may be the only copies, but they may also be outdated.
-            (replay.gap, replay.generation) = (Some((tail.max, tail.unreadable)), None);
-            self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
-            return Ok(());
-        }
-        let is_new_name = self.inspect_other_name(connection, &tail).await;
-        self.keep_old_copies(&tail, connection.facts().replication);
-        self.drop_replay();
-        let table = self.context.host.files.create_table(self.rng.random()).await;
-        let table = table.context("cannot create a database in journal/copies")?;
-        let copies = Arc::new(Copies::new(table));
-        let header = tail.last.as_ref().map(|last| &last.header);
-        let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
-        self.view = QueueView::at(start, None, since_boot());
-        self.view.unreadable = tail.unreadable.filter(|_| header.is_none());
-        self.view.first_sequence = header.map(|header| header.base.sequence);
-        self.queue.copies.store(Some(Arc::clone(&copies)));
-        self.replay = Some(Replay {
-            copies,
-            overrides: Overrides::default(),
-            generation: header.map(|header| header.generation),
-            base_offset: header.map(|header| header.base.offset),
-            expired_before: Some(tail.min)
-                .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
-            gap: None,
-        });
-        Ok(())
-    }
-
-    pub(super) fn drop_replay(&mut self) {
-        self.replay = None;
-        self.report(|it| it.caught_up_at = None);
-        self.queue.copies.store(None);
-    }
-
-    /// Returns whether the page was the last, or `None` if the replay must start again.
-    async fn copy_page(&mut self, connection: &Connection) -> anyhow::Result<Option<bool>> {
-        self.check_space(connection).await?;
-        let Some(page) = self.read(connection).await? else { return Ok(None) };
-        page.entries.iter().for_each(|entry| self.note_entry(entry));
-        let Some(replay) = &mut self.replay else { return Ok(None) };
-        let unreadable = replay.gap.and_then(|(_, why)| why).or(self.view.unreadable);
-        if matches!(unreadable, Some(Unreadable::Key(id)) if self.context.keys.get(id).is_some()) {
-            self.drop_replay();
-            return Ok(None);
-        }
-        let mut records = Vec::new();
-        for entry in page.entries {
-            if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
-                return Ok(None);
-            }
-            let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
-            let starts_refill = matches!(&entry, Entry::Valid(it) if it.header.is_refilling)
-                && self.view.header().is_some_and(|it| !it.is_refilling);
-            let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
-            let is_expiry = is_first && skipped.is_none() && replay.expired_before.is_some();
-            let decoded = decode_all(observed.records);
-            if starts_refill || (observed.follows_gap && !is_expiry) {
-                replay.gap = Some((self.view.next - 1, skipped));
-            } else if decoded.is_none() {
-                replay.gap = Some((self.view.next, None));
-            }
-            records.extend(decoded.into_iter().flatten());
-        }
-        for (record, _) in &records {
-            if let Record::Overrides(overrides) = record {
-                replay.overrides.merge(overrides);
-            }
-        }
-        let copies = Arc::clone(&replay.copies);
-        if !records.is_empty()
-            && let Err(err) = copies.run(move |copies| copies.apply(&records)).await
-        {
-            self.drop_replay();
-            return Err(err.context("cannot write to journal/copies"));
-        }
-        self.reclaim_space();
-        let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
-        self.report(|it| {
-            (it.replay_bytes, it.owner) =
-                (owner.as_ref().map_or(0, |it| it.1), owner.map(|it| it.0))
-        });
-        Ok(Some(page.is_last))
     }
 
     /// A new entry was written between the previous read and this one, which bounds the skew.
@@ -357,11 +227,6 @@ impl Worker {
         self.queue.is_own() && self.view.header().is_some_and(is_other)
     }
 
-    fn is_released_by_standby(&self) -> bool {
-        self.is_owned_by_standby()
-            && self.view.header().is_some_and(|it| it.kind == EntryKind::Release)
-    }
-
     /// The owner's store may be the only complete copy, which a handback would remove.
     async fn explain_no_handback(&self, connection: &Connection) -> anyhow::Result<Option<String>> {
         let Some(header) = self.view.header() else { return Ok(None) };
@@ -385,7 +250,7 @@ impl Worker {
             || self.missed_move().is_some();
         let is_complete = !has_gap && self.replay.as_ref().is_some_and(Replay::is_complete);
         let (owner, key) = (self.rng.random(), self.owners_key());
-        let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());
+        let coverage = Coverage::starting_at(self.end_absence());
         let mut header = match &previous {
             Some(previous) => previous.claimed_by(owner, coverage),
             None => {
@@ -404,6 +269,7 @@ impl Worker {
         if self.append(connection, (header, &[]), &key, true).await?.is_none() {
             return Ok(false);
         }
+        let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
         self.state = self.view.last.clone().map(|last| OwnerState {
             proxy: self.context.settings.name.clone(),
             journal: self.queue.journal.clone(),
@@ -414,6 +280,8 @@ impl Worker {
             // Expired entries need only a compaction pass, which keeps the rest protected.
             needs_reset: has_gap,
             may_be_outdated: false,
+            has_unchecked_sends: self.is_checking_retries(),
+            absence,
         });
         if let Err(err) = self.save().await {
             self.state = None;

@@ -6,6 +6,7 @@ use crate::admission::Rejection;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::why;
+use crate::peers::Extent;
 use crate::remoting::code::response::{ILLEGAL_OPERATION, SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
@@ -49,7 +50,7 @@ impl LocalRequests {
     /// Cancels the messages at whichever proxy holds them.
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
-        let mut peers = self.parts.peers.fan_out().for_messages();
+        let mut peers = self.parts.peers.fan_out().for_messages(Extent::Names);
         let merged = self.parts.timers.recall_everywhere(recall, &mut peers).await;
         let mut merged =
             merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;

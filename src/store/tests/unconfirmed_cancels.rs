@@ -1,5 +1,7 @@
 //! A cancel that its journal has not confirmed is resumed by every start, until it is settled.
 
+use futures_util::future::BoxFuture;
+
 use super::cancel_records::{is_cancelled, roll_the_log};
 use super::far::{DAY, HOUR, MINUTE};
 use super::withdraw::cancel;
@@ -35,8 +37,12 @@ impl Replicator for BlockedJournal {
         self.0.lock().push((key, record, then));
     }
 
-    fn begin_change(&self, _: &LaneKey) -> Result<ChangeConfirmation, String> {
+    fn begin_change(&self, _: &Held) -> Result<ChangeConfirmation, String> {
         Err("blocked".into())
+    }
+
+    fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
+        None
     }
 }
 

@@ -7,16 +7,19 @@ use crate::api::cancelled_keys::{
     CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY,
 };
 use crate::api::client::Request;
+use crate::api::copies::SendIdentity;
+use crate::api::path;
 use crate::api::problem::Problem;
-use crate::api::{Merged, path};
 use crate::clock::EpochMs;
 use crate::peers::FanOut;
 use crate::remoting::message_id;
-use crate::timers::{TimerError, TimerService};
+use crate::store::LookupError;
+use crate::timers::{MAX_BULK_RECORDS, Timer, TimerError, TimerService};
 
 /// The cancels of all proxies.
 pub(super) struct CancelEvidence {
     pub(super) cancels: Vec<CancelledKey>,
+    pub(super) postponed: Vec<SendIdentity>,
     /// A cancel may be missing if it was made, and was due, before this time.
     pub(super) complete_from_ms: EpochMs,
     /// An earlier release may have made a cancel, without a record. Each key must be looked up.
@@ -33,6 +36,7 @@ impl TimerService {
         hashes: &[u64],
         since_ms: EpochMs,
     ) -> Result<CancelledKeys, TimerError> {
+        let postponed = self.postponed_with_keys(hashes).await?;
         let hashes = hashes.iter().copied().collect();
         let found = self.store.find_cancels_by_unique_key(hashes, since_ms).await?;
         let mut all = Vec::new();
@@ -47,11 +51,27 @@ impl TimerService {
         let listed = by_key.flat_map(|cancels| cancels.iter().take(MAX_CANCELS_PER_KEY));
         Ok(CancelledKeys {
             cancels: listed.cloned().collect(),
+            postponed,
             lost_until_ms: found.lost_until_ms,
             imported_from_ms: found.imported_from_ms,
             age_ms: self.uptime_ms(),
             was_upgraded: self.settings.attempts.upgraded_ms() >= Some(since_ms),
         })
+    }
+
+    async fn postponed_with_keys(&self, hashes: &[u64]) -> Result<Vec<SendIdentity>, LookupError> {
+        let records =
+            match self.store.find_by_unique_key_hashes(hashes.into(), MAX_BULK_RECORDS).await {
+                // So many messages are not retries, and no reschedule has covered them as such.
+                Err(LookupError::TooMany) => Vec::new(),
+                records => records?,
+            };
+        let sends = records.into_iter().map(|record| Timer::from(record).send_identity());
+        let mut postponed: Vec<_> = sends.filter(SendIdentity::is_postponed).collect();
+        postponed.sort_by_key(|it| (it.key_hash, Reverse(it.due_ms)));
+        let by_key = postponed.chunk_by(|one, other| one.key_hash == other.key_hash);
+        let listed = by_key.flat_map(|sends| sends.iter().take(MAX_CANCELS_PER_KEY));
+        Ok(listed.map(|it| SendIdentity { unique_key: None, ..it.clone() }).collect())
     }
 
     /// Fails with the cause if a cancel that was made from `since_ms` on may be at a proxy that has
@@ -82,17 +102,8 @@ impl TimerService {
             merged.problems.extend(peers.unsearched());
             complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
         }
-        let CancelledKeys { cancels, was_upgraded, .. } = complete_body(merged)?;
+        let CancelledKeys { cancels, postponed, was_upgraded, .. } = merged.into_complete()?;
         let needs_lookups = has_older_peer || was_upgraded;
-        Ok(CancelEvidence { cancels, complete_from_ms, needs_lookups })
+        Ok(CancelEvidence { cancels, postponed, complete_from_ms, needs_lookups })
     }
-}
-
-/// Fails with the proxies and journals that gave no result.
-pub(super) fn complete_body<T>(merged: Merged<T>) -> Result<T, String> {
-    if !merged.is_partial() {
-        return Ok(merged.body);
-    }
-    let silent = merged.unanswered.iter().map(|peer| format!("no response from {peer}"));
-    Err(silent.chain(merged.problems).collect::<Vec<_>>().join("; "))
 }

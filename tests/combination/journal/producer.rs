@@ -57,6 +57,8 @@ pub(super) struct Producer {
     pub(super) transactions: Transactions,
     /// Replaces the generated body.
     pub(super) body: Option<Vec<u8>>,
+    /// Is added to the born time, but not to the due time.
+    pub(super) clock_lead_ms: i64,
     pub(super) messages: Vec<SentMessage>,
     pub(super) report: Report,
 }
@@ -64,7 +66,7 @@ pub(super) struct Producer {
 impl Producer {
     pub(super) fn new(endpoints: [Endpoint; 2]) -> Self {
         let (clients, transactions, body, messages, report) = Default::default();
-        Self { endpoints, clients, transactions, body, messages, report }
+        Self { endpoints, clients, transactions, body, clock_lead_ms: 0, messages, report }
     }
 
     fn trace(&mut self, line: String) {
@@ -100,7 +102,8 @@ impl Producer {
         let send = Send { queue: first_id as i32 % QUEUES, ..Send::new(kind, &[]) };
         let create = |id| {
             let record = record(GROUP, TOPIC, &send, id, message, now);
-            Record { body: self.body.clone().map_or(record.body, Into::into), ..record }
+            let born_ms = record.born_ms + self.clock_lead_ms;
+            Record { born_ms, body: self.body.clone().map_or(record.body, Into::into), ..record }
         };
         let records: Vec<_> = (first_id..first_id + count).map(create).collect();
         let response = self.call(at, send_request(GROUP, &send, &records));

@@ -10,7 +10,7 @@ use crate::raw_http;
 use crate::runner::TIMEOUT;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     #[default]
     Open,
     /// Drops imports that carry messages.
@@ -18,8 +18,8 @@ pub(super) enum Mode {
     DropAll,
 }
 
-pub(super) struct Relay {
-    pub(super) address: String,
+pub(crate) struct Relay {
+    pub(crate) address: String,
     state: Arc<Mutex<State>>,
 }
 
@@ -70,7 +70,7 @@ impl Exchange {
 }
 
 impl Relay {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let relay = Self { address, state: Arc::default() };
@@ -89,7 +89,7 @@ impl Relay {
         self.state.lock().unwrap()
     }
 
-    pub(super) fn attach(&self, backend: &str) {
+    pub(crate) fn attach(&self, backend: &str) {
         self.state().backend = Some(backend.into());
     }
 
@@ -103,7 +103,7 @@ impl Relay {
         self.state().mode
     }
 
-    pub(super) fn set_mode(&self, mode: Mode) {
+    pub(crate) fn set_mode(&self, mode: Mode) {
         self.state().mode = mode;
     }
 

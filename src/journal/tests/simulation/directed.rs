@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
-use super::ledger::Outcome;
+use futures_util::FutureExt;
+
+use super::ledger::{Outcome, index_of};
 use super::world::{BROKERS, LEASE, Shared, TICK, World};
 use crate::api::journal::{JournalQueue, Replication, Role};
+use crate::journal::tests::hold;
+use crate::peers::Extent;
+use crate::store::{LookupNames, Replicator};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -91,4 +96,104 @@ fn a_full_standby_drops_its_copies_once_the_owner_has_replaced_them() {
     world.settle();
     assert_eq!(status(&world, B).copies, 10);
     assert_nothing_lost(&world);
+}
+
+/// Kills `a`, and runs until `b` can search its messages.
+fn start_takeover(world: &mut World) {
+    world.kill(A);
+    let covers_names = |world: &World| {
+        world.process(B).enter(|app| app.journal.scope(Extent::Names).finish().owned.contains("a"))
+    };
+    for _ in 0..500 {
+        if covers_names(world) {
+            return assert_eq!(status(world, B).role, Role::Loading);
+        }
+        world.tick();
+    }
+    panic!("b has not taken over");
+}
+
+/// Returns whether `b` reports the lookup as complete.
+fn look_up(world: &mut World, index: u64) -> bool {
+    let lookup = world.process(B).enter(|app| {
+        let snapshot = app.journal.scope(Extent::Names);
+        let unique_key = hold(index).unique_key;
+        let load = app.journal.queues.load_matches(&|| LookupNames::new([], [&unique_key[..]]));
+        let load = load.expect("the load is running");
+        tokio::spawn(load.map(|()| snapshot.finish().owned.contains("a")))
+    });
+    while !lookup.is_finished() {
+        world.tick();
+    }
+    lookup.now_or_never().unwrap().unwrap()
+}
+
+fn is_stored(world: &World, index: usize) -> bool {
+    !world.process(B).app.store.waiting(|hold| index_of(hold) == index).is_empty()
+}
+
+#[test]
+fn a_lookup_loads_its_message_first_and_only_once() {
+    let mut world = pair_with(200);
+    start_takeover(&mut world);
+    assert!(!is_stored(&world, 199));
+    assert!(look_up(&mut world, 199));
+    assert!(is_stored(&world, 199) && !is_stored(&world, 198));
+    let scope = world.process(B).enter(|app| app.journal.scope(Extent::AllMessages).finish());
+    assert!(scope.changing.contains("a"));
+
+    // It is ordered, so it must not be delivered before the others are loaded.
+    let app = world.process(B).app.clone();
+    let held = app.store.waiting(|hold| index_of(hold) == 199).remove(0).held;
+    let permit = app.journal.permits()(&held.hold.lane);
+    let queue = app.journal.queues.of_lane(&held.hold.lane.broker);
+    let allows_it = |world: &World| {
+        world.process(B).enter(|_| {
+            queue.outbox.lock().limit_due_times(i64::MAX);
+            queue.outbox.lock().update_unchecked(|_| ());
+            (permit.allows(held.hold.due_ms - 1), permit.allows(held.hold.due_ms))
+        })
+    };
+    assert_eq!(allows_it(&world), (true, false));
+
+    world.run_for(3 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Owner);
+    assert_eq!(allows_it(&world), (true, true));
+    assert_eq!(app.store.waiting(|_| true).len(), 200);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_lookup_is_incomplete_while_its_message_cannot_be_loaded() {
+    let mut world = pair_with(200);
+    start_takeover(&mut world);
+    world.shared.state.lock().full_until[B] = Duration::MAX;
+    assert!(!look_up(&mut world, 199));
+    assert!(look_up(&mut world, 200), "no message has this key");
+
+    world.shared.state.lock().full_until[B] = Duration::ZERO;
+    world.run_for(3 * LEASE);
+    assert_eq!(world.process(B).app.store.waiting(|_| true).len(), 200);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_restarted_standby_takes_over_although_the_base_has_expired() {
+    for is_graceful in [true, false] {
+        let mut world = pair_with(20);
+        // Until a flush has all copies.
+        world.run_for(4 * LEASE);
+        if is_graceful {
+            world.machines[B].process.as_mut().unwrap().begin_shutdown();
+            world.run_for(LEASE / 2);
+        }
+        world.kill(B);
+        world.kill(A);
+        world.shared.state.lock().broker(BROKER).keep_last(24);
+        world.start_process(B);
+        world.run_for(4 * LEASE);
+        let JournalQueue { role, messages, incomplete, .. } = status(&world, B);
+        assert_eq!((role, messages, incomplete), (Role::Owner, 20, false), "{is_graceful}");
+        assert_nothing_lost(&world);
+    }
 }

@@ -120,6 +120,14 @@ impl Run {
         if self.rng.random_ratio(1, 3) {
             self.make_request();
         }
+        // Expired entries can leave a load without some messages.
+        if self.losses != Losses::Expiry {
+            let choice = self.rng.random::<u16>().into();
+            let processes = self.world.machines.iter().filter_map(|it| it.process.as_ref());
+            for process in processes.filter(|it| it.is_serving(now)) {
+                process.enter(|app| app.look_up_during_loads(choice));
+            }
+        }
         self.world.tick();
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::{BoxFuture, ready};
 
@@ -12,8 +13,8 @@ use super::world::{Defect, Shared};
 use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStorage;
 use crate::dispatch::overrides::Overrides;
-use crate::journal::copies::MESSAGES;
-use crate::journal::host::{JournalFiles, Table, TableBatch, TableVisitor};
+use crate::journal::copies::{LOOKUP_KEYS, MESSAGES};
+use crate::journal::host::{JournalFiles, Table, TableBatch, TableFuture, TableVisitor};
 use crate::journal::owner_state::{OwnerState, Urgency};
 use crate::store::{CancelRecord, Completion, Found, Held, TimerId};
 use crate::sync::Mutex;
@@ -29,7 +30,14 @@ pub(super) struct Directory {
     /// By journal and broker.
     pub(super) states: BTreeMap<(String, String), OwnerState>,
     pub(super) overrides: Overrides,
+    /// The last flush of any table of each queue, even if that table was dropped later.
+    pub(super) tables: BTreeMap<String, Entries>,
 }
+
+type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A table is flushed after this many batches.
+const BATCHES_PER_FLUSH: u64 = 16;
 
 /// The disk of one machine.
 #[derive(Clone)]
@@ -37,6 +45,8 @@ pub(super) struct MemoryDisk {
     pub(super) shared: Arc<Shared>,
     pub(super) machine: usize,
     pub(super) directory: Arc<Mutex<Directory>>,
+    /// The tables that this process found at its start.
+    pub(super) unopened_tables: Arc<Mutex<BTreeMap<String, Entries>>>,
 }
 
 impl MemoryDisk {
@@ -59,6 +69,17 @@ impl MemoryDisk {
         change(&mut self.directory.lock());
         Ok(())
     }
+
+    async fn table(&self, queue: String, entries: Entries) -> anyhow::Result<Box<dyn Table>> {
+        self.write(true, |_| ()).await?;
+        Ok(Box::new(MemoryTable {
+            defect: self.shared.defect,
+            directory: Arc::clone(&self.directory),
+            queue,
+            entries: Mutex::new(entries),
+            batches: AtomicU64::new(0),
+        }))
+    }
 }
 
 fn key_of(state: &OwnerState) -> (String, String) {
@@ -75,12 +96,21 @@ impl JournalFiles for MemoryDisk {
         Box::pin(self.write(false, |it| drop(it.states.remove(&key_of(state)))))
     }
 
-    fn create_table(&self, _: u64) -> BoxFuture<'_, anyhow::Result<Box<dyn Table>>> {
+    fn create_table(&self, queue: String, _: u64) -> TableFuture<'_, Box<dyn Table>> {
+        Box::pin(self.table(queue, Entries::new()))
+    }
+
+    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>> {
+        let entries = self.unopened_tables.lock().remove(&queue);
         Box::pin(async {
-            self.write(true, |_| ()).await?;
-            let table = MemoryTable { defect: self.shared.defect, entries: Mutex::default() };
-            Ok(Box::new(table) as Box<dyn Table>)
+            let Some(entries) = entries else { return Ok(None) };
+            self.table(queue, entries).await.map(Some)
         })
+    }
+
+    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()> {
+        self.unopened_tables.lock().clear();
+        Box::pin(ready(()))
     }
 
     fn set_aside_dir(&self) -> &Path {
@@ -114,7 +144,10 @@ impl OverrideStorage for MemoryDisk {
 
 struct MemoryTable {
     defect: Option<Defect>,
-    entries: Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
+    directory: Arc<Mutex<Directory>>,
+    queue: String,
+    entries: Mutex<Entries>,
+    batches: AtomicU64,
 }
 
 struct MemoryBatch<'a> {
@@ -145,6 +178,11 @@ impl Table for MemoryTable {
         Box::new(MemoryBatch { table: self, changes: Vec::new() })
     }
 
+    fn keep(&self) -> anyhow::Result<()> {
+        self.directory.lock().tables.insert(self.queue.clone(), self.entries.lock().clone());
+        Ok(())
+    }
+
     fn reclaim(&self, _: u64) -> anyhow::Result<()> {
         Ok(())
     }
@@ -152,7 +190,12 @@ impl Table for MemoryTable {
 
 impl TableBatch for MemoryBatch<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) {
-        if self.table.defect != Some(Defect::CopiesDropMessages) || key[0] != MESSAGES {
+        let is_dropped = matches!(
+            (self.table.defect, key[0]),
+            (Some(Defect::CopiesDropMessages), MESSAGES)
+                | (Some(Defect::CopiesLackLookupKeys), LOOKUP_KEYS)
+        );
+        if !is_dropped {
             self.changes.push((key.to_vec(), Some(value.to_vec())));
         }
     }
@@ -170,6 +213,11 @@ impl TableBatch for MemoryBatch<'_> {
                 Some(value) => entries.insert(key, value),
                 None => entries.remove(&key),
             };
+        }
+        drop(entries);
+        let batches = self.table.batches.fetch_add(1, Ordering::Relaxed) + 1;
+        if batches.is_multiple_of(BATCHES_PER_FLUSH) {
+            self.table.keep()?;
         }
         Ok(())
     }

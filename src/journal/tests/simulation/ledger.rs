@@ -14,6 +14,10 @@ pub(super) enum Violation {
         message: usize,
         at: String,
     },
+    /// A lookup during a load has not found it, and was reported as complete.
+    MissedByLookup {
+        message: usize,
+    },
     Early {
         message: usize,
     },
@@ -42,6 +46,7 @@ pub(super) struct Outcome {
     pub(super) cancelled: u64,
     pub(super) deliveries: u64,
     pub(super) set_aside: u64,
+    pub(super) lookups_during_loads: u64,
     /// A hash of every appended entry.
     pub(super) digest: u64,
 }

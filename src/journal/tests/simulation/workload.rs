@@ -67,7 +67,7 @@ impl Application {
     }
 
     pub(super) fn reschedule(&self, found: Found, delay_ms: i64) {
-        let Ok(confirmation) = self.store.replicator.begin_change(&found.held.hold.lane) else {
+        let Ok(confirmation) = self.store.replicator.begin_change(&found.held) else {
             return;
         };
         if !self.store.withdraw(&found) {

@@ -35,6 +35,7 @@ pub(super) enum Defect {
     ExpectedOffset,
     CopiesKeepMessages,
     CopiesDropMessages,
+    CopiesLackLookupKeys,
 }
 
 /// What the processes share with the simulation.
@@ -184,7 +185,9 @@ impl World {
         assert!(process.is_none(), "the directory is locked");
         tracing::info!(machine, name, "starting");
         let shared = Arc::clone(&self.shared);
-        let disk = MemoryDisk { shared, machine, directory: Arc::clone(directory) };
+        let unopened_tables = Arc::new(Mutex::new(directory.lock().tables.clone()));
+        let disk =
+            MemoryDisk { shared, machine, directory: Arc::clone(directory), unopened_tables };
         *process = Some(Process::start(name, disk, format!("{machine}:{lock}")));
     }
 

@@ -17,7 +17,7 @@ use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::clock::EpochMs;
 use crate::config::units::parse_duration;
 use crate::intercept::transaction_marks::TransactionMarks;
-use crate::peers::FanOut;
+use crate::peers::{Extent, FanOut};
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 use crate::session::local_requests::LocalRequests;
@@ -166,7 +166,7 @@ impl LocalRequests {
         if local == Ok(true) {
             return Ok(true);
         }
-        let mut peers = self.parts.peers.fan_out().for_messages();
+        let mut peers = self.parts.peers.fan_out().for_messages(Extent::AllMessages);
         if peers.has_peers() {
             let query = TransactionQuery {
                 topic: text(topic),

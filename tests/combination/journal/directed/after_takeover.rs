@@ -54,3 +54,16 @@ fn a_cancel_is_decided_after_a_handback_although_no_history_has_the_message() {
     }
     test.finish();
 }
+
+#[test]
+fn cancels_are_complete_while_a_peer_that_stopped_empty_is_down() {
+    let mut test = Test::pair();
+    let [before_restart, after_restart] = [(); 2].map(|()| test.hold());
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
+    test.group.stop(B);
+    test.group.await_owner(A, B);
+    assert_eq!(test.producer.cancel(A, By::Id, before_restart), "never");
+    test.group.crash(A);
+    test.group.start(A);
+    assert_eq!(test.producer.cancel(A, By::Id, after_restart), "never");
+}

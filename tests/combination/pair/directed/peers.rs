@@ -10,6 +10,7 @@ use crate::pair::relay::Mode;
 use crate::pair::step::By;
 use crate::pair::{A, B, GROUP, Pair, Peers, TOPIC};
 use crate::raw_http::{self, Response};
+use crate::runner::TIMEOUT;
 use crate::scenario::{Kind, Message, Property, Send};
 use crate::wire::response::BUSY;
 
@@ -301,7 +302,7 @@ fn corrupt_peers_or_overrides_prevent_a_start() {
             let file = process.settings.data_dir.join(name);
             std::fs::write(&file, "{").unwrap();
             process.spawn();
-            assert!(!process.exit_within(crate::runner::TIMEOUT).success());
+            assert!(!process.exit_within(TIMEOUT).success());
             assert!(process.log().contains(name));
             std::fs::remove_file(&file).unwrap();
             // Only a file that has been saved has one.
@@ -324,5 +325,19 @@ fn a_returning_peer_does_not_deliver_until_it_has_saved_a_pause() {
         assert!(pair.topic(B)["paused"].is_null());
         std::fs::remove_dir(obstacle).unwrap();
         pair.wait_for("B to show the pause", |pair| pair.topic(B)["paused"].is_object());
+    });
+}
+
+#[test]
+fn a_proxy_does_not_execute_a_request_that_it_has_forwarded_itself() {
+    check(Peers::Both, |pair| {
+        let exchange = |headers: &str| {
+            let request = raw_http::encode("GET", "/api/v1/timers", headers, "");
+            raw_http::exchange(&pair.address(A), &request, TIMEOUT).unwrap()
+        };
+        let listed = exchange("");
+        let process = listed.lines().find(|it| it.starts_with("x-timer-proxy-process")).unwrap();
+        let own = exchange(&format!("x-timer-proxy-peer: 2\r\n{process}\r\n"));
+        assert!(own.starts_with("HTTP/1.1 204") && own.contains(process), "{own}");
     });
 }

@@ -1,0 +1,102 @@
+//! Lets the copies outlast their process. Each batch of changes includes the checkpoint, so whatever
+//! part of the table survives a crash says from which entry on it must be continued.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use super::Copies;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::host::{Table, TableBatch};
+use crate::journal::view::LastEntry;
+use crate::sync::Mutex;
+
+const CHECKPOINT: &[u8] = b"s";
+const OVERRIDES: &[u8] = b"o";
+/// A table of another version is read from the queue again, so it needs no migration.
+const VERSION: u32 = 1;
+
+/// The copies have the effects of all entries from a base up to `last`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::journal) struct ReplayPosition {
+    pub(in crate::journal) last: LastEntry,
+    pub(in crate::journal) base_offset: Option<u64>,
+}
+
+/// What a batch says about the replay.
+pub(in crate::journal) struct ReplayUpdate {
+    pub(in crate::journal) position: ReplayPosition,
+    /// Set if they have changed.
+    pub(in crate::journal) overrides: Option<Overrides>,
+}
+
+/// The copies of an earlier process.
+pub(in crate::journal) struct SavedCopies {
+    pub(in crate::journal) copies: Copies,
+    pub(in crate::journal) position: ReplayPosition,
+    pub(in crate::journal) overrides: Overrides,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Checkpoint {
+    version: u32,
+    position: ReplayPosition,
+    messages: u64,
+    tombstones: u64,
+    highest_ids: BTreeMap<u64, u64>,
+}
+
+impl Copies {
+    /// `None` if the table cannot be continued. May block on the disk.
+    pub(in crate::journal) fn reopen(table: Box<dyn Table>) -> anyhow::Result<Option<SavedCopies>> {
+        let Some(encoded) = table.get(CHECKPOINT)? else { return Ok(None) };
+        let checkpoint = serde_json::from_slice::<Checkpoint>(&encoded).ok();
+        let Some(checkpoint) = checkpoint.filter(|it| it.version == VERSION) else {
+            return Ok(None);
+        };
+        let overrides = match table.get(OVERRIDES)? {
+            Some(encoded) => serde_json::from_slice(&encoded)?,
+            None => Overrides::default(),
+        };
+        let copies = Self {
+            table,
+            messages: checkpoint.messages.into(),
+            tombstones: checkpoint.tombstones.into(),
+            highest_ids: Mutex::new(checkpoint.highest_ids),
+        };
+        Ok(Some(SavedCopies { copies, position: checkpoint.position, overrides }))
+    }
+
+    /// Makes the changes so far durable, and keeps the table for the next process.
+    pub(in crate::journal) fn keep(&self) -> anyhow::Result<()> {
+        self.table.keep()
+    }
+
+    /// `messages` is their number after the batch.
+    pub(super) fn put_checkpoint(
+        &self,
+        batch: &mut dyn TableBatch,
+        update: Option<ReplayUpdate>,
+        messages: u64,
+    ) -> anyhow::Result<()> {
+        let Some(ReplayUpdate { position, overrides }) = update else {
+            batch.delete(CHECKPOINT);
+            return Ok(());
+        };
+        if let Some(overrides) = overrides {
+            batch.put(OVERRIDES, &serde_json::to_vec(&overrides)?);
+        }
+        let checkpoint = Checkpoint {
+            version: VERSION,
+            position,
+            messages,
+            tombstones: self.tombstones.load(Ordering::Relaxed),
+            highest_ids: self.highest_ids.lock().clone(),
+        };
+        batch.put(CHECKPOINT, &serde_json::to_vec(&checkpoint)?);
+        Ok(())
+    }
+}

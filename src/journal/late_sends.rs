@@ -1,0 +1,108 @@
+//! Checks sends that may have been in the network or in a socket while this proxy was absent.
+//!
+//! They are checked before they are stored, so that no crash, takeover or transfer can skip the
+//! check. One whose retry was cancelled is rejected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, try_join_all};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::context::JournalContext;
+use crate::api::cancelled_keys::MAX_KEY_HASHES;
+use crate::timers::{LateSend, Retry};
+
+/// Less than the 3 s for which producers wait by default.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Further sends wait for room.
+const MAX_QUEUED_SENDS: usize = 4 * MAX_KEY_HASHES;
+
+const CANCELLED: &str = "a message with this unique key or key was cancelled or rescheduled, and \
+    this send may have been made before that; nothing was stored";
+
+type Request = (LateSend, oneshot::Sender<Result<Retry, String>>);
+
+/// What happens to a send if the peers can neither confirm a cancel nor rule it out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfUnknown {
+    /// Other evidence shows that it was sent after the absence.
+    Accept,
+    Reject,
+}
+
+pub(crate) struct LateSendChecker(mpsc::Sender<Request>);
+
+impl LateSendChecker {
+    /// Also returns its task.
+    pub(super) fn new(context: Arc<JournalContext>) -> (Self, BoxFuture<'static, ()>) {
+        let (sender, requests) = mpsc::channel(MAX_QUEUED_SENDS);
+        (Self(sender), Box::pin(run(context, requests)))
+    }
+
+    /// Fails with the reason if the sends must be rejected.
+    pub(crate) async fn check(
+        &self,
+        sends: &[LateSend],
+        if_unknown: IfUnknown,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + TIMEOUT;
+        let checks = sends.iter().map(|send| self.check_one(send, if_unknown, deadline));
+        try_join_all(checks).await.map(drop)
+    }
+
+    async fn check_one(
+        &self,
+        send: &LateSend,
+        if_unknown: IfUnknown,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let mut cause = "the peers have not responded in time".to_owned();
+        while let Ok(result) = timeout_at(deadline, self.ask_peers(send.clone())).await {
+            match result {
+                Ok(Retry::NotCancelled) => return Ok(()),
+                Ok(Retry::Cancelled) => return Err(CANCELLED.to_owned()),
+                Ok(Retry::MaybeCancelled) => {
+                    "the cancel records of that time are incomplete".clone_into(&mut cause);
+                    break;
+                }
+                Err(_) if if_unknown == IfUnknown::Accept => break,
+                Err(failure) => cause = failure,
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        match if_unknown {
+            IfUnknown::Accept => Ok(()),
+            IfUnknown::Reject => Err(format!(
+                "the send may be from a time when this proxy was unreachable, and its retry may \
+                 have been cancelled: {cause}; nothing was stored"
+            )),
+        }
+    }
+
+    async fn ask_peers(&self, send: LateSend) -> Result<Retry, String> {
+        let (reply, result) = oneshot::channel();
+        // If the task has ended, the reply is dropped with the request.
+        drop(self.0.send((send, reply)).await);
+        result.await.unwrap_or_else(|_| Err("the proxy is stopping".to_owned()))
+    }
+}
+
+/// Each check reads all cancel files, so the sends that arrive meanwhile share the next one.
+async fn run(context: Arc<JournalContext>, mut requests: mpsc::Receiver<Request>) {
+    let Some(peers) = context.host.peer_cancels.as_deref() else { return };
+    let mut batch = Vec::new();
+    while requests.recv_many(&mut batch, MAX_KEY_HASHES).await > 0 {
+        batch.retain(|(_, reply)| !reply.is_closed());
+        let (sends, replies): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
+        let results = match peers.check_late_sends(&sends).await {
+            Ok(results) => results.into_iter().map(Ok).collect(),
+            Err(cause) => vec![Err(cause); sends.len()],
+        };
+        for (reply, result) in replies.into_iter().zip(results) {
+            drop(reply.send(result));
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Moves a claimed queue's copies into the store. The earliest go first, so deliveries start at
+//! once, however many messages follow. Those that lookups wait for go between two pages.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::bail;
+use futures_util::future::{join, try_join};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::context::JournalContext;
+use super::copies::{
+    CANCEL_TTL_MS, Copies, CopyPlace, MAX_PAGE_MESSAGES, MESSAGES, TOMBSTONES, cancels_from,
+};
+use super::queue::Queue;
+use super::record::Record;
+use super::running_loads::{LoadRequest, MAX_WAITING_LOOKUPS, RunningLoad};
+use crate::clock::EpochMs;
+use crate::dispatch::overrides::Overrides;
+use crate::store::{
+    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, MessageKey, Outcome, Replicated,
+};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The copies that this store has cancelled, for example while the journal was not writable.
+type CancelledCopies = HashMap<MessageKey, CancelRecord>;
+
+/// For a copy that is not loaded, because the store has cancelled it.
+struct Tombstone {
+    key: MessageKey,
+    record: HistoryRecord,
+    appended: oneshot::Receiver<Replicated>,
+}
+
+pub(super) struct Loader {
+    pub(super) context: Arc<JournalContext>,
+    pub(super) queue: Arc<Queue>,
+    pub(super) load: Arc<RunningLoad>,
+    /// The current name of the broker that has the queue.
+    pub(super) current_name: String,
+    /// The former owner may have delivered the messages that were due by then.
+    pub(super) delivered_until_ms: EpochMs,
+    /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
+    pub(super) base_ms: Option<EpochMs>,
+}
+
+impl Loader {
+    /// A queue tells which other names its broker has had. After the loss of a disk, nothing else
+    /// leads to their queues.
+    async fn restore_overrides(&self, restored: &Overrides) -> std::io::Result<()> {
+        let overrides = &self.context.parts.overrides;
+        let cluster = &self.context.parts.cluster;
+        overrides.merge(std::slice::from_ref(restored)).await?;
+        let new = self.current_name.clone();
+        let Queue { journal, broker, .. } = &*self.queue;
+        let mut names = earlier_names(restored, journal, broker, &new);
+        let known = overrides.snapshot();
+        names.retain(|it| cluster.master(it).is_none() && known.renamed.get(it) != Some(&new));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let now_ms = overrides.now_ms();
+        let change = move |all: &mut Overrides| {
+            names.iter().for_each(|old| all.follow_rename(old, &new, now_ms));
+        };
+        overrides.change(change).await
+    }
+
+    fn copies(&self) -> &Arc<Copies> {
+        &self.load.copies
+    }
+
+    pub(super) async fn run(
+        &self,
+        overrides: Overrides,
+        requests: mpsc::Receiver<LoadRequest>,
+    ) -> anyhow::Result<()> {
+        let started = Instant::now();
+        // A paused topic must stay paused.
+        while let Err(err) = self.restore_overrides(&overrides).await {
+            self.wait_after(&format!("cannot write steering.json: {err}")).await;
+        }
+        let cancelled = self.cancelled_here().await?;
+        try_join(self.load_messages(&cancelled, requests), self.load_history()).await?;
+        self.load_cancels().await?;
+        self.context.store().sync().await?;
+        let Queue { journal, broker, .. } = &*self.queue;
+        let messages = self.copies().len();
+        tracing::info!(journal, broker, messages, took = ?started.elapsed(), "journal loaded");
+        Ok(())
+    }
+
+    async fn load_messages(
+        &self,
+        cancelled: &CancelledCopies,
+        mut requests: mpsc::Receiver<LoadRequest>,
+    ) -> anyhow::Result<()> {
+        // The ordered messages that are in the store before some of their predecessors.
+        let mut out_of_order = BTreeSet::new();
+        let (mut page, mut cursor) = self.copies().next_page(vec![MESSAGES]).await?;
+        while let Some(last) = page.last().and_then(place_of) {
+            let store_page = async {
+                self.serve(&mut requests, cancelled, &mut out_of_order).await?;
+                self.store_missing(page, cancelled).await
+            };
+            let (stored, next) = join(store_page, self.copies().next_page(cursor)).await;
+            (page, cursor) = stored.and(next)?;
+            self.load.progress.lock().advance_to(last);
+            out_of_order.extract_if(..=last, |_| true).for_each(drop);
+            self.keep_order(&out_of_order);
+        }
+        self.load.is_stored.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Stores the copies that lookups are waiting for.
+    async fn serve(
+        &self,
+        requests: &mut mpsc::Receiver<LoadRequest>,
+        cancelled: &CancelledCopies,
+        out_of_order: &mut BTreeSet<CopyPlace>,
+    ) -> anyhow::Result<()> {
+        let waiting = std::iter::from_fn(|| requests.try_recv().ok()).take(MAX_WAITING_LOOKUPS);
+        let waiting: Vec<_> = waiting.collect();
+        let mut places = waiting.iter().flat_map(|request| &request.places).copied().collect();
+        self.load.remove_stored(&mut places);
+        if !self.load.progress.lock().has_room_for(places.len()) {
+            return Ok(());
+        }
+        let places = Vec::from_iter(places);
+        let mut rest = &places[..];
+        while !rest.is_empty() {
+            let wanted = rest[..rest.len().min(MAX_PAGE_MESSAGES)].to_vec();
+            let page = self.copies().run(move |copies| copies.read(&wanted)).await?;
+            let (stored, later) = rest.split_at(page.len());
+            out_of_order.extend(page.iter().filter(|it| is_ordered(it)).filter_map(place_of));
+            self.keep_order(out_of_order);
+            self.store_missing(page, cancelled).await?;
+            self.load.progress.lock().add_early(stored);
+            rest = later;
+        }
+        Ok(())
+    }
+
+    fn keep_order(&self, out_of_order: &BTreeSet<CopyPlace>) {
+        let first_due_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
+        self.queue.outbox.lock().set_load_limit(first_due_ms);
+    }
+
+    /// Stores the messages that the store has not got yet, or completes them in the queue.
+    async fn store_missing(
+        &self,
+        mut page: Vec<Record>,
+        cancelled: &CancelledCopies,
+    ) -> anyhow::Result<()> {
+        {
+            let progress = self.load.progress.lock();
+            page.retain(|record| place_of(record).is_some_and(|place| !progress.has(&place)));
+        }
+        let mut holds = Vec::with_capacity(page.len());
+        let mut tombstones = Vec::new();
+        for record in page {
+            let Record::Hold(key, hold) = record else { continue };
+            let cancel = cancelled.get(&key).filter(|it| !hold.is_restored_since(it.origins));
+            match cancel.and_then(CancelRecord::as_requested_cancel) {
+                Some(completion) => tombstones.push(self.append_tombstone(key, hold, completion)),
+                None => holds.push(self.localize(key, hold)),
+            }
+        }
+        self.store_all(holds).await?;
+        self.record_tombstones(tombstones).await
+    }
+
+    /// A lookup needs it to report a completed message, or a delivered copy of a pending one.
+    async fn load_history(&self) -> anyhow::Result<()> {
+        let store = self.context.store();
+        let (mut page, mut cursor) = self.copies().next_page(vec![TOMBSTONES]).await?;
+        while !page.is_empty() {
+            for record in page {
+                if let Record::Tombstone(key, record) = record {
+                    store.insert_history(&record.into_foreign(key));
+                }
+            }
+            // The history drops what exceeds its buffer.
+            store.flush_history().await;
+            (page, cursor) = self.copies().next_page(cursor).await?;
+        }
+        self.load.is_searchable.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    async fn cancelled_here(&self) -> anyhow::Result<CancelledCopies> {
+        if self.copies().len() == 0 {
+            return Ok(HashMap::new());
+        }
+        let copies = Arc::clone(self.copies());
+        // An unreadable copy fails the load later.
+        let is_copied = move |record: &CancelRecord| {
+            record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
+        };
+        let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
+        // The latest cancel of a message has the most origins, and replaces the others.
+        records.sort_unstable_by_key(|record| record.origins);
+        Ok(records.into_iter().map(|record| (record.key, record)).collect())
+    }
+
+    /// Completes a message in the queue instead of loading it.
+    fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) -> Tombstone {
+        let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
+        let completion =
+            if held.hold.is_maybe_sent() { Completion::MaybeDelivered } else { completion };
+        let (key, record) = Identity::of(&held).completion(completion, self.context.wall_ms());
+        let (sender, appended) = oneshot::channel();
+        let then = Box::new(|replicated| drop(sender.send(replicated)));
+        self.queue.outbox.lock().add_completion((key, record.clone()), None, then);
+        self.queue.wakeup.notify_one();
+        Tombstone { key, record, appended }
+    }
+
+    /// Gives the store the result of each cancel, once the queue has it.
+    async fn record_tombstones(&self, tombstones: Vec<Tombstone>) -> anyhow::Result<()> {
+        let store = self.context.store();
+        let mut cancels = Vec::new();
+        for Tombstone { key, record, appended } in tombstones {
+            if appended.await == Ok(Replicated::Done) {
+                store.insert_history(&record);
+                cancels.extend(record.to_cancel_record(key, &self.queue.lane_broker));
+            }
+        }
+        if !cancels.is_empty() {
+            store.add_cancels(cancels).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the store a cancel record for each cancel in the queue.
+    async fn load_cancels(&self) -> anyhow::Result<()> {
+        let Some(base_ms) = self.base_ms else { return Ok(()) };
+        let store = self.context.store();
+        let from_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
+        let (mut page, mut cursor) = self.copies().next_page(cancels_from(from_ms)).await?;
+        while !page.is_empty() {
+            let broker = &self.queue.lane_broker;
+            let records = page.iter().filter_map(|record| {
+                let Record::Tombstone(key, it) = record else { return None };
+                it.to_cancel_record(*key, broker)
+            });
+            store.add_cancels(records.collect()).await?;
+            (page, cursor) = self.copies().next_page(cursor).await?;
+        }
+        let expired_ms = self.context.wall_ms().saturating_sub(CANCEL_TTL_MS);
+        Ok(store.add_cancels(vec![CancelRecord::forgotten(base_ms.max(expired_ms))]).await?)
+    }
+
+    fn localize(&self, key: MessageKey, mut hold: Hold) -> Hold {
+        hold.lane.broker.clone_from(&self.queue.lane_broker);
+        hold.set_original_id(Some(key.id));
+        hold.ensure_origin(key.id);
+        hold.set_journal_id(Some(key.id));
+        if hold.due_ms <= self.delivered_until_ms {
+            hold.set_maybe_sent();
+        }
+        self.context.keys.authenticated(hold)
+    }
+
+    /// Retries the messages that the store rejects for lack of memory or disk space.
+    async fn store_all(&self, mut holds: Vec<Hold>) -> anyhow::Result<()> {
+        while !holds.is_empty() {
+            let submit = |hold: &Hold| self.context.store().submit(hold.clone());
+            let outcomes: Vec<_> = holds.iter().map(submit).collect();
+            let mut rejection = None;
+            for (hold, outcome) in std::mem::take(&mut holds).into_iter().zip(outcomes) {
+                match outcome.await {
+                    Some(Outcome::Refused(cause)) => {
+                        holds.push(hold);
+                        rejection = Some(cause);
+                    }
+                    Some(_) => {}
+                    None => bail!("the store has closed"),
+                }
+            }
+            if let Some(cause) = rejection {
+                self.wait_after(&cause.to_string()).await;
+            }
+        }
+        self.queue.report.lock().load_problem = None;
+        Ok(())
+    }
+
+    async fn wait_after(&self, cause: &str) {
+        self.queue.report.lock().load_problem = Some(cause.to_owned());
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn place_of(record: &Record) -> Option<CopyPlace> {
+    let Record::Hold(key, hold) = record else { return None };
+    Some((hold.due_ms, *key))
+}
+
+fn is_ordered(record: &Record) -> bool {
+    matches!(record, Record::Hold(_, hold) if hold.lane.ordered)
+}
+
+/// The names under which the queue was written, except `current`. That broker may be without a
+/// master for a moment, and must not be redirected to itself.
+fn earlier_names(restored: &Overrides, journal: &str, broker: &str, current: &str) -> Vec<String> {
+    let recorded = restored.recorded_locations(journal, broker).into_iter().map(String::as_str);
+    recorded.chain([broker]).filter(|name| *name != current).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_is_never_its_own_earlier_name() {
+        let mut restored = Overrides::default();
+        assert!(earlier_names(&restored, "a", "old", "old").is_empty());
+        restored.record_rename("old", "new", 1);
+        assert_eq!(earlier_names(&restored, "a", "old", "new"), ["old"]);
+        assert_eq!(earlier_names(&restored, "a", "old", "old"), ["new"]);
+        assert_eq!(earlier_names(&restored, "a", "old", "newer"), ["new", "old"]);
+    }
+}

@@ -1,0 +1,215 @@
+//! Applies a queue's entries to a standby's copies, from its base or from a saved position.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use rand::Rng;
+use tokio::task::spawn_blocking;
+
+use super::Worker;
+use crate::clock::since_boot;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
+use crate::journal::entry::{Entry, Unreadable};
+use crate::journal::header::EntryHeader;
+use crate::journal::host::Connection;
+use crate::journal::owner_state::file_stem;
+use crate::journal::record::{Record, decode_all};
+use crate::journal::view::QueueView;
+
+/// The copies, and how far they can be trusted.
+pub(super) struct Replay {
+    pub(super) copies: Arc<Copies>,
+    pub(super) overrides: Overrides,
+    generation: Option<u64>,
+    /// The offset of the base when the replay started.
+    base_offset: Option<u64>,
+    /// The broker had deleted the entries before this offset. Holds may be missing.
+    expired_before: Option<u64>,
+    /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
+    pub(super) gap: Option<(u64, Option<Unreadable>)>,
+}
+
+impl Replay {
+    pub(super) fn is_complete(&self) -> bool {
+        self.expired_before.is_none() && self.gap.is_none()
+    }
+
+    pub(super) fn has_unreadable_gap(&self) -> bool {
+        matches!(self.gap, Some((_, Some(_))))
+    }
+
+    /// Whether starting again at this entry's base gives a better result.
+    fn is_superseded_by(&self, header: &EntryHeader) -> bool {
+        let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
+        self.generation != Some(header.generation)
+            || (missing_before.is_some_and(|offset| header.base.offset >= offset)
+                && self.base_offset != Some(header.base.offset))
+    }
+}
+
+impl Worker {
+    /// Positions the view where the copies can be continued.
+    pub(super) async fn prepare_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let may_continue = self.replay.is_some() || self.restore_replay(connection).await?;
+        if !(may_continue && self.verify_view(connection).await?) {
+            self.start_replay(connection).await?;
+        }
+        Ok(())
+    }
+
+    fn table_name(&self) -> String {
+        file_stem(&self.queue.journal, &self.queue.broker)
+    }
+
+    /// Takes the copies of an earlier process, as if this one had been disconnected since. Returns
+    /// whether continuing them is better than a replay from the base.
+    async fn restore_replay(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+        // After a crash their last entry may be old, and then a snapshot of the broker has it too.
+        if self.location.is_some() {
+            return Ok(false);
+        }
+        let tail = self.read_tail(connection).await?;
+        let saved = self.open_copies().await.unwrap_or_else(|err| {
+            let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+            tracing::warn!(journal, broker, %err, "cannot open the copies; reading them again");
+            None
+        });
+        let Some(SavedCopies { copies, position, overrides }) = saved else { return Ok(false) };
+        let ReplayPosition { last, base_offset } = position;
+        // An account does not trust the copies of an unencrypted journal.
+        let key_ids = [last.key_id, last.header.base.key_id];
+        if key_ids.into_iter().any(|id| self.context.keys.get(id).is_none()) {
+            return Ok(false);
+        }
+        let has_later_base = tail.is_complete()
+            && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
+        let copies = Arc::new(copies);
+        self.queue.copies.store(Some(Arc::clone(&copies)));
+        self.replay = Some(Replay {
+            copies,
+            overrides,
+            generation: Some(last.header.generation),
+            base_offset,
+            expired_before: None,
+            gap: None,
+        });
+        self.view = QueueView::at(last.offset + 1, Some(last), since_boot());
+        // Only a new replay looks for other broker names.
+        Ok(!has_later_base && tail.tag_mismatch.is_none())
+    }
+
+    async fn open_copies(&self) -> anyhow::Result<Option<SavedCopies>> {
+        match self.context.host.files.open_table(self.table_name()).await? {
+            Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await?,
+            Some(table) => Copies::reopen(table),
+            None => Ok(None),
+        }
+    }
+
+    /// Discards the copies, and positions the view at the start of the last complete pass.
+    pub(super) async fn start_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
+        let tail = self.read_tail(connection).await?;
+        if let Some(replay) = &mut self.replay
+            && replay.copies.len() > 0
+            && tail.last.is_none()
+        {
+            // These may be the only copies, but they may also be outdated.
+            (replay.gap, replay.generation) = (Some((tail.max, tail.unreadable)), None);
+            self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
+            return Ok(());
+        }
+        let is_new_name = self.inspect_other_name(connection, &tail).await;
+        self.keep_old_copies(&tail, connection.facts().replication);
+        self.drop_replay();
+        let table =
+            self.context.host.files.create_table(self.table_name(), self.rng.random()).await;
+        let table = table.context("cannot create a database in journal/copies")?;
+        let copies = Arc::new(Copies::new(table));
+        let header = tail.last.as_ref().map(|last| &last.header);
+        let start = header.map_or(tail.max, |header| header.base.offset.max(tail.min));
+        self.view = QueueView::at(start, None, since_boot());
+        self.view.unreadable = tail.unreadable.filter(|_| header.is_none());
+        self.view.first_sequence = header.map(|header| header.base.sequence);
+        self.queue.copies.store(Some(Arc::clone(&copies)));
+        self.replay = Some(Replay {
+            copies,
+            overrides: Overrides::default(),
+            generation: header.map(|header| header.generation),
+            base_offset: header.map(|header| header.base.offset),
+            expired_before: Some(tail.min)
+                .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
+            gap: None,
+        });
+        Ok(())
+    }
+
+    pub(super) fn drop_replay(&mut self) {
+        self.replay = None;
+        self.report(|it| it.caught_up_at = None);
+        self.queue.copies.store(None);
+    }
+
+    /// Returns whether the page was the last, or `None` if the replay must start again.
+    pub(super) async fn copy_page(
+        &mut self,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<bool>> {
+        self.check_space(connection).await?;
+        let Some(page) = self.read(connection).await? else { return Ok(None) };
+        page.entries.iter().for_each(|entry| self.note_entry(entry));
+        let Some(replay) = &mut self.replay else { return Ok(None) };
+        let unreadable = replay.gap.and_then(|(_, why)| why).or(self.view.unreadable);
+        if matches!(unreadable, Some(Unreadable::Key(id)) if self.context.keys.get(id).is_some()) {
+            self.drop_replay();
+            return Ok(None);
+        }
+        let mut records = Vec::new();
+        let mut last_applied = None;
+        for entry in page.entries {
+            if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
+                return Ok(None);
+            }
+            let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
+            let starts_refill = matches!(&entry, Entry::Valid(it) if it.header.is_refilling)
+                && self.view.header().is_some_and(|it| !it.is_refilling);
+            let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
+            let is_expiry = is_first && skipped.is_none() && replay.expired_before.is_some();
+            let decoded = decode_all(observed.records);
+            if starts_refill || (observed.follows_gap && !is_expiry) {
+                replay.gap = Some((self.view.next - 1, skipped));
+            } else if decoded.is_none() {
+                replay.gap = Some((self.view.next, None));
+            }
+            records.extend(decoded.into_iter().flatten());
+            if self.view.header().is_some_and(|it| it.is_last_part) {
+                last_applied.clone_from(&self.view.last);
+            }
+        }
+        let mut has_overrides = false;
+        for (record, _) in &records {
+            if let Record::Overrides(overrides) = record {
+                replay.overrides.merge(overrides);
+                has_overrides = true;
+            }
+        }
+        let copies = Arc::clone(&replay.copies);
+        let update = last_applied.filter(|_| replay.is_complete()).map(|last| ReplayUpdate {
+            position: ReplayPosition { last, base_offset: replay.base_offset },
+            overrides: has_overrides.then(|| replay.overrides.clone()),
+        });
+        if (update.is_some() || !records.is_empty())
+            && let Err(err) = copies.run(move |copies| copies.apply(&records, update)).await
+        {
+            self.drop_replay();
+            return Err(err.context("cannot write to journal/copies"));
+        }
+        self.reclaim_space();
+        let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
+        self.report(|it| {
+            (it.replay_bytes, it.owner) =
+                (owner.as_ref().map_or(0, |it| it.1), owner.map(|it| it.0))
+        });
+        Ok(Some(page.is_last))
+    }
+}

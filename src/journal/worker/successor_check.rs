@@ -1,0 +1,84 @@
+//! A queue that has lost all its entries does not show whether a standby took it over, and has
+//! since delivered or cancelled this directory's messages. Its offsets or the peers' rosters do.
+
+use std::sync::atomic::Ordering;
+
+use super::Worker;
+use super::read::QueueTail;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::header::EntryKind;
+use crate::journal::view::LastEntry;
+
+/// Whether another proxy has written the entries that are gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Successor {
+    Possible,
+    Certain,
+}
+
+impl Successor {
+    /// `known` is the last entry that this directory knows. `None` if the queue has an entry, or if
+    /// none has followed that one.
+    pub(super) fn of(tail: &QueueTail, known: &LastEntry) -> Option<Self> {
+        let known_end = known.offset + 1;
+        if tail.last.is_some() || tail.max == known_end {
+            None
+        } else if tail.max > known_end && known.header.kind == EntryKind::Release {
+            Some(Self::Certain)
+        } else {
+            Some(Self::Possible)
+        }
+    }
+}
+
+impl Worker {
+    /// Why this directory must not write its messages to the queue again.
+    pub(super) async fn explain_successor(&self) -> Option<String> {
+        let owner = match self.successor? {
+            Successor::Certain => Ok(Some("another proxy".to_owned())),
+            Successor::Possible => self.later_owner().await,
+        };
+        let cause = match owner.transpose()? {
+            Ok(owner) => {
+                format!("{owner} has owned the queue after this one: start it on its directory")
+            }
+            Err(cause) => format!(
+                "a peer may have owned the queue after this proxy: {cause}. Start that proxy"
+            ),
+        };
+        let hint = self.force_hint();
+        Some(format!("the broker has deleted or lost all entries, and {cause}. {hint}"))
+    }
+
+    /// Why this proxy must not start a queue without entries anew. Every former owner would then keep
+    /// its messages, however old they are. An unknown queue may be new, so no silent peer blocks it.
+    pub(super) async fn explain_listed_owner(&self) -> Option<String> {
+        let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
+        let peers = &self.context.parts.peers;
+        if is_forced || self.view.header().is_some() || !peers.is_enabled() {
+            return None;
+        }
+        let owner = self.other_listed_owner(&peers.fetch_overrides().await.body)?;
+        Some(format!(
+            "the broker has deleted or lost all entries, and {owner} had the messages last: start \
+             it on its directory. {}",
+            self.force_hint()
+        ))
+    }
+
+    /// Without peers, the roster may be older than this directory's claim.
+    async fn later_owner(&self) -> Result<Option<String>, String> {
+        let peers = &self.context.parts.peers;
+        if !peers.is_enabled() {
+            return Ok(None);
+        }
+        Ok(self.other_listed_owner(&peers.fetch_overrides().await.into_complete()?))
+    }
+
+    fn other_listed_owner(&self, of_peers: &[Overrides]) -> Option<String> {
+        let mut known = self.context.parts.overrides.current();
+        of_peers.iter().for_each(|overrides| known.merge(overrides));
+        let owner = known.listed_owner(&self.queue.journal, &self.queue.broker);
+        owner.filter(|owner| *owner != self.context.settings.name).map(str::to_owned)
+    }
+}

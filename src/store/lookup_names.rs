@@ -1,0 +1,28 @@
+//! The names that a lookup has a journal search for, while its messages are not all in the store.
+
+use super::key_hash::{split_keys, unique_key_hash};
+use super::message::{Hold, TimerId};
+
+/// What a lookup searches for, in any topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LookupNames {
+    pub(crate) ids: Vec<TimerId>,
+    /// Of unique keys and message keys alike.
+    pub(crate) hashes: Vec<u64>,
+}
+
+impl LookupNames {
+    pub(crate) fn new<'a>(
+        ids: impl IntoIterator<Item = TimerId>,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Self {
+        let hashes = keys.into_iter().map(unique_key_hash).collect();
+        Self { ids: ids.into_iter().collect(), hashes }
+    }
+
+    /// The hashes that lead to a message.
+    pub(crate) fn hashes_of(hold: &Hold) -> impl Iterator<Item = u64> {
+        let unique_key = Some(&hold.unique_key[..]).filter(|key| !key.is_empty());
+        unique_key.into_iter().chain(split_keys(&hold.keys)).map(unique_key_hash)
+    }
+}

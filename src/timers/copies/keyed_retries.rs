@@ -1,0 +1,130 @@
+//! Finds the changed retries of clients that give each attempt a new unique key.
+//!
+//! Only a message key leads to such a retry, and cancel records have none. So this depends on the
+//! retry's record or history, and never proves that two messages are copies.
+
+use hyper::StatusCode;
+
+use super::older_peers::identity;
+use super::retry_comparison::{Retry, as_sent, classify, ended_ms, is_cancelled};
+use crate::api::cancelled_keys::MAX_CANCELS_PER_KEY;
+use crate::api::client::Request;
+use crate::api::copies::SendIdentity;
+use crate::api::messages::{KeyQuery, Message};
+use crate::api::path;
+use crate::clock::EpochMs;
+use crate::peers::FanOut;
+use crate::remoting::properties::name;
+use crate::remoting::send::Send;
+use crate::remoting::stored;
+use crate::store::Found;
+use crate::timers::describe::text;
+use crate::timers::timer::Timer;
+use crate::timers::{Selector, TimerService};
+
+/// A retry has all keys. Further ones are tried only if a key has too many messages.
+const MAX_KEYS: usize = 8;
+
+/// A send whose retry would have its message keys, but another unique key.
+#[derive(Debug, Clone)]
+pub(crate) struct KeyedSend {
+    identity: SendIdentity,
+    keys: Vec<String>,
+}
+
+impl KeyedSend {
+    /// `None` for the sends of other clients, and for those without a key.
+    pub(crate) fn arriving(send: Send<'_>, arrival_ms: EpochMs, due_ms: EpochMs) -> Option<Self> {
+        let keys = keys_of_retry(send)?;
+        let mut identity = SendIdentity {
+            topic: text(send.topic()),
+            accepted_ms: arrival_ms,
+            due_ms,
+            born_ms: send.born_ms(),
+            ..SendIdentity::default()
+        };
+        let [unique_key] = send.properties().find([name::UNIQ_KEY]);
+        identity.set_unique_key(unique_key?);
+        identity.set_requested_delay(send.properties());
+        Some(Self { identity: identity.with_due_time_as_sent(send), keys })
+    }
+
+    /// Like [`Self::arriving`].
+    pub(super) fn stored(record: &Found) -> Option<Self> {
+        let header = stored::decode(&record.held.hold.header).ok()?;
+        let keys = keys_of_retry(Send::of(&header)?)?;
+        Some(Self { identity: as_sent(&Timer::from(record.clone())), keys })
+    }
+
+    /// Rules most messages out before their records are read.
+    fn may_be_changed_retry(&self, other: &Message, since_ms: EpochMs) -> bool {
+        if is_cancelled(other) {
+            return ended_ms(other).is_none_or(|ended_ms| ended_ms >= since_ms);
+        }
+        other.state.is_held() && other.due_ms > Some(self.identity.due_ms)
+    }
+
+    fn is_changed_retry(&self, other: &Message, now_ms: EpochMs) -> bool {
+        let Some(found) = identity(other) else { return false };
+        let found = SendIdentity { key_hash: self.identity.key_hash, ..found };
+        let is_changed = is_cancelled(other) || found.is_postponed();
+        let changed_ms = ended_ms(other).unwrap_or(now_ms);
+        is_changed && classify(&self.identity, &found, changed_ms) != Retry::NotCancelled
+    }
+}
+
+fn keys_of_retry(send: Send<'_>) -> Option<Vec<String>> {
+    if !send.header().is_resent_as_new_message() {
+        return None;
+    }
+    let [keys] = send.properties().find([name::KEYS]);
+    let keys = keys?.split(|byte| *byte == b' ').filter(|key| !key.is_empty());
+    let keys: Vec<_> = keys.take(MAX_KEYS).map(text).collect();
+    (!keys.is_empty()).then_some(keys)
+}
+
+impl TimerService {
+    /// Whether a possible retry was cancelled from `since_ms` on, or has been postponed.
+    pub(super) async fn has_changed_retry(
+        &self,
+        peers: &mut FanOut,
+        send: &KeyedSend,
+        since_ms: EpochMs,
+    ) -> Result<bool, String> {
+        for key in &send.keys {
+            let found = self.find_with_key(peers, &send.identity.topic, key).await?;
+            let Some(mut candidates) = found else { continue };
+            candidates.retain(|it| send.may_be_changed_retry(it, since_ms));
+            if candidates.len() > MAX_CANCELS_PER_KEY {
+                continue;
+            }
+            for summary in &candidates {
+                let detailed = self.with_details(peers, summary).await?;
+                if send.is_changed_retry(&detailed, self.now_ms()) {
+                    return Ok(true);
+                }
+            }
+            break;
+        }
+        Ok(false)
+    }
+
+    /// `None` if too many messages have the key.
+    async fn find_with_key(
+        &self,
+        peers: &mut FanOut,
+        topic: &str,
+        key: &str,
+    ) -> Result<Option<Vec<Message>>, String> {
+        let (topic, key) = (Some(topic.to_owned()), key.to_owned());
+        let query = KeyQuery { topic: topic.clone(), key: key.clone(), tag: None, body: None };
+        let request = Request::get(path::TIMERS).query(&query);
+        let selector = Selector::Key { topic, key, tag: None };
+        let responses = self.ask_everywhere(peers, &request, &selector, false).await;
+        if responses.errors.iter().any(|(_, problem)| problem.status() == StatusCode::CONFLICT) {
+            return Ok(None);
+        }
+        let found = responses.merge().map_err(|problem| problem.detail)?.into_complete()?;
+        Ok((!found.more).then_some(found.messages))
+    }
+}
