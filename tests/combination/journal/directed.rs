@@ -3,14 +3,18 @@
 mod after_takeover;
 mod bad_input;
 mod cancel_records;
+mod during_load;
+mod expired_queue;
 mod former_names;
 mod lifecycle;
 mod renames;
 mod retried_sends;
 mod roster;
+mod standby_restart;
 mod takeover;
 mod unconfirmed_cancels;
 mod unread_brokers;
+mod upgrade;
 
 use serde_json::Value;
 

@@ -1,0 +1,74 @@
+//! Requests while a new owner loads the messages.
+
+use super::Test;
+use crate::journal::producer::{By, Index};
+use crate::journal::{A, B, Side, TOPIC};
+use crate::scenario::{HOUR, Kind};
+
+/// About 30 pages. Each request waits for one or two.
+const BACKLOG_BATCHES: usize = 5_000;
+
+impl Test {
+    /// Sends messages that are loaded first, and are not part of the audit.
+    fn send_backlog(&mut self) {
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                let mut producer = self.group.producer();
+                scope.spawn(move || {
+                    for _ in 0..BACKLOG_BATCHES / 8 {
+                        producer.send(A, Kind::Batch, HOUR * 3 / 4);
+                    }
+                });
+            }
+        });
+    }
+
+    /// The requests go to `at`, and `loading` claims the journal of `a`. Returns whether the first
+    /// was decided before the end of the load.
+    fn change_during_load(&mut self, at: Side, loading: Side, messages: [Index; 4]) -> bool {
+        let [by_id, by_handle, by_key, rescheduled] = messages;
+        self.group.await_journal(loading, A, |it| it["role"] == "loading" || it["role"] == "owner");
+        assert_eq!(self.producer.cancel(at, By::Id, by_id), "never");
+        let was_loading = self.group.journal(loading, A)["role"] == "loading";
+        assert_eq!(self.producer.cancel(at, By::RecallHandle, by_handle), "never");
+        assert_eq!(self.producer.reschedule(at, rescheduled, 2 * HOUR), "moved");
+        let key = self.producer.messages[by_key].record.get("KEYS").rsplit(' ').next().unwrap();
+        let found = self.group.api(at, "GET", &format!("timers?topic={TOPIC}&key={key}"), "");
+        let unique_key = self.producer.messages[by_key].record.key();
+        assert_eq!(found.json()["messages"][0]["uniqueKey"], unique_key);
+        assert_eq!(self.producer.cancel(at, By::UniqueKey, by_key), "never");
+        was_loading
+    }
+}
+
+#[test]
+fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
+    let mut test = Test::pair();
+    test.send_backlog();
+    let delivered = test.hold();
+    test.deliver(A, delivered);
+    let mut during_takeover = false;
+    let mut during_handback = false;
+    // On a busy machine, this thread may sleep through a load.
+    for _ in 0..5 {
+        let [first, second] = [(); 2].map(|()| [(); 4].map(|()| test.hold()));
+        let pending = test.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap();
+        test.group.await_journal(B, A, |it| it["copies"] == pending);
+
+        test.group.lose(A);
+        during_takeover |= test.change_during_load(B, B, first);
+        assert_eq!(test.producer.cancel(B, By::Id, delivered), "delivered");
+        test.group.await_owner(B, A);
+
+        test.group.start(A);
+        during_handback |= test.change_during_load(B, A, second);
+        test.group.await_pair();
+        test.group.await_journal(B, A, |it| it["copies"] == pending - 6);
+        assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], pending - 6);
+        if during_takeover && during_handback {
+            return test.finish();
+        }
+        test.producer.disconnect();
+    }
+    panic!("decided during a takeover: {during_takeover}, during a handback: {during_handback}");
+}

@@ -1,0 +1,131 @@
+//! The broker deletes all entries while both proxies are down.
+
+use super::{JOURNAL_A, Test};
+use crate::child_guard::poll_until;
+use crate::journal::producer::{By, Index};
+use crate::journal::{A, B};
+use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
+
+fn expire_all(test: &Test) {
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
+}
+
+/// `a` waits for `b`, which had taken its two messages over. Returns the cancelled and the other.
+fn former_owner_returns_first() -> (Test, [Index; 2]) {
+    let mut test = Test::pair();
+    let [cancelled, kept] = [(); 2].map(|()| test.hold());
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    let is_listed = || {
+        let overrides = test.group.api(B, "GET", "overrides", "").json().to_string();
+        (!overrides.contains(r#""owner":"a""#)).then_some(())
+    };
+    poll_until(TIMEOUT, || "the roster".into(), is_listed);
+    test.group.stop(B);
+    expire_all(&test);
+    test.group.start(A);
+    test.group.await_problem(A, A, "a peer may have owned the queue after this proxy");
+    (test, [cancelled, kept])
+}
+
+#[test]
+fn a_former_owner_does_not_restore_what_its_successor_has_cancelled() {
+    let (mut test, [cancelled, kept]) = former_owner_returns_first();
+    test.group.start(B);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 1);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.deliver(A, kept);
+    test.finish();
+}
+
+#[test]
+fn a_forced_takeover_ends_the_wait_for_the_successor() {
+    let (test, _) = former_owner_returns_first();
+    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 2);
+}
+
+#[test]
+fn the_last_owner_refills_the_queue_once_its_peer_is_back() {
+    let mut test = Test::pair();
+    test.hold();
+    test.group.crash(B);
+    test.group.crash(A);
+    expire_all(&test);
+    test.group.start(A);
+    test.group.start(B);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["unprotected"] == 0);
+    test.finish();
+}
+
+#[test]
+fn entries_after_its_release_keep_a_proxy_without_peers_from_refilling() {
+    let mut test = Test::new(Setup::default());
+    test.group.flags(B).push("--standby-for=a".into());
+    test.group.start(B);
+    test.start_owner();
+    test.hold();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.group.stop(B);
+    expire_all(&test);
+    test.group.start(A);
+    test.group.await_problem(A, A, "another proxy has owned the queue");
+    test.group.start(B);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 1);
+    test.finish();
+}
+
+#[test]
+fn a_former_owner_waits_for_a_slow_refill_instead_of_setting_its_messages_aside() {
+    let mut test = Test::new(Setup::default());
+    test.group.flags(B).push("--journal-rate=1MiB".into());
+    test.group.start_pair();
+    test.producer.body = Some(vec![7; 100_000]);
+    for _ in 0..30 {
+        test.hold();
+    }
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.group.stop(B);
+    expire_all(&test);
+    test.group.start(A);
+    test.group.start(B);
+    test.group.await_journal(A, A, |it| it["role"] == "owner" && it["messages"] == 30);
+    assert!(test.group.process(A).log().contains("removed=30 set_aside=0"));
+}
+
+#[test]
+fn an_empty_directory_does_not_start_a_queue_anew_whose_messages_a_peer_has() {
+    let (mut test, _) = former_owner_returns_first();
+    test.group.lose(A);
+    // So that b has not refilled the queue when a reads it.
+    test.group.flags(B).retain(|it| !it.starts_with("--journal-lease"));
+    test.group.flags(B).push("--journal-lease=1m".into());
+    test.group.start(B);
+    test.group.start(A);
+    test.group.await_problem(A, A, "b had the messages last");
+}
+
+#[test]
+fn a_former_owner_sets_its_messages_aside_if_an_empty_directory_has_started_the_queue_anew() {
+    let mut test = Test::pair();
+    let cancelled = test.hold();
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    test.group.lose(B);
+    expire_all(&test);
+    // Its roster may name b.
+    test.broker.expire("RTP_JOURNAL_b", test.broker.end_offset("RTP_JOURNAL_b"));
+    let outdated = tempfile::tempdir().unwrap();
+    std::fs::rename(test.group.data_dir(A), outdated.path().join("data")).unwrap();
+    test.start_owner();
+
+    test.group.lose(A);
+    std::fs::rename(outdated.path().join("data"), test.group.data_dir(A)).unwrap();
+    test.start_owner();
+    assert!(test.group.process(A).log().contains("removed=1 set_aside=1 kept=0"));
+}
