@@ -74,6 +74,10 @@ impl TimingLedger {
         }
     }
 
+    pub(super) fn is_accepted(&self, id: usize) -> bool {
+        self.rows.get(id).is_some_and(|row| row.responded.load(Ordering::Relaxed) > 0)
+    }
+
     /// The number of responses with code 0.
     pub(super) fn accepted_count(&self) -> usize {
         self.accepted.load(Ordering::Acquire)

@@ -7,6 +7,7 @@ mod reused_key;
 use std::cell::RefCell;
 
 use self::deployment::Deployment;
+pub(super) use self::http_cancels::check_cancelled;
 use super::{Scenario, alternate};
 use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::options::Options;

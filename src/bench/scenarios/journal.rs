@@ -16,14 +16,17 @@ pub(super) use self::replicated_cluster::check_target;
 use super::{Scenario, alternate, hold};
 use crate::api::journal::Role;
 use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::ledger::SortedTimes;
+use crate::bench::ledger::{SortedTimes, TimingLedger};
+use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::report::{Case, Sample, format_count};
-use crate::bench::traffic::Traffic;
+use crate::bench::traffic::{Selection, Traffic};
 use crate::clock::{Clock, SystemClock};
+use crate::disk::run_parallel;
 
 const WARM_UP_SHAPE: Shape = Shape { connections: 4, window: 64 };
 const LAG_HOLDS_PER_SEC: usize = 5_000;
+const LAG_CANCELS_PER_SEC: usize = 4_500;
 const LAG_CONNECTIONS: usize = 4;
 /// A lag run lasts this many slices, so that its p99 has enough samples.
 const LAG_SLICES: f64 = 3.0;
@@ -95,6 +98,19 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
     let owner = cluster.start_owner()?;
     let mut standby = cluster.start_standby(&owner)?;
     let testbed = testbed.through(&owner.proxy);
+    let delay_ms = options.delay.as_millis() as i64;
+    let count = messages * LAG_CANCELS_PER_SEC / LAG_HOLDS_PER_SEC;
+    let earlier = TimingLedger::new(count);
+    let due_ms = SystemClock::new().wall_ms() + delay_ms;
+    Workload { first_number: messages, ledger: &earlier, ..testbed.workload(options.body) }
+        .run_closed_loop(WARM_UP_SHAPE, |_| Some(due_ms))?;
+    standby.await_queue("the standby to catch up", |queue| {
+        queue.copies >= earlier.accepted_count() as u64
+    })?;
+    let cancels = TimingLedger::new(count);
+    let traffic = Traffic::Cancels(Selection { first: messages, count });
+    let cancel_load = Workload { traffic, ledger: &cancels, ..testbed.workload(options.body) };
+    let hold_load = testbed.workload(options.body);
     let (clock, mut caught_up_at) = (SystemClock::new(), Duration::ZERO);
     let read_lag_ns = || {
         let (queue, now) = (standby.queue()?, clock.monotonic());
@@ -105,16 +121,20 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
         caught_up_at = now.saturating_sub(lag);
         Ok(lag.as_nanos() as i64)
     };
-    let (took, lags) = sample_during(read_lag_ns, || {
-        let (load, delay_ms) = (testbed.workload(options.body), options.delay.as_millis() as i64);
-        load.run_fixed_rate(LAG_CONNECTIONS, LAG_HOLDS_PER_SEC, || delay_ms)?;
-        Ok(clock.monotonic())
-    })?;
+    let (took, lags) =
+        sample_during(read_lag_ns, || {
+            let loads = [(&hold_load, LAG_HOLDS_PER_SEC), (&cancel_load, LAG_CANCELS_PER_SEC)];
+            run_parallel(loads.into_iter().map(|(load, rate)| {
+                move || load.run_fixed_rate(LAG_CONNECTIONS, rate, || delay_ms)
+            }))?;
+            Ok(clock.monotonic())
+        })?;
     let (lags, ledger) = (SortedTimes::new(lags.into_iter()), &testbed.ledger);
     Ok(Sample::default()
         .measured("lag_most_ms", lags.quantile_ms(1.0))
         .measured("lag_p99_ms", lags.quantile_ms(0.99))
         .measured("accepted_per_s", ledger.accepted_count() as f64 / took.as_secs_f64())
+        .measured("cancelled_per_s", cancels.accepted_count() as f64 / took.as_secs_f64())
         .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
         .counted("messages", ledger.accepted_count())
         .counted("refused", ledger.rejected_count()))

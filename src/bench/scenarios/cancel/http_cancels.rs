@@ -62,7 +62,7 @@ pub(super) fn cancel_path(topic: &str, key: &str) -> String {
 }
 
 /// Fails unless the response reports exactly one message, which will never be delivered.
-pub(super) fn check_cancelled(response: &str) -> anyhow::Result<()> {
+pub(in crate::bench) fn check_cancelled(response: &str) -> anyhow::Result<()> {
     ensure!(
         response.matches("\"outcome\":").count() == 1
             && response.contains("\"outcome\":\"never\"")

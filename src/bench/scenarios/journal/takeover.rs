@@ -1,7 +1,7 @@
 //! Kills an owner that has a backlog, and measures its standby's takeover.
 //!
 //! A few probe messages become due just after the kill. The broker's store time of the first one is
-//! the standby's first delivery.
+//! the standby's first delivery. Messages of the backlog are cancelled until it is loaded.
 
 use std::thread;
 use std::time::Duration;
@@ -9,16 +9,19 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use super::replicated_cluster::{JournalProxy, ReplicatedCluster};
-use super::sample_during;
+use super::{POLL_INTERVAL, sample_during};
 use crate::api::journal::Role;
+use crate::api::path;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
 use crate::bench::environment::Testbed;
 use crate::bench::ledger::TimingLedger;
-use crate::bench::load_generator::{Workload, number_in_unique_key};
+use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload, number_in_unique_key};
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, memory_mib};
 use crate::bench::report::Sample;
+use crate::bench::scenarios::cancel::check_cancelled;
 use crate::bench::scenarios::pending::far_delay;
+use crate::bench::traffic::Selection;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 const SHAPE: Shape = Shape { connections: 4, window: 256 };
@@ -28,6 +31,8 @@ const PROBE_DELAY_MS: EpochMs = 3_000;
 const KILL_MARGIN_MS: EpochMs = 500;
 /// Stop waiting if no probe arrives for this long after loading.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than the load, which an earlier release needs before it confirms a cancel.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(600);
 const NANOS_PER_SEC: f64 = 1e9;
 
 pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow::Result<Sample> {
@@ -49,18 +54,22 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
         SystemClock::new().wall_ms() < due_ms,
         "the probe messages were due before the owner had exited; the machine is too busy"
     );
-    let (loaded_ns, memory_during) = sample_during(read_memory, || {
+    let ((cancelled_ns, loaded_ns), memory_during) = sample_during(read_memory, || {
+        let cancelled_ns = cancel_until_loaded(&backlog.ledger, &mut standby)?;
         standby.await_queue("the standby to load the journal", |it| it.role == Role::Owner)?;
-        Ok(probes.ledger.now())
+        Ok((cancelled_ns, probes.ledger.now()))
     })?;
 
     probes.await_arrivals(IDLE_TIMEOUT)?;
     record_held_messages(&standby.proxy, &backlog.ledger)?;
     let since_kill = |at_ns: i64| (at_ns - killed_ns) as f64 / NANOS_PER_SEC;
     let first_delivery = probes.ledger.arrivals().min_max().map(|(first, _)| since_kill(first));
+    let slowest_cancel_ns = cancelled_ns.windows(2).map(|pair| pair[1] - pair[0]).max();
     let total = |count: fn(&TimingLedger) -> usize| count(&backlog.ledger) + count(&probes.ledger);
     Ok(Sample::default()
         .measured_opt("first_delivery_s", first_delivery)
+        .measured_opt("first_cancel_s", cancelled_ns.first().copied().map(since_kill))
+        .measured_opt("slowest_cancel_s", slowest_cancel_ns.map(|ns| ns as f64 / NANOS_PER_SEC))
         .measured("loaded_s", since_kill(loaded_ns))
         .measured_opt("memory_before_mib", memory_before.into_iter().reduce(f64::max))
         .measured_opt("memory_during_mib", memory_during.into_iter().reduce(f64::max))
@@ -82,6 +91,39 @@ fn fill(backlog: &Testbed, body: usize, standby: &mut JournalProxy) -> anyhow::R
         lag.is_some_and(|lag| lag < clock.monotonic())
     })?;
     Ok(clock.monotonic().as_secs_f64())
+}
+
+/// Cancels scattered messages one after the other. Returns when each cancel was confirmed. It counts
+/// as the message's arrival, so one that is still held afterwards counts twice.
+fn cancel_until_loaded(
+    ledger: &TimingLedger,
+    standby: &mut JournalProxy,
+) -> anyhow::Result<Vec<i64>> {
+    let mut http = AdminConn::open(standby.proxy.admin)?;
+    let all = Selection { first: 0, count: ledger.len() };
+    let ids = (1..=all.count).map(|position| all.get(position));
+    let mut confirmed_ns = Vec::new();
+    for id in ids.filter(|id| ledger.is_accepted(*id)) {
+        let path = format!("{}/{UNIQUE_KEY_PREFIX}{id:010}", path::TIMERS);
+        let clock = SystemClock::new();
+        while let Err(err) = cancel(&mut http, &path)? {
+            ensure!(clock.monotonic() < CANCEL_TIMEOUT, "no cancel is confirmed: {err}");
+            thread::sleep(POLL_INTERVAL);
+        }
+        confirmed_ns.push(ledger.now());
+        ledger.record_arrival(id, ledger.now());
+        if standby.queue()?.role == Role::Owner {
+            break;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(confirmed_ns)
+}
+
+/// The inner error says why the request must be repeated.
+fn cancel(http: &mut AdminConn, path: &str) -> anyhow::Result<anyhow::Result<()>> {
+    let (_, body) = http.request("DELETE", path, "")?;
+    Ok(check_cancelled(&String::from_utf8_lossy(&body)))
 }
 
 /// Returns the due time of the probes, shortly before it.
