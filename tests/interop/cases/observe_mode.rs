@@ -35,7 +35,7 @@ fn observe_mode_relays_all_and_reports_early_messages() {
         "{code:?}: {output}"
     );
 
-    let time = Send::new(&topic, "time").property("__STARTDELIVERTIME", now_ms() + 3_600_000);
+    let time = Send::new(&topic, "time").property("__STARTDELIVERTIME", now_ms() + 3_590_000);
     assert_relayed(&producer.must_send(&time), &harness.cluster);
     find(&direct_consumer.messages(3, RECEIVE_TIMEOUT), "time");
     let (output, code) = audit();
