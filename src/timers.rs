@@ -16,6 +16,7 @@ mod results;
 mod select;
 mod timer;
 mod transactions;
+mod unstored;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -159,10 +160,6 @@ impl TimerService {
             Some(gap) => Err(LookupError::Io(gap.to_string())),
             None => Ok(()),
         }
-    }
-
-    async fn wait_for_commit(&self, key: &[u8]) -> Result<(), TimerError> {
-        self.commits.wait(&[key]).await.is_empty().then_some(()).ok_or(TimerError::CommitPending)
     }
 
     fn history_start_ms(&self) -> EpochMs {

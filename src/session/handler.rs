@@ -190,7 +190,8 @@ impl RequestContext {
             ) => {
                 let announced = std::mem::take(&mut messages.announced);
                 self.hold(&request, messages, &admitted, reservation);
-                self.release_when_stored(announced);
+                // From here on, cancels find the messages in the store's queue.
+                drop(announced);
             }
             (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
                 let ignores_timers = match &config {

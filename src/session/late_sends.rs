@@ -11,7 +11,7 @@ use crate::journal::IfUnknown;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::timers::{KeyedSend, LateSend, PendingCommit};
+use crate::timers::{KeyedSend, LateSend};
 
 /// How a send is checked.
 #[derive(Debug, Clone, Copy)]
@@ -60,17 +60,5 @@ impl RequestContext {
         journal.late_sends.check(&sends, if_unknown).await.map_err(Rejection::unavailable)?;
         messages.announced = announced;
         Ok(())
-    }
-
-    /// Lets cancels continue once the messages that have been submitted are stored.
-    pub(super) fn release_when_stored(&self, announced: Vec<PendingCommit>) {
-        if let Some(requests) = self.shared.requests.as_ref().filter(|_| !announced.is_empty()) {
-            let store = requests.store().clone();
-            self.spawn(async move {
-                // After an error, the cancels fail too.
-                drop(store.sync().await);
-                drop(announced);
-            });
-        }
     }
 }

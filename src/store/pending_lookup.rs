@@ -47,6 +47,24 @@ struct Search<'a> {
 }
 
 impl Store {
+    /// Lookups find a hold only after its commit. This waits up to `patience` for the holds that have
+    /// one of `names`, and returns the names that may still be missing. A name is an id, or the
+    /// [`super::unique_key_hash`] of any key.
+    pub(crate) async fn wait_for_holds(
+        &self,
+        mut names: Vec<u64>,
+        patience: Duration,
+    ) -> HashSet<u64> {
+        names.sort_unstable();
+        let mut missing = self.shared.queue.find_names(&names);
+        if !missing.is_empty()
+            && matches!(Box::pin(timeout(patience, self.sync())).await, Ok(Ok(())))
+        {
+            missing.clear();
+        }
+        missing
+    }
+
     /// Returns the first `limit` messages that match, whether or not they are pending.
     pub(crate) async fn lookup(
         &self,

@@ -9,7 +9,7 @@ use super::select::is_ambiguous;
 use super::timer::Timer;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
-use crate::store::{Filter, HistoryQuery, LookupError, TimerId};
+use crate::store::{Filter, HistoryQuery, LookupError, TimerId, unique_key_hash};
 
 /// The distinct names of a request.
 struct Names<'a> {
@@ -52,7 +52,8 @@ impl TimerService {
                 names.keys.len() - 1
             }));
         }
-        let committing = self.commits.wait(&names.keys).await;
+        let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
+        let unstored = self.prepare_change(hashes, &names.ids).await;
         let mut matches = with_deadline(deadline, self.match_all(&names)).await?;
         let mut too_many = matches.too_many(&names);
         if too_many.contains(&true) {
@@ -92,7 +93,8 @@ impl TimerService {
             }
         }
         Box::pin(self.mark_unproven(&names, &mut results)).await;
-        for at in committing {
+        for at in (0..results.len()).filter(|at| unstored.contains(names.keys[*at], names.ids[*at]))
+        {
             let undecided = MessageResult {
                 outcome: Outcome::Undecided,
                 accepted_ms: Some(0),

@@ -118,9 +118,7 @@ impl TimerService {
         let limit = if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT } else { CHANGE_TIMEOUT };
         let deadline = Instant::now() + limit;
         let hashes: Vec<_> = sends.iter().filter_map(|it| it.key_hash).collect();
-        if !self.commits.wait_for_hashes(&hashes).await.is_empty() {
-            return Err(TimerError::CommitPending);
-        }
+        self.prepare_change(hashes, &[]).await.check_empty()?;
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;

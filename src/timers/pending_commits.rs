@@ -138,21 +138,15 @@ impl PendingCommits {
         PendingCommit(Arc::clone(self), keys)
     }
 
-    /// Waits briefly. Returns the positions of the keys that still have a pending commit.
-    pub(super) async fn wait(&self, keys: &[&[u8]]) -> Vec<usize> {
+    /// Waits briefly. Returns the key hashes that still have a pending commit.
+    pub(super) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
         if self.lock().pending.is_empty() {
             return Vec::new();
         }
-        let hashes: Vec<_> = keys.iter().map(|key| xxh3_64(key)).collect();
-        self.wait_for_hashes(&hashes).await
-    }
-
-    /// Like [`Self::wait`], for the [`Self::hash_of`] of each key.
-    pub(super) async fn wait_for_hashes(&self, hashes: &[u64]) -> Vec<usize> {
         let deadline = Instant::now() + COMMIT_TIMEOUT;
-        let mut open: Vec<_> = (0..hashes.len()).collect();
+        let mut open = hashes.to_vec();
         loop {
-            open.retain(|at| self.lock().pending.contains_key(&hashes[*at]));
+            open.retain(|hash| self.lock().pending.contains_key(hash));
             if open.is_empty() || Instant::now() >= deadline {
                 return open;
             }
@@ -223,9 +217,10 @@ mod tests {
         (1..MAX_KEYS / 2).for_each(record);
         let commit = commits.begin(b"A1");
         record(0);
-        assert_eq!(commits.wait(&[b"order-1", b"A1", b"A2"]).await, [0, 1]);
+        let [order, a1, a2] = ["order-1", "A1", "A2"].map(|key| xxh3_64(key.as_bytes()));
+        assert_eq!(commits.wait(&[order, a1, a2]).await, [order, a1]);
         drop(commit);
         let _commit = commits.begin(b"A1");
-        assert_eq!(commits.wait(&[b"order-1", b"A1"]).await, [1]);
+        assert_eq!(commits.wait(&[order, a1]).await, [a1]);
     }
 }

@@ -67,6 +67,7 @@ impl TimerService {
         &self,
         selector: &Selector,
     ) -> Result<(MatchedBy, Vec<Timer>), TimerError> {
+        self.prepare_lookup(selector.topic_and_key().1, selector.id()).await?;
         let records = self.records(selector).await?;
         let history = self.history(selector, &records).await?;
         let mut timers = Timer::join(records, history);
@@ -103,7 +104,7 @@ impl TimerService {
         expect: Option<usize>,
     ) -> Result<Selection, TimerError> {
         let mut deadline = Instant::now() + CHANGE_TIMEOUT;
-        self.wait_for_commit(selector.topic_and_key().1).await?;
+        self.prepare_change_of(selector.topic_and_key().1, selector.id()).await?;
         let candidates = self.candidates(selector, deadline - Instant::now()).await?;
         if candidates.omitted > 0 {
             deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -289,6 +290,13 @@ impl Selector {
         match self {
             Self::Name { id, .. } => KeyQuery::id_or_unique_key(*id, topic, key),
             Self::Key { .. } => KeyQuery::any_key(topic, key),
+        }
+    }
+
+    fn id(&self) -> Option<TimerId> {
+        match self {
+            Self::Name { id, .. } => *id,
+            Self::Key { .. } => None,
         }
     }
 

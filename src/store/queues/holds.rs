@@ -5,13 +5,16 @@
 //!
 //! Owned by the commit queue. Methods return the callbacks to run after its lock is released.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use crate::store::counts::PendingCounts;
 use crate::store::error::HoldError;
 use crate::store::hold_outcome::{HoldCallback, Outcome};
+use crate::store::key_hash::{split_keys, unique_key_hash};
 use crate::store::message::{Hold, TimerId};
 
 /// Target size of a write. Larger batches would only add latency for their first messages.
@@ -57,6 +60,8 @@ pub(crate) struct HoldQueue {
     queue: VecDeque<QueuedHold>,
     /// Holds being written, in order. The waiter is `None` after a timeout.
     in_flight: VecDeque<(TimerId, Option<HoldWaiter>)>,
+    /// The unique key and the keys of each hold that the writer has taken and not finished.
+    taken_keys: Vec<(Bytes, Bytes)>,
     /// Whether queued holds have reserved memory. False during recovery, when the remaining budget
     /// is not known yet.
     reserves_memory: bool,
@@ -65,7 +70,13 @@ pub(crate) struct HoldQueue {
 
 impl HoldQueue {
     pub(crate) fn new(counts: Arc<PendingCounts>) -> Self {
-        Self { queue: VecDeque::new(), in_flight: VecDeque::new(), reserves_memory: false, counts }
+        Self {
+            queue: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            taken_keys: Vec::new(),
+            reserves_memory: false,
+            counts,
+        }
     }
 
     /// Number of queued holds, excluding those in flight.
@@ -137,7 +148,19 @@ impl HoldQueue {
             bytes += len;
             taken.extend(self.queue.drain(..count));
         }
+        let keys_of = |it: &QueuedHold| (it.hold.unique_key.clone(), it.hold.keys.clone());
+        self.taken_keys.extend(taken.iter().map(keys_of));
         Some(taken)
+    }
+
+    /// The ids and key hashes among `sorted_names` that a queued or in-flight hold has.
+    pub(crate) fn find_names(&self, sorted_names: &[u64]) -> HashSet<u64> {
+        let queued = self.queue.iter().map(|it| (&it.hold.unique_key, &it.hold.keys));
+        let taken = self.taken_keys.iter().map(|(unique_key, keys)| (unique_key, keys));
+        let keys = queued.chain(taken).flat_map(|(one, more)| split_keys(more).chain([&one[..]]));
+        let ids = self.in_flight.iter().map(|(id, _)| id.0);
+        let names = keys.map(unique_key_hash).chain(ids);
+        names.filter(|name| sorted_names.binary_search(name).is_ok()).collect()
     }
 
     /// From now on these holds may be stored, so a timeout can no longer reject them.
@@ -150,6 +173,7 @@ impl HoldQueue {
         &mut self,
         outcome: impl Fn(TimerId) -> Outcome,
     ) -> PendingCallbacks {
+        self.taken_keys.clear();
         let finished = self.in_flight.drain(..);
         let waiters = finished.filter_map(|(id, waiter)| Some((waiter?.callback, outcome(id))));
         PendingCallbacks(waiters.collect())

@@ -4,7 +4,7 @@
 //! times out is rejected if it is still queued. If its write has started, it is reported as
 //! unconfirmed, because it may still be delivered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender};
@@ -211,6 +211,11 @@ impl CommitQueue {
         };
         drop(state);
         group.for_each(|(_, _, callback)| callback(Outcome::Refused(rejection.clone())));
+    }
+
+    /// See [`HoldQueue::find_names`].
+    pub(crate) fn find_names(&self, sorted_names: &[u64]) -> HashSet<u64> {
+        self.lock().holds.find_names(sorted_names)
     }
 
     pub(crate) fn complete(&self, due: Due) {

@@ -29,7 +29,7 @@ pub(super) struct Selection {
 impl TimerService {
     pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
         let deadline = Instant::now() + RECALL_TIMEOUT;
-        self.wait_for_commit(recall.key.as_bytes()).await?;
+        self.prepare_change_of(recall.key.as_bytes(), None).await?;
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
         Ok(Selection { timers, deadline })
     }

@@ -1,0 +1,61 @@
+//! Keeps a cancel or reschedule from missing a message that no lookup finds yet.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use super::{TimerError, TimerService};
+use crate::store::{TimerId, unique_key_hash};
+
+/// How long a request waits for a slow disk.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The ids and key hashes of messages that are still being committed, checked or written.
+pub(super) struct Unstored(HashSet<u64>);
+
+impl Unstored {
+    pub(super) fn contains(&self, key: &[u8], id: Option<TimerId>) -> bool {
+        self.0.contains(&unique_key_hash(key)) || id.is_some_and(|id| self.0.contains(&id.0))
+    }
+
+    pub(super) fn check_empty(&self) -> Result<(), TimerError> {
+        if self.0.is_empty() { Ok(()) } else { Err(TimerError::CommitPending) }
+    }
+}
+
+impl TimerService {
+    /// Every change starts with this, before its lookup. It follows the path of a message, and so
+    /// misses none that moves on meanwhile.
+    pub(super) async fn prepare_change(
+        &self,
+        key_hashes: Vec<u64>,
+        ids: &[Option<TimerId>],
+    ) -> Unstored {
+        let committing = self.commits.wait(&key_hashes).await;
+        let mut names = key_hashes;
+        names.extend(ids.iter().flatten().map(|id| id.0));
+        let mut unstored = self.store.wait_for_holds(names, WRITE_TIMEOUT).await;
+        unstored.extend(committing);
+        Unstored(unstored)
+    }
+
+    /// Like [`Self::prepare_change`], for one name.
+    pub(super) async fn prepare_change_of(
+        &self,
+        key: &[u8],
+        id: Option<TimerId>,
+    ) -> Result<(), TimerError> {
+        self.prepare_change(vec![unique_key_hash(key)], &[id]).await.check_empty()
+    }
+
+    /// Like [`Self::prepare_change_of`], for a lookup. Only a hold that is being written can have
+    /// been acknowledged.
+    pub(super) async fn prepare_lookup(
+        &self,
+        key: &[u8],
+        id: Option<TimerId>,
+    ) -> Result<(), TimerError> {
+        let mut names = vec![unique_key_hash(key)];
+        names.extend(id.map(|id| id.0));
+        Unstored(self.store.wait_for_holds(names, WRITE_TIMEOUT).await).check_empty()
+    }
+}
