@@ -170,6 +170,13 @@ impl Peers {
         FanOut::new(self, self.own_token(), SHORT_TIMEOUT)
     }
 
+    /// For the search for a send's cancelled retries.
+    pub(crate) fn fan_out_for_retries(self: &Arc<Self>) -> FanOut {
+        /// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
+        const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT).for_messages(Extent::AllMessages)
+    }
+
     /// Tells the peers that this proxy is shutting down empty, so that they stop expecting it.
     pub(crate) async fn leave(self: &Arc<Self>) {
         let query =

@@ -7,6 +7,7 @@ mod bulk_cancel;
 mod copies;
 mod describe;
 pub(crate) mod export_format;
+mod late_sends;
 mod pass_on;
 mod pending_commits;
 mod range_cancel;
@@ -29,6 +30,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::copies::{KeyedSend, LateSend, Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
+pub(crate) use self::late_sends::{IfUnknown, LateSendChecker};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;

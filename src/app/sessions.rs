@@ -10,6 +10,7 @@ use super::AppContext;
 use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
+use crate::timers::LateSendChecker;
 use crate::upstream::order::{self, OrderSettings};
 
 impl AppContext {
@@ -36,6 +37,11 @@ impl AppContext {
             // The descriptor budget sets the limit, which depends on the number of brokers.
             max_connections: usize::MAX,
         };
+        let (late_sends, late_send_task) = LateSendChecker::new(
+            Arc::clone(&self.services.timers),
+            Arc::clone(&self.services.peers),
+        );
+        tasks.spawn(late_send_task.map(Ok));
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
@@ -49,6 +55,7 @@ impl AppContext {
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
+            late_sends,
             peers: Arc::clone(&self.services.peers),
             broker_names: self.services.overrides.clone(),
         };

@@ -20,7 +20,7 @@ use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
     Lsn, MessageKey, MessagePage, Outcome, PageOrder, TimerId,
 };
-use crate::timers::{LateSend, Retry};
+use crate::timers::Retry;
 
 pub(super) struct Host {
     pub(super) store: Box<dyn JournalStore>,
@@ -105,11 +105,6 @@ pub(super) trait PeerCancels: Send + Sync {
         ids: &'a [TimerId],
         absent_ms: Option<EpochMs>,
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
-    /// See [`crate::timers::TimerService::check_late_sends`].
-    fn check_late_sends<'a>(
-        &'a self,
-        sends: &'a [LateSend],
-    ) -> BoxFuture<'a, Result<Vec<Retry>, String>>;
     /// The records of those of these messages that may be pending.
     fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>>;
     /// Cancels a message like a user. Fails if it may still be delivered.

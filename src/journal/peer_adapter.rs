@@ -8,25 +8,16 @@ use tokio::time::Instant;
 
 use super::host::PeerCancels;
 use crate::clock::EpochMs;
-use crate::peers::{Extent, FanOut, Peers};
+use crate::peers::Peers;
 use crate::store::{Found, TimerId};
-use crate::timers::{LateSend, Operation, Retry, Timer, TimerService};
+use crate::timers::{Operation, Retry, Timer, TimerService};
 
-/// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct PeerAdapter {
     pub(super) timers: Arc<TimerService>,
     pub(super) peers: Arc<Peers>,
-}
-
-impl PeerAdapter {
-    fn fan_out(&self) -> FanOut {
-        FanOut::new(&self.peers, self.peers.own_token(), LOOKUP_TIMEOUT)
-            .for_messages(Extent::AllMessages)
-    }
 }
 
 impl PeerCancels for PeerAdapter {
@@ -42,15 +33,10 @@ impl PeerCancels for PeerAdapter {
     ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>> {
         Box::pin(async move {
             let records = self.find_held(ids).await?;
-            self.timers.find_cancelled_retries(&self.fan_out(), records, absent_ms).await
+            self.timers
+                .find_cancelled_retries(&self.peers.fan_out_for_retries(), records, absent_ms)
+                .await
         })
-    }
-
-    fn check_late_sends<'a>(
-        &'a self,
-        sends: &'a [LateSend],
-    ) -> BoxFuture<'a, Result<Vec<Retry>, String>> {
-        Box::pin(async move { self.timers.check_late_sends(&self.fan_out(), sends).await })
     }
 
     fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>> {

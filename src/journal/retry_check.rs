@@ -4,7 +4,7 @@
 //! response. The producer sends it again, to another proxy. A standby then confirms a cancel in
 //! place of this proxy, but cannot know about the first attempt. So after an absence, the
 //! unjournaled messages are not delivered, journaled or moved until every proxy has been asked.
-//! [`super::late_sends`] checks those that arrive later.
+//! [`crate::timers::LateSendChecker`] checks those that arrive later.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::context::JournalContext;
 use super::copies::Copies;
 use super::known_orphans::KnownOrphans;
-use super::late_sends::LateSendChecker;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
@@ -38,16 +37,11 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
-    pub(crate) late_sends: LateSendChecker,
     pub(super) started_ms: EpochMs,
 }
 
 impl Journal {
-    pub(super) fn new(
-        context: Arc<JournalContext>,
-        queues: Arc<Queues>,
-        late_sends: LateSendChecker,
-    ) -> Self {
+    pub(super) fn new(context: Arc<JournalContext>, queues: Arc<Queues>) -> Self {
         Self {
             started_ms: context.wall_ms(),
             context,
@@ -55,7 +49,6 @@ impl Journal {
             has_started: false.into(),
             has_set_aside_files: false.into(),
             orphans: Mutex::default(),
-            late_sends,
         }
     }
 

@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::context::JournalContext;
 use super::coverage::Coverage;
-use super::late_sends::LateSendChecker;
 use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::OwnerState;
@@ -35,8 +33,6 @@ const UNOPENED_COPIES_TTL: Duration = Duration::from_secs(600);
 
 pub(super) struct Supervisor {
     journal: Arc<Journal>,
-    /// Until it is spawned.
-    late_send_task: Option<BoxFuture<'static, ()>>,
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     started: HashSet<String>,
@@ -77,15 +73,13 @@ impl Supervisor {
         // Only the journal sets it, and a proxy has one.
         drop(context.parts.overrides.observer.set(Box::new(observer)));
         let context = Arc::new(context);
-        let (late_sends, late_send_task) = LateSendChecker::new(Arc::clone(&context));
-        let journal = Arc::new(Journal::new(context, queues, late_sends));
+        let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;
         let lease = journal.context.settings.lease;
         peers.set_journal(Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))), lease);
         Self {
             journal,
-            late_send_task: Some(late_send_task),
             states,
             started: HashSet::new(),
             overrides_version: None,
@@ -105,7 +99,6 @@ impl Supervisor {
         self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
         self.tasks.spawn(self.journal().maintain_roster());
         self.tasks.spawn(self.journal().maintain_presence());
-        self.tasks.extend(self.late_send_task.take());
         self.tasks.spawn(self.journal().watch_topic_routes());
         self.tasks.spawn(self.journal().watch_group());
         self.tasks.spawn(self.journal().watch_topics());

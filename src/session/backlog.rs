@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::clock::EpochMs;
-use crate::journal::{IfUnknown, RecentAbsence};
+use crate::journal::RecentAbsence;
 use crate::sync::Mutex;
+use crate::timers::IfUnknown;
 
 /// A connection may have waited in the listen queue when the absence ended.
 const ACCEPT_DELAY: Duration = Duration::from_secs(1);

@@ -7,10 +7,10 @@ use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::Rejection;
 use crate::clock::EpochMs;
-use crate::journal::IfUnknown;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
+use crate::timers::IfUnknown;
 use crate::timers::{KeyedSend, LateSend};
 
 /// How a send is checked.
@@ -37,8 +37,7 @@ impl RequestContext {
         messages: &mut ValidatedMessages,
         LateCheck { absent_ms, if_unknown }: LateCheck,
     ) -> Result<(), Rejection> {
-        let SessionShared { journal: Some(journal), requests: Some(requests), .. } = &*self.shared
-        else {
+        let SessionShared { requests: Some(requests), .. } = &*self.shared else {
             return Ok(());
         };
         let mut sends = Vec::new();
@@ -57,7 +56,7 @@ impl RequestContext {
                 });
             }
         }
-        journal.late_sends.check(&sends, if_unknown).await.map_err(Rejection::unavailable)?;
+        requests.late_sends().check(&sends, if_unknown).await.map_err(Rejection::unavailable)?;
         messages.announced = announced;
         Ok(())
     }

@@ -38,7 +38,7 @@ use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
-use crate::timers::TimerService;
+use crate::timers::{LateSendChecker, TimerService};
 use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
@@ -114,6 +114,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
+    pub(crate) late_sends: LateSendChecker,
     pub(crate) peers: Arc<Peers>,
     pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
@@ -143,6 +144,10 @@ impl LocalRequests {
 
     pub(crate) fn store(&self) -> &Store {
         &self.parts.store
+    }
+
+    pub(crate) fn late_sends(&self) -> &LateSendChecker {
+        &self.parts.late_sends
     }
 
     /// The response to a lookup, and a permit to keep until it is written.

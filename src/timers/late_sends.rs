@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::context::JournalContext;
+use super::TimerService;
+use super::copies::{LateSend, Retry};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
-use crate::timers::{LateSend, Retry};
+use crate::peers::Peers;
 
 /// Less than the 3 s for which producers wait by default.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,9 +38,12 @@ pub(crate) struct LateSendChecker(mpsc::Sender<Request>);
 
 impl LateSendChecker {
     /// Also returns its task.
-    pub(super) fn new(context: Arc<JournalContext>) -> (Self, BoxFuture<'static, ()>) {
+    pub(crate) fn new(
+        timers: Arc<TimerService>,
+        peers: Arc<Peers>,
+    ) -> (Self, impl Future<Output = ()>) {
         let (sender, requests) = mpsc::channel(MAX_QUEUED_SENDS);
-        (Self(sender), Box::pin(run(context, requests)))
+        (Self(sender), run(timers, peers, requests))
     }
 
     /// Fails with the reason if the sends must be rejected.
@@ -91,13 +95,12 @@ impl LateSendChecker {
 }
 
 /// Each check reads all cancel files, so the sends that arrive meanwhile share the next one.
-async fn run(context: Arc<JournalContext>, mut requests: mpsc::Receiver<Request>) {
-    let Some(peers) = context.host.peer_cancels.as_deref() else { return };
+async fn run(timers: Arc<TimerService>, peers: Arc<Peers>, mut requests: mpsc::Receiver<Request>) {
     let mut batch = Vec::new();
     while requests.recv_many(&mut batch, MAX_KEY_HASHES).await > 0 {
         batch.retain(|(_, reply)| !reply.is_closed());
         let (sends, replies): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
-        let results = match peers.check_late_sends(&sends).await {
+        let results = match timers.check_late_sends(&peers.fan_out_for_retries(), &sends).await {
             Ok(results) => results.into_iter().map(Ok).collect(),
             Err(cause) => vec![Err(cause); sends.len()],
         };
