@@ -30,6 +30,7 @@ pub mod listener;
 pub(crate) mod local_requests;
 mod mixed_batch;
 mod outbound;
+mod producer_clock;
 mod relay;
 mod response_queue;
 mod sequencer;

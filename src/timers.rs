@@ -12,6 +12,7 @@ mod pass_on;
 mod pending_commits;
 mod range_cancel;
 mod recall;
+mod recent_changes;
 mod resolve;
 mod results;
 mod select;
@@ -28,12 +29,13 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-pub(crate) use self::copies::{KeyedSend, LateSend, Originals, Retry};
+pub(crate) use self::copies::{IfUnknown, LateCause, LateSend, Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
-pub(crate) use self::late_sends::{IfUnknown, LateSendChecker};
+pub(crate) use self::late_sends::LateSendChecker;
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;
+use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count, is_truncated};
 pub(crate) use self::timer::{Timer, TimerState};
@@ -108,6 +110,7 @@ pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
+    pub(crate) recent_changes: RecentChanges,
     /// The transfer service writes this field and the next.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
@@ -122,6 +125,7 @@ impl TimerService {
         Self {
             store,
             commits: Arc::new(PendingCommits::new(settings.journal_lease)),
+            recent_changes: RecentChanges::default(),
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),

@@ -2,6 +2,7 @@
 
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
+use super::late_sends::SendTime;
 use crate::admission::{HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -142,21 +143,30 @@ impl RequestContext {
         self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
     }
 
-    /// The messages, if they may have become due on their way during an absence. Their retry may
-    /// have been cancelled meanwhile.
+    /// The messages, if they may have become due on their way, and their retry may have been
+    /// cancelled meanwhile.
     fn hold_for_retry_check(
         &self,
         send: &Command,
         arrival: EpochMs,
         policy: &Policy,
     ) -> Option<ValidatedMessages> {
-        let journal = self.shared.journal.as_ref().filter(|_| !is_half(send))?;
-        let absent_ms = journal.absent_since_ms(&self.port.broker.name);
-        let late_ms = self.late_check(send, arrival).map(|check| check.absent_ms);
+        if is_half(send) {
+            return None;
+        }
+        let time = self.send_time(send, arrival);
+        let journal = self.shared.journal.as_ref();
+        let current_ms = journal.and_then(|it| it.absent_since_ms(&self.port.broker.name));
+        let recent_ms = time.and_then(|it| it.absence).map(|(since_ms, _)| since_ms);
+        let absent_ms = current_ms.into_iter().chain(recent_ms).min();
+        let late_ms = time.filter(SendTime::is_late).map(|it| it.sent_ms);
         // It may have been sent that long before, and a pause may have kept its retry pending.
         let since_ms = absent_ms.into_iter().chain(late_ms).min()?.saturating_sub(LATE_ARRIVAL_MS);
         let Decision::Hold { kind, .. } = decide(send, since_ms, true, policy) else { return None };
-        self.validate_messages(send, arrival, arrival, kind, policy).ok()
+        let mut messages = self.validate_messages(send, arrival, arrival, kind, policy).ok()?;
+        let needs_check =
+            absent_ms.is_some() || !self.announce(send, &mut messages, time?).is_empty();
+        needs_check.then_some(messages)
     }
 
     /// The message, if earlier ones of its queue are due and not delivered yet.

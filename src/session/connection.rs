@@ -17,6 +17,7 @@ use super::broker_port::BrokerPort;
 use super::context::RequestContext;
 use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
+use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
 use crate::clock::EpochMs;
 use crate::remoting::code::{request, response};
@@ -25,6 +26,7 @@ use crate::remoting::header_peek::HeaderPeek;
 use crate::remoting::{message_id, scan};
 use crate::session::local_requests::relayed_half_cache::{ConnectionToken, KeyHash};
 use crate::shutdown::Stage;
+use crate::sync::Mutex;
 
 /// Closes a session that is idle in both directions. A live broker closes it after 120 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(150);
@@ -91,6 +93,7 @@ impl Session {
             admission,
             sequencer: Default::default(),
             backlog: ConnectionBacklog::new(accepted_at),
+            producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
         });
         Self {
             shared,

@@ -9,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::SessionShared;
 use super::backlog::ConnectionBacklog;
 use super::broker_port::BrokerPort;
+use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
 use super::sequencer::Sequencer;
 use crate::admission::{Admission, Rejection};
@@ -17,6 +18,7 @@ use crate::metrics::Why;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
 use crate::shutdown::Stage;
+use crate::sync::Mutex;
 use crate::upstream::config_cache::ConfigState;
 
 /// The part of a session that its requests' tasks share.
@@ -29,6 +31,7 @@ pub(super) struct RequestContext {
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
     pub(super) backlog: ConnectionBacklog,
+    pub(super) producer_clock: Mutex<ProducerClock>,
 }
 
 /// A response, and a permit to keep until it is written.

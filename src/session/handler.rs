@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::classify::{Intent, RequestClass};
 use super::context::{LocalResponse, RequestContext};
-use super::late_sends::LateCheck;
+use super::late_sends::SendTime;
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
@@ -61,8 +61,8 @@ impl RequestContext {
         let topic = topic_of(&request).clone();
         // Now, because the connection may be drained by the time the request is admitted.
         let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
-        let late_check = may_be_held.then(|| self.late_check(&request, arrival)).flatten();
-        let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, late_check));
+        let send_time = may_be_held.then(|| self.send_time(&request, arrival)).flatten();
+        let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, send_time));
         if self.sequencer.is_idle(&topic)
             && let Poll::Ready(decided) =
                 deciding.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -90,7 +90,7 @@ impl RequestContext {
         self: Arc<Self>,
         request: Command,
         mut intent: Intent,
-        late_check: Option<LateCheck>,
+        send_time: Option<SendTime>,
     ) -> AdmissionDecision {
         if let Intent::AwaitLevels { arrival } = intent {
             match Box::pin(self.classify_with_levels(&request, arrival)).await {
@@ -100,8 +100,8 @@ impl RequestContext {
         }
         let mut result = self.admit(&request, &intent).await;
         if let (Ok(Some(_)), Intent::Hold(messages)) = (&result, &mut intent)
-            && let Some(check) = late_check
-            && let Err(rejection) = Box::pin(self.check_late(&request, messages, check)).await
+            && let Some(time) = send_time.filter(|time| self.may_be_missed(&request, *time))
+            && let Err(rejection) = Box::pin(self.check_late(&request, messages, time)).await
         {
             result = Err(rejection);
         }
@@ -223,14 +223,13 @@ impl RequestContext {
 
     fn end_transaction(self: &Arc<Self>, request: Command, reservation: Reservation) {
         if !request.is_oneway() {
-            return self.respond_later(
-                request,
-                reservation,
-                |requests, request, origin| {
-let pending = requests.announce_commit(&request);
-async move { (Some(requests.end_transaction(&request, &origin, pending).await), None) }
-                },
-            );
+            return self.respond_later(request, reservation, |requests, request, origin| {
+                let pending = requests.announce_commit(&request);
+                async move {
+                    let response = requests.end_transaction(&request, &origin, pending).await;
+                    (Some(response), None)
+                }
+            });
         }
         // The reservation is released at once, so that slow commits do not block the connection.
         if let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) {

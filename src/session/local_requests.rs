@@ -146,6 +146,10 @@ impl LocalRequests {
         &self.parts.store
     }
 
+    pub(crate) fn timers(&self) -> &TimerService {
+        &self.parts.timers
+    }
+
     pub(crate) fn late_sends(&self) -> &LateSendChecker {
         &self.parts.late_sends
     }

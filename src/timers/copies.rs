@@ -5,6 +5,7 @@ mod cancelled_retries;
 mod content;
 mod everywhere;
 mod keyed_retries;
+mod late_send;
 mod older_peers;
 mod results;
 mod retry_comparison;
@@ -14,9 +15,8 @@ use std::sync::LazyLock;
 
 use tokio::time::Instant;
 
-pub(crate) use self::cancelled_retries::LateSend;
 pub(crate) use self::everywhere::Originals;
-pub(crate) use self::keyed_retries::KeyedSend;
+pub(crate) use self::late_send::{IfUnknown, LateCause, LateSend};
 pub(crate) use self::retry_comparison::Retry;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};

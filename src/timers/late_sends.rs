@@ -1,4 +1,4 @@
-//! Checks sends that may have been in the network or in a socket while this proxy was absent.
+//! Checks sends that may have been in the network or in a socket during a cancel or reschedule.
 //!
 //! They are checked before they are stored, so that no crash, takeover or transfer can skip the
 //! check. One whose retry was cancelled is rejected.
@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::TimerService;
-use super::copies::{LateSend, Retry};
+use super::copies::{IfUnknown, LateSend, Retry};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
 use crate::peers::Peers;
 
@@ -26,14 +26,6 @@ const CANCELLED: &str = "a message with this unique key or key was cancelled or 
 
 type Request = (LateSend, oneshot::Sender<Result<Retry, String>>);
 
-/// What happens to a send if the peers can neither confirm a cancel nor rule it out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfUnknown {
-    /// Other evidence shows that it was sent after the absence.
-    Accept,
-    Reject,
-}
-
 pub(crate) struct LateSendChecker(mpsc::Sender<Request>);
 
 impl LateSendChecker {
@@ -47,22 +39,14 @@ impl LateSendChecker {
     }
 
     /// Fails with the reason if the sends must be rejected.
-    pub(crate) async fn check(
-        &self,
-        sends: &[LateSend],
-        if_unknown: IfUnknown,
-    ) -> Result<(), String> {
+    pub(crate) async fn check(&self, sends: &[LateSend]) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
-        let checks = sends.iter().map(|send| self.check_one(send, if_unknown, deadline));
+        let checks = sends.iter().map(|send| self.check_one(send, deadline));
         try_join_all(checks).await.map(drop)
     }
 
-    async fn check_one(
-        &self,
-        send: &LateSend,
-        if_unknown: IfUnknown,
-        deadline: Instant,
-    ) -> Result<(), String> {
+    async fn check_one(&self, send: &LateSend, deadline: Instant) -> Result<(), String> {
+        let if_unknown = send.if_unknown();
         let mut cause = "the peers have not responded in time".to_owned();
         while let Ok(result) = timeout_at(deadline, self.ask_peers(send.clone())).await {
             match result {
@@ -80,8 +64,8 @@ impl LateSendChecker {
         match if_unknown {
             IfUnknown::Accept => Ok(()),
             IfUnknown::Reject => Err(format!(
-                "the send may be from a time when this proxy was unreachable, and its retry may \
-                 have been cancelled: {cause}; nothing was stored"
+                "the send may have been delayed on its way, and its retry may have been \
+                 cancelled: {cause}; nothing was stored"
             )),
         }
     }

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::{TimerError, TimerService};
+use crate::clock::since_boot;
 use crate::store::{TimerId, unique_key_hash};
 
 /// How long a request waits for a slow disk.
@@ -30,6 +31,7 @@ impl TimerService {
         key_hashes: Vec<u64>,
         ids: &[Option<TimerId>],
     ) -> Unstored {
+        self.recent_changes.record(&key_hashes, since_boot());
         let committing = self.commits.wait(&key_hashes).await;
         let mut names = key_hashes;
         names.extend(ids.iter().flatten().map(|id| id.0));

@@ -202,11 +202,6 @@ impl LocalRequests {
         self.parts.timers.commits.begin(ext_bytes(request, "msgId"))
     }
 
-    /// Makes cancels with one of these keys wait for a send, until the result is dropped.
-    pub(crate) fn announce_send(&self, unique_key: &[u8], keys: &[u8]) -> PendingCommit {
-        self.parts.timers.commits.begin_with_keys(unique_key, keys)
-    }
-
     pub(crate) async fn end_transaction(
         self: &Arc<Self>,
         request: &Command,

@@ -2,11 +2,11 @@
 
 use std::cell::LazyCell;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::cancelled_keys::CancelEvidence;
 use super::keyed_retries::KeyedSend;
+use super::late_send::{LateCause, LateSend};
 use super::older_peers::message_path;
 use super::retry_comparison::{Retry, accepted_at, as_sent, classify, compare, is_cancelled};
 use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
@@ -24,28 +24,18 @@ use crate::timers::{Selector, TimerError, TimerService};
 
 const CONCURRENT_LOOKUPS: usize = 16;
 
-/// A message that may have been on its way while this proxy was absent.
-#[derive(Debug, Clone)]
-pub(crate) struct LateSend {
-    pub(crate) unique_key: Bytes,
-    pub(crate) arrival_ms: EpochMs,
-    pub(crate) due_ms: EpochMs,
-    /// When the absence began.
-    pub(crate) absent_ms: EpochMs,
-    pub(crate) keyed: Option<KeyedSend>,
-}
-
 impl LateSend {
     /// Takes the due time as relative to the arrival, which gives the wider bounds.
     fn bounds(&self) -> Option<CancelBounds> {
-        let mut send = SendIdentity {
-            accepted_ms: self.arrival_ms,
-            due_ms: self.due_ms,
-            sent_due_ms: Some(self.due_ms),
-            ..SendIdentity::default()
-        };
-        send.set_unique_key(&self.unique_key);
-        CancelBounds::of(&send, EpochMs::MIN, Some(self.absent_ms))
+        let sent_due_ms = Some(self.identity.due_ms);
+        let send = SendIdentity { sent_due_ms, is_absolute: false, ..self.identity.clone() };
+        let bounds = |since_ms| CancelBounds::of(&send, EpochMs::MIN, Some(since_ms));
+        match self.cause {
+            LateCause::Absence { since_ms, .. } => bounds(since_ms),
+            LateCause::Overtaken { sent_ms } => {
+                Some(CancelBounds { is_proven: false, ..bounds(sent_ms)? })
+            }
+        }
     }
 }
 
@@ -119,8 +109,7 @@ impl TimerService {
         stream::iter(decisions).buffer_unordered(CONCURRENT_LOOKUPS).try_collect().await
     }
 
-    /// Like [`Self::find_cancelled_retries`], for sends that are not stored yet. They are not
-    /// compared, so any cancelled or postponed message with the same unique key counts as a retry.
+    /// Like [`Self::find_cancelled_retries`], for sends that are not stored yet.
     pub(crate) async fn check_late_sends(
         &self,
         peers: &FanOut,
@@ -149,12 +138,26 @@ impl TimerService {
         bounds: CancelBounds,
         evidence: &CancelEvidence,
     ) -> Result<Retry, String> {
-        let is_postponed =
-            |it: &SendIdentity| it.key_hash == Some(bounds.key_hash) && it.due_ms > send.due_ms;
-        let mut is_cancelled = !bounds.matches(evidence).is_empty()
-            || evidence.postponed.iter().any(is_postponed)
-            || (evidence.needs_lookups
-                && !self.cancelled_with_key(&mut peers, &send.unique_key).await?.is_empty());
+        let records = bounds.matches(evidence);
+        let mut is_cancelled = match send.cause {
+            LateCause::Overtaken { .. } => {
+                self.has_other_attempt(&mut peers, send, records).await?
+            }
+            // Any cancelled or postponed message with the same unique key counts as a retry.
+            LateCause::Absence { .. } => {
+                let is_postponed = |it: &SendIdentity| {
+                    it.key_hash == Some(bounds.key_hash) && it.due_ms > send.identity.due_ms
+                };
+                !records.is_empty()
+                    || evidence.postponed.iter().any(is_postponed)
+                    || (evidence.needs_lookups
+                        && self
+                            .find_unique_key(&mut peers, &send.unique_key)
+                            .await?
+                            .iter()
+                            .any(is_cancelled))
+            }
+        };
         if let Some(keyed) = send.keyed.as_ref().filter(|_| !is_cancelled) {
             is_cancelled = self.has_changed_retry(&mut peers, keyed, bounds.since_ms).await?;
         }
@@ -163,6 +166,30 @@ impl TimerService {
             (false, false) => Retry::MaybeCancelled,
             (false, true) => Retry::NotCancelled,
         })
+    }
+
+    /// Whether another attempt of the send may have been cancelled, or is pending. The request that
+    /// has overtaken the send may not have changed that one yet.
+    async fn has_other_attempt(
+        &self,
+        peers: &mut FanOut,
+        send: &LateSend,
+        mut unexplained: Vec<&CancelledKey>,
+    ) -> Result<bool, String> {
+        let mut found = self.find_unique_key(peers, &send.unique_key).await?;
+        found.retain(|it| is_cancelled(it) || it.state.is_held());
+        if found.len() > MAX_CANCELS_PER_KEY {
+            // Too many to compare.
+            return Ok(true);
+        }
+        for summary in &found {
+            let other = self.with_details(peers, summary).await?;
+            if compare(&send.identity, &other) != Retry::NotCancelled {
+                return Ok(true);
+            }
+            unexplained.retain(|it| it.id != summary.id);
+        }
+        Ok(!unexplained.is_empty())
     }
 
     /// Only the cancel records prove that there was no cancel. Only a lookup shows whether a
@@ -208,10 +235,10 @@ impl TimerService {
         peers: &mut FanOut,
         record: &Found,
     ) -> Result<Vec<(String, Retry)>, String> {
-        let found = self.cancelled_with_key(peers, &record.held.hold.unique_key).await?;
+        let found = self.find_unique_key(peers, &record.held.hold.unique_key).await?;
         let mut timer = Timer::from(record.clone());
         let mut results = Vec::new();
-        for summary in &found {
+        for summary in found.iter().filter(|it| is_cancelled(it)) {
             self.read_content_hashes(vec![&mut timer]).await.map_err(|err| err.to_string())?;
             let retry = compare(&as_sent(&timer), &self.with_details(peers, summary).await?);
             results.push((summary.id.clone(), retry));
@@ -233,7 +260,7 @@ impl TimerService {
         Ok(found.into_iter().find(is_detailed).unwrap_or_else(|| summary.clone()))
     }
 
-    async fn cancelled_with_key(
+    async fn find_unique_key(
         &self,
         peers: &mut FanOut,
         unique_key: &[u8],
@@ -243,9 +270,7 @@ impl TimerService {
         let query = KeyQuery { topic: None, key: key.clone(), tag: None, body: None };
         let request = Request::get(path::TIMERS).query(&query);
         let selector = Selector::Key { topic: None, key, tag: None };
-        let mut found = self.find_everywhere(peers, &request, &selector, false).await?;
-        found.retain(is_cancelled);
-        Ok(found)
+        self.find_everywhere(peers, &request, &selector, false).await
     }
 
     async fn find_everywhere(

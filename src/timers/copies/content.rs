@@ -59,8 +59,11 @@ pub(super) fn hash_of_message(message: &Message) -> Option<u64> {
 
 fn hash_of_record(hold: &Hold) -> u64 {
     let header = stored::decode(&hold.header).ok();
-    let send = header.as_ref().and_then(Send::of);
-    content_hash(&hold.body, |name| send?.properties().get(name).map(text))
+    hash_of_send(header.as_ref().and_then(Send::of), &hold.body)
+}
+
+pub(super) fn hash_of_send(send: Option<Send<'_>>, body: &[u8]) -> u64 {
+    content_hash(body, |name| send?.properties().get(name).map(text))
 }
 
 fn content_hash(body: &[u8], property: impl Fn(&str) -> Option<String>) -> u64 {

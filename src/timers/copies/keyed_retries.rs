@@ -27,33 +27,28 @@ const MAX_KEYS: usize = 8;
 
 /// A send whose retry would have its message keys, but another unique key.
 #[derive(Debug, Clone)]
-pub(crate) struct KeyedSend {
+pub(super) struct KeyedSend {
     identity: SendIdentity,
     keys: Vec<String>,
+    /// A request may be about to change a retry that is still pending.
+    is_overtaken: bool,
 }
 
 impl KeyedSend {
     /// `None` for the sends of other clients, and for those without a key.
-    pub(crate) fn arriving(send: Send<'_>, arrival_ms: EpochMs, due_ms: EpochMs) -> Option<Self> {
-        let keys = keys_of_retry(send)?;
-        let mut identity = SendIdentity {
-            topic: text(send.topic()),
-            accepted_ms: arrival_ms,
-            due_ms,
-            born_ms: send.born_ms(),
-            ..SendIdentity::default()
-        };
-        let [unique_key] = send.properties().find([name::UNIQ_KEY]);
-        identity.set_unique_key(unique_key?);
-        identity.set_requested_delay(send.properties());
-        Some(Self { identity: identity.with_due_time_as_sent(send), keys })
+    pub(super) fn arriving(
+        send: Send<'_>,
+        identity: &SendIdentity,
+        is_overtaken: bool,
+    ) -> Option<Self> {
+        Some(Self { keys: keys_of_retry(send)?, identity: identity.clone(), is_overtaken })
     }
 
     /// Like [`Self::arriving`].
     pub(super) fn stored(record: &Found) -> Option<Self> {
         let header = stored::decode(&record.held.hold.header).ok()?;
         let keys = keys_of_retry(Send::of(&header)?)?;
-        Some(Self { identity: as_sent(&Timer::from(record.clone())), keys })
+        Some(Self { identity: as_sent(&Timer::from(record.clone())), keys, is_overtaken: false })
     }
 
     /// Rules most messages out before their records are read.
@@ -61,13 +56,13 @@ impl KeyedSend {
         if is_cancelled(other) {
             return ended_ms(other).is_none_or(|ended_ms| ended_ms >= since_ms);
         }
-        other.state.is_held() && other.due_ms > Some(self.identity.due_ms)
+        other.state.is_held() && (self.is_overtaken || other.due_ms > Some(self.identity.due_ms))
     }
 
     fn is_changed_retry(&self, other: &Message, now_ms: EpochMs) -> bool {
         let Some(found) = identity(other) else { return false };
         let found = SendIdentity { key_hash: self.identity.key_hash, ..found };
-        let is_changed = is_cancelled(other) || found.is_postponed();
+        let is_changed = self.is_overtaken || is_cancelled(other) || found.is_postponed();
         let changed_ms = ended_ms(other).unwrap_or(now_ms);
         is_changed && classify(&self.identity, &found, changed_ms) != Retry::NotCancelled
     }

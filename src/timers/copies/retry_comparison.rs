@@ -51,11 +51,13 @@ impl SendIdentity {
     }
 }
 
-pub(super) fn compare(own: &SendIdentity, cancelled: &Message) -> Retry {
-    let Some(mut other) = identity(cancelled) else { return Retry::NotCancelled };
+/// A pending message counts as one that is about to be cancelled.
+pub(super) fn compare(own: &SendIdentity, message: &Message) -> Retry {
+    let Some(mut other) = identity(message) else { return Retry::NotCancelled };
     // The history does not show the key, but the lookup has matched it.
     other.key_hash = other.key_hash.or(own.key_hash);
-    classify(own, &other, ended_ms(cancelled).unwrap_or(other.accepted_ms))
+    let if_unknown_ms = if message.state.is_held() { EpochMs::MAX } else { other.accepted_ms };
+    classify(own, &other, ended_ms(message).unwrap_or(if_unknown_ms))
 }
 
 /// `other` was cancelled at `cancelled_ms`. That covers the copies which were sent before.

@@ -1,5 +1,6 @@
 //! A cancel or reschedule covers the copies that a producer's retries have left, at any proxy.
 
+mod overtaken;
 mod recalls;
 
 use std::sync::Arc;

@@ -1,0 +1,87 @@
+//! A first attempt that arrives after its retry was changed is rejected, also without a journal.
+
+use super::*;
+
+const BUSY: i32 = 2;
+
+fn attempt(unique_key: &str, born_ms: i64, delay: &str) -> Command {
+    let properties = format!("UNIQ_KEY\u{1}{unique_key}\u{2}KEYS\u{1}order\u{2}{delay}");
+    let mut send = send_v2("Orders", 0, &properties, "x");
+    send.header.ext.set("g".into(), born_ms.to_string().into());
+    send
+}
+
+fn in_an_hour(unique_key: &str, born_ms: i64) -> Command {
+    attempt(unique_key, born_ms, "TIMER_DELAY_SEC\u{1}3600")
+}
+
+impl Proxies {
+    async fn code_of(&self, send: Command) -> i32 {
+        self.last().client().await.call(send, 1).await.header.code
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_of_change_covers_an_attempt_that_is_on_its_way() {
+    for count in [1, 2] {
+        for kind in ["id", "unique key", "key", "list", "recall", "reschedule"] {
+            let proxies = Proxies::start(count).await;
+            let retry = proxies.hold(0, in_an_hour("A1", START)).await;
+            match kind {
+                "id" => drop(proxies.cancel(&id_of(&retry)).await),
+                "unique key" => drop(proxies.cancel("A1").await),
+                "key" => drop(proxies.change("DELETE", "?topic=Orders&key=order", "").await),
+                "list" => drop(proxies.change("POST", "/cancel", "A1").await),
+                "recall" => while proxies.recall(&retry).await.0 == BUSY {},
+                _ => drop(proxies.change("PATCH", "/A1", r#"{"due":"2h"}"#).await),
+            }
+            let code = proxies.code_of(in_an_hour("A1", START - TIMEOUT)).await;
+            assert_eq!(code, BUSY, "by {kind}, with {count} proxies");
+            proxies.pending(&[i64::from(kind == "reschedule"), 0]).await;
+            proxies.stop().await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_that_has_become_due_on_its_way_is_not_relayed() {
+    let proxies = Proxies::start(1).await;
+    let delay = format!("__STARTDELIVERTIME\u{1}{}", START + 5_000);
+    proxies.hold(0, attempt("A1", START, &delay)).await;
+    assert_eq!(outcomes(&proxies.cancel("A1").await), ["never"]);
+    proxies.clock.advance(10_000);
+    assert_eq!(proxies.code_of(attempt("A1", START - TIMEOUT, &delay)).await, BUSY);
+    assert_eq!(proxies.code_of(attempt("A2", START - TIMEOUT, &delay)).await, 0);
+    proxies.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_sends_with_a_cancelled_key_are_held_whatever_the_producers_clock() {
+    for skew_ms in [0, -30_000, 30_000, -8 * HOUR] {
+        let proxies = Proxies::start(2).await;
+        let born_ms = START + skew_ms;
+        proxies.hold(0, in_an_hour("A1", born_ms)).await;
+        proxies.change("DELETE", "?topic=Orders&key=order", "").await;
+        proxies.clock.advance(10);
+        proxies.hold(1, in_an_hour("A2", born_ms - TIMEOUT)).await;
+        proxies.hold(1, attempt("A1", born_ms - TIMEOUT, "TIMER_DELAY_SEC\u{1}60")).await;
+        // The application sends the cancelled message again.
+        proxies.hold(1, in_an_hour("A1", born_ms + 10)).await;
+        proxies.pending(&[0, 3]).await;
+        proxies.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_attempt_of_a_cpp_client_is_found_by_its_key() {
+    let proxies = Proxies::start(2).await;
+    let from_cpp = |mut send: Command| {
+        send.header.language = "CPP".into();
+        send
+    };
+    proxies.hold(0, from_cpp(in_an_hour("A2", START))).await;
+    proxies.change("DELETE", "?topic=Orders&key=order", "").await;
+    assert_ne!(proxies.code_of(from_cpp(in_an_hour("A1", START - TIMEOUT))).await, 0);
+    proxies.pending(&[0, 0]).await;
+    proxies.stop().await;
+}
