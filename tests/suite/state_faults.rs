@@ -7,6 +7,7 @@
 
 mod injector;
 mod node;
+mod stalled_hold;
 
 use std::panic::AssertUnwindSafe;
 
