@@ -30,6 +30,18 @@ pub(super) struct Moment {
     pub(super) wall_ms: EpochMs,
 }
 
+impl Moment {
+    /// Rounds the wall time up.
+    fn advanced_to(self, since_boot: Duration) -> Self {
+        let elapsed = since_boot.saturating_sub(self.since_boot);
+        let elapsed_ms = elapsed.as_micros().div_ceil(1_000).try_into().unwrap_or(i64::MAX);
+        Self {
+            since_boot: self.since_boot + elapsed,
+            wall_ms: self.wall_ms.saturating_add(elapsed_ms),
+        }
+    }
+}
+
 /// Evidence that no proxy responds in place of this one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Presence {
@@ -122,8 +134,9 @@ impl UncheckedSends {
         self.present_until = Duration::ZERO;
     }
 
-    /// If this ends an absence, the sends with ids before `log_end` are checked.
-    pub(super) fn record_presence(&mut self, presence: Presence, log_end: u64) {
+    /// If this ends an absence, the sends with ids before `log_end` are checked. It ends only `now`,
+    /// because the sends that have arrived since the observation were not checked on arrival.
+    pub(super) fn record_presence(&mut self, presence: Presence, log_end: u64, now: Duration) {
         let Presence { observed, since_ms, until } = presence;
         if !self.is_enabled || observed.since_boot < self.last_present.since_boot {
             return;
@@ -131,7 +144,9 @@ impl UncheckedSends {
         let covers = |time_ms| since_ms.is_some_and(|since_ms| since_ms <= time_ms);
         if observed.since_boot >= self.present_until && !covers(self.last_present.wall_ms) {
             self.start_search(log_end, observed.since_boot);
-            self.absence.iter_mut().for_each(|absence| absence.end = Some(observed));
+            if let Some(absence) = &mut self.absence {
+                absence.end = Some(observed.advanced_to(now));
+            }
         } else if self.absence.is_some_and(|absence| covers(absence.since_ms)) {
             self.clear();
         }
@@ -224,7 +239,7 @@ impl UncheckedSends {
     pub(super) fn add_in_flight(&mut self, records: &[StoredRecord<'_>], now: Duration) -> bool {
         let Some(end) = self.recent_return(now) else { return false };
         let may_be_missed = |record: &&StoredRecord<'_>| match record.id.0 == record.lsn.0 {
-            true => record.hold.accepted_ms < end.wall_ms,
+            true => record.hold.accepted_ms <= end.wall_ms,
             false => self.search.is_some_and(|search| record.id.0 < search.end),
         };
         let missed = records.iter().filter(may_be_missed).filter(|it| may_have_retry(it.hold));

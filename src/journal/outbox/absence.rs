@@ -27,7 +27,7 @@ impl Outbox {
     pub(in crate::journal) fn record_presence(&mut self, presence: Presence) {
         if self.mode == Mode::Local && self.is_recovered {
             let end = self.stored_end;
-            self.update_unchecked(|it| it.record_presence(presence, end));
+            self.update_unchecked(|it| it.record_presence(presence, end, since_boot()));
         }
     }
 

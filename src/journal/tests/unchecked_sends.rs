@@ -27,10 +27,14 @@ fn finish_search(unchecked: &mut UncheckedSends) {
 /// Present from the start until second 10.
 fn running() -> UncheckedSends {
     let mut unchecked = UncheckedSends::new(true);
-    unchecked.record_presence(present_since(UNKNOWN_START, 1), LOG_END);
-    unchecked.record_presence(Presence { since_ms: Some(0), ..present(2, 10) }, LOG_END);
+    observe(&mut unchecked, present_since(UNKNOWN_START, 1));
+    observe(&mut unchecked, Presence { since_ms: Some(0), ..present(2, 10) });
     assert!(!unchecked.is_checking());
     unchecked
+}
+
+fn observe(unchecked: &mut UncheckedSends, presence: Presence) {
+    unchecked.record_presence(presence, LOG_END, presence.observed.since_boot);
 }
 
 #[test]
@@ -56,10 +60,10 @@ fn a_search_blocks_the_messages_that_it_has_not_listed() {
 #[test]
 fn only_a_gap_in_the_presence_starts_a_check() {
     let mut unchecked = running();
-    unchecked.record_presence(present(9, 12), LOG_END);
+    observe(&mut unchecked, present(9, 12));
     assert_eq!((unchecked.search(), unchecked.present_until()), (None, at(12).since_boot));
 
-    unchecked.record_presence(present(12, 15), LOG_END);
+    observe(&mut unchecked, present(12, 15));
     assert_eq!(unchecked.search().map(|it| it.end), Some(LOG_END));
     assert_eq!(unchecked.checked_since_ms(), Some(9_000));
     assert_eq!(unchecked.recent_return(at(131).since_boot), Some(at(12)));
@@ -70,7 +74,7 @@ fn only_a_gap_in_the_presence_starts_a_check() {
 fn an_absence_includes_an_earlier_one_whose_sends_may_still_arrive() {
     let mut unchecked = running();
     for (second, since_ms) in [(20, 2_000), (30, 2_000), (200, 30_000)] {
-        unchecked.record_presence(present(second, second + 1), LOG_END);
+        observe(&mut unchecked, present(second, second + 1));
         assert_eq!(unchecked.checked_since_ms(), Some(since_ms));
         finish_search(&mut unchecked);
     }
@@ -79,12 +83,12 @@ fn an_absence_includes_an_earlier_one_whose_sends_may_still_arrive() {
 #[test]
 fn the_queue_ends_a_check_only_if_it_covers_the_whole_absence() {
     let mut unchecked = running();
-    unchecked.record_presence(present(20, 30), LOG_END);
-    unchecked.record_presence(present_since(2_001, 21), LOG_END);
+    observe(&mut unchecked, present(20, 30));
+    observe(&mut unchecked, present_since(2_001, 21));
     assert!(unchecked.is_checking());
-    unchecked.record_presence(present_since(2_000, 19), LOG_END);
+    observe(&mut unchecked, present_since(2_000, 19));
     assert!(unchecked.is_checking(), "it was read before the absence ended");
-    unchecked.record_presence(present_since(2_000, 22), LOG_END);
+    observe(&mut unchecked, present_since(2_000, 22));
     assert!(!unchecked.is_checking());
 }
 
@@ -92,20 +96,20 @@ fn the_queue_ends_a_check_only_if_it_covers_the_whole_absence() {
 fn a_takeover_ends_even_a_forced_presence() {
     let mut unchecked = running();
     unchecked.skip();
-    unchecked.record_presence(present(500, 501), LOG_END);
+    observe(&mut unchecked, present(500, 501));
     assert!(!unchecked.is_checking());
     unchecked.begin_absence(600_000);
     assert_eq!(unchecked.present_until(), Duration::ZERO);
-    unchecked.record_presence(present(700, 701), LOG_END);
+    observe(&mut unchecked, present(700, 701));
     assert_eq!(unchecked.checked_since_ms(), Some(600_000));
 }
 
 #[test]
 fn records_in_flight_at_the_end_of_an_absence_are_checked() {
     let mut unchecked = running();
-    unchecked.record_presence(present(20, 30), LOG_END);
+    unchecked.record_presence(present(19, 30), LOG_END, at(20).since_boot);
     let send = |accepted_ms| Hold { accepted_ms, due_ms: 50_000, ..hold(1) };
-    let (early, fresh) = (send(19_999), send(20_000));
+    let (early, fresh) = (send(20_000), send(20_001));
     let record = |id, lsn, hold| StoredRecord { lsn: Lsn(lsn), id: TimerId(id), hold };
     let records = [record(100, 100, &early), record(110, 110, &fresh), record(7, 120, &fresh)];
     assert!(unchecked.add_in_flight(&records, at(21).since_boot));
@@ -124,6 +128,6 @@ fn a_proxy_without_peers_is_never_absent() {
     let mut unchecked = UncheckedSends::default();
     unchecked.begin_absence(0);
     unchecked.start_search(LOG_END, Duration::ZERO);
-    unchecked.record_presence(present(20, 30), LOG_END);
+    observe(&mut unchecked, present(20, 30));
     assert_eq!((unchecked.is_checking(), unchecked.present_until()), (false, Duration::MAX));
 }
