@@ -83,10 +83,15 @@ impl RetryCheck<'_> {
         let wakeup = Arc::clone(&self.queue.outbox.lock().unchecked().wakeup);
         let mut failing_since: Option<Duration> = None;
         while !self.context.is_finished() {
+            let asks_peers = !self.queue.outbox.lock().unchecked().earliest(1).is_empty();
             let Err(mut failure) = self.step().await else {
-                failing_since = None;
-                self.report(None);
-                if !self.queue.outbox.lock().unchecked().is_checking() {
+                let is_done = !self.queue.outbox.lock().unchecked().is_checking();
+                // Listing another page does not show that the peers are back.
+                if asks_peers || is_done {
+                    failing_since = None;
+                    self.report(None);
+                }
+                if is_done {
                     wakeup.notified().await;
                 }
                 continue;
