@@ -122,8 +122,27 @@ impl FanOut {
         all
     }
 
-    /// Why a message that the last round has not found may exist, although all proxies responded.
+    /// Why a message that the last round has not found may exist, although no response is missing.
     pub(crate) fn unsearched(&self) -> Option<String> {
+        self.unsearched_journal().or_else(|| self.unsearched_disk())
+    }
+
+    /// A standby has only the journaled messages of the proxy that it responds for.
+    fn unsearched_disk(&self) -> Option<String> {
+        let is_needed = self.extent.is_some() && !self.unanswered.is_empty();
+        let members = self.peers.as_ref().filter(|_| is_needed)?.members.all();
+        let (store, member) = members.iter().find(|(store, member)| {
+            self.unanswered.iter().any(|peer| member.is_called(store, peer))
+        })?;
+        Some(format!(
+            "not found, but {} has not responded, and may have accepted it without journaling it; \
+             start that proxy, or run `peers --remove {store}` if its disk is gone for good",
+            member.address
+        ))
+    }
+
+    /// Like [`Self::unsearched`], for what has been journaled.
+    pub(crate) fn unsearched_journal(&self) -> Option<String> {
         let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
             return if peers.is_enabled() { self.silent_holder() } else { peers.owned_elsewhere() };
@@ -172,10 +191,8 @@ impl FanOut {
         if !missing.is_empty() && !self.scopes.is_empty() {
             let members = peers.members.all();
             missing.retain(|peer| {
-                let is_named = |(store, it): &(&String, &Member)| {
-                    *peer == it.address.to_string() || *peer == it.name || peer.contains(*store)
-                };
-                let mut named = members.iter().filter(is_named).peekable();
+                let mut named =
+                    members.iter().filter(|(store, it)| it.is_called(store, peer)).peekable();
                 match named.peek() {
                     Some(_) => !named.all(|(_, it)| it.journal.iter().any(is_represented)),
                     // This proxy has never seen it, for example because its disk is new.
@@ -290,7 +307,7 @@ impl FanOut {
     fn has_all_journals(&self) -> bool {
         let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
-        !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched().is_none()
+        !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched_journal().is_none()
     }
 
     /// Returns the names that resolve to a peer of release 89519ed that has responded.

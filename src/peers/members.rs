@@ -30,6 +30,13 @@ pub(crate) struct Member {
     pub(crate) journal: Option<String>,
 }
 
+impl Member {
+    /// Whether an entry of `unanswered` stands for this member, which has that store id.
+    pub(super) fn is_called(&self, store: &str, peer: &str) -> bool {
+        peer == self.address.to_string() || peer == self.name || peer.contains(store)
+    }
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     peers: BTreeMap<String, Member>,

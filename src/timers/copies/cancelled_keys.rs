@@ -99,7 +99,7 @@ impl TimerService {
         if has_same_stores {
             merged.unanswered.clear();
         } else {
-            merged.problems.extend(peers.unsearched());
+            merged.problems.extend(peers.unsearched_journal());
             complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
         }
         let CancelledKeys { cancels, postponed, was_upgraded, .. } = merged.into_complete()?;

@@ -1,10 +1,14 @@
 //! Requests get a final response once the messages have their new owner.
 
 use super::Test;
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
+use crate::scenario::Fault;
+use crate::wire::request::SEND;
+use crate::wire::response::BUSY;
 
 #[test]
 fn overrides_are_complete_once_the_silent_peer_is_taken_over() {
@@ -66,4 +70,22 @@ fn cancels_are_complete_while_a_peer_that_stopped_empty_is_down() {
     test.group.crash(A);
     test.group.start(A);
     assert_eq!(test.producer.cancel(A, By::Id, after_restart), "never");
+}
+
+#[test]
+fn a_standby_does_not_deny_a_message_that_its_peer_has_not_journaled() {
+    let mut test = Test::pair();
+    let journaled = test.hold();
+    assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 1);
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    let unjournaled = test.send(A, 11);
+    test.group.crash(A);
+    test.broker.heal();
+    assert_eq!(test.producer.cancel(B, By::Id, journaled), "never");
+    for by in [By::Id, By::UniqueKey, By::RecallHandle] {
+        assert_eq!(test.producer.try_cancel(B, by, unjournaled), "undecided");
+    }
+    test.group.start(A);
+    assert_eq!(test.producer.cancel(B, By::Id, unjournaled), "never");
+    test.finish();
 }
