@@ -168,9 +168,13 @@ impl FanOut {
     }
 
     /// A proxy with an empty disk knows of a peer that is gone only through the journals.
+    fn silent_holders(&self) -> impl Iterator<Item = &String> {
+        let holders = self.scopes.iter().flat_map(|scope| &scope.holders);
+        holders.filter(|name| !self.has_responded(name))
+    }
+
     fn silent_holder(&self) -> Option<String> {
-        let mut holders = self.scopes.iter().flat_map(|scope| &scope.holders);
-        let holder = holders.find(|name| !self.has_responded(name))?;
+        let holder = self.silent_holders().next()?;
         Some(format!(
             "not found, but the proxy {holder} may have it, and has not responded; check --peers, \
              and run `journal` for the state of its messages"
@@ -202,6 +206,11 @@ impl FanOut {
         }
         let changing = self.scopes.iter().flat_map(|it| &it.changing).filter(|it| !is_owned(it));
         missing.extend(changing.map(|name| format!("journal {name} (being recovered)")));
+        if missing.is_empty() && peers.is_enabled() {
+            // Their addresses are unknown, but they may have further matches or copies.
+            let silent = self.silent_holders().filter(|name| !is_represented(name));
+            missing.extend(silent.map(|name| format!("proxy {name} (owns a journal)")));
+        }
         missing.into_iter().collect()
     }
 

@@ -263,7 +263,11 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
     test.group.await_problem(A, B, "--standby-for b");
     assert!(!test.status(A).contains(NOTHING_LOST));
     assert_eq!(test.cancel_unknown(A), 503);
+    // That journal may have its first attempt.
+    let retry = test.hold();
+    assert_eq!(test.producer.try_cancel(A, By::UniqueKey, retry), "undecided");
     assert_eq!(test.group.api(A, "POST", "journal/drop?name=b&broker=broker-a", "").status, 200);
+    assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "never");
     test.await_not_found(A);
     assert_eq!(test.group.journal(A, B), Value::Null);
 }
