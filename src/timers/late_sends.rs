@@ -84,10 +84,8 @@ async fn run(timers: Arc<TimerService>, peers: Arc<Peers>, mut requests: mpsc::R
     while requests.recv_many(&mut batch, MAX_KEY_HASHES).await > 0 {
         batch.retain(|(_, reply)| !reply.is_closed());
         let (sends, replies): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
-        let results = match timers.check_late_sends(&peers.fan_out_for_retries(), &sends).await {
-            Ok(results) => results.into_iter().map(Ok).collect(),
-            Err(cause) => vec![Err(cause); sends.len()],
-        };
+        let results = timers.check_late_sends(&peers.fan_out_for_retries(), &sends).await;
+        let results = results.unwrap_or_else(|cause| vec![Err(cause); sends.len()]);
         for (reply, result) in replies.into_iter().zip(results) {
             drop(reply.send(result));
         }

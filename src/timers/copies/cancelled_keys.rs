@@ -8,8 +8,8 @@ use crate::api::cancelled_keys::{
 };
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
-use crate::api::path;
 use crate::api::problem::Problem;
+use crate::api::{Merged, path};
 use crate::clock::EpochMs;
 use crate::peers::FanOut;
 use crate::remoting::message_id;
@@ -24,6 +24,9 @@ pub(super) struct CancelEvidence {
     pub(super) complete_from_ms: EpochMs,
     /// An earlier release may have made a cancel, without a record. Each key must be looked up.
     pub(super) needs_lookups: bool,
+    /// Fails with the cause if a cancel may be at a proxy that has not responded, or in a journal
+    /// that no proxy has loaded.
+    pub(super) completeness: Result<(), String>,
 }
 
 impl TimerService {
@@ -74,8 +77,7 @@ impl TimerService {
         Ok(listed.map(|it| SendIdentity { unique_key: None, ..it.clone() }).collect())
     }
 
-    /// Fails with the cause if a cancel that was made from `since_ms` on may be at a proxy that has
-    /// not responded, or in a journal that no proxy has loaded.
+    /// Searches for the cancels that were made from `since_ms` on.
     pub(super) async fn gather_cancels(
         &self,
         peers: &mut FanOut,
@@ -102,8 +104,10 @@ impl TimerService {
             merged.problems.extend(peers.unsearched_journal());
             complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
         }
-        let CancelledKeys { cancels, postponed, was_upgraded, .. } = merged.into_complete()?;
+        let Merged { body, unanswered, problems } = merged;
+        let CancelledKeys { cancels, postponed, was_upgraded, .. } = body;
+        let completeness = Merged { body: (), unanswered, problems }.into_complete();
         let needs_lookups = has_older_peer || was_upgraded;
-        Ok(CancelEvidence { cancels, postponed, complete_from_ms, needs_lookups })
+        Ok(CancelEvidence { cancels, postponed, complete_from_ms, needs_lookups, completeness })
     }
 }

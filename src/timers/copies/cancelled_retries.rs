@@ -102,6 +102,7 @@ impl TimerService {
         let hashes: Vec<_> = records.iter().map(|(_, bounds)| bounds.key_hash).collect();
         let mut peers = peers.clone();
         let evidence = self.gather_cancels(&mut peers, &hashes, since_ms).await?;
+        evidence.completeness.clone()?;
         let decisions: Vec<_> = records
             .into_iter()
             .map(|(record, bounds)| self.decide(peers.clone(), record, bounds, &evidence))
@@ -114,7 +115,7 @@ impl TimerService {
         &self,
         peers: &FanOut,
         sends: &[LateSend],
-    ) -> Result<Vec<Retry>, String> {
+    ) -> Result<Vec<Result<Retry, String>>, String> {
         let bounds = sends.iter().map(LateSend::bounds).collect::<Option<Vec<_>>>();
         let bounds = bounds.ok_or("a send has no unique key")?;
         let Some(since_ms) = bounds.iter().map(|it| it.since_ms).min() else {
@@ -128,7 +129,7 @@ impl TimerService {
             .zip(bounds)
             .map(|(send, bounds)| self.decide_late(peers.clone(), send, bounds, &evidence))
             .collect();
-        stream::iter(decisions).buffered(CONCURRENT_LOOKUPS).try_collect().await
+        Ok(stream::iter(decisions).buffered(CONCURRENT_LOOKUPS).collect().await)
     }
 
     async fn decide_late(
@@ -139,6 +140,9 @@ impl TimerService {
         evidence: &CancelEvidence,
     ) -> Result<Retry, String> {
         let records = bounds.matches(evidence);
+        if let Err(cause) = &evidence.completeness {
+            return if records.is_empty() { Err(cause.clone()) } else { Ok(Retry::Cancelled) };
+        }
         let mut is_cancelled = match send.cause {
             LateCause::Overtaken { .. } => {
                 self.has_other_attempt(&mut peers, send, records).await?
@@ -352,6 +356,7 @@ mod tests {
             postponed: Vec::new(),
             complete_from_ms,
             needs_lookups: false,
+            completeness: Ok(()),
         };
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));
