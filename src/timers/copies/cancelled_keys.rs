@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use super::keyed_retries::CrowdedKeys;
 use crate::api::cancelled_keys::{
     CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY,
 };
@@ -27,6 +28,7 @@ pub(super) struct CancelEvidence {
     /// Fails with the cause if a cancel may be at a proxy that has not responded, or in a journal
     /// that no proxy has loaded.
     pub(super) completeness: Result<(), String>,
+    pub(super) crowded_keys: CrowdedKeys,
 }
 
 impl TimerService {
@@ -108,6 +110,13 @@ impl TimerService {
         let CancelledKeys { cancels, postponed, was_upgraded, .. } = body;
         let completeness = Merged { body: (), unanswered, problems }.into_complete();
         let needs_lookups = has_older_peer || was_upgraded;
-        Ok(CancelEvidence { cancels, postponed, complete_from_ms, needs_lookups, completeness })
+        Ok(CancelEvidence {
+            cancels,
+            postponed,
+            complete_from_ms,
+            needs_lookups,
+            completeness,
+            crowded_keys: CrowdedKeys::new(),
+        })
     }
 }

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::cancelled_keys::CancelEvidence;
 use super::keyed_retries::KeyedSend;
-use super::late_send::{LateCause, LateSend};
+use super::late_send::{IfUnknown, LateCause, LateSend};
 use super::older_peers::message_path;
 use super::retry_comparison::{Retry, accepted_at, as_sent, classify, compare, is_cancelled};
 use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
@@ -162,8 +162,13 @@ impl TimerService {
                             .any(is_cancelled))
             }
         };
-        if let Some(keyed) = send.keyed.as_ref().filter(|_| !is_cancelled) {
-            is_cancelled = self.has_changed_retry(&mut peers, keyed, bounds.since_ms).await?;
+        // The lookup is too slow for all the sends that are checked only as a precaution.
+        let is_suspect = send.if_unknown() == IfUnknown::Reject;
+        let keyed = send.keyed.as_ref().filter(|it| is_suspect || it.client_renews_key());
+        if let Some(keyed) = keyed.filter(|_| !is_cancelled) {
+            is_cancelled = self
+                .has_changed_retry(&mut peers, keyed, bounds.since_ms, &evidence.crowded_keys)
+                .await?;
         }
         Ok(match (is_cancelled, bounds.is_covered_by(evidence)) {
             (true, _) => Retry::Cancelled,
@@ -218,12 +223,20 @@ impl TimerService {
             retry = retry.max(Retry::MaybeCancelled);
         }
         if retry == Retry::NotCancelled
-            && let Some(keyed) = KeyedSend::stored(&record)
-            && self.has_changed_retry(&mut peers, &keyed, bounds.since_ms).await?
+            && let Some(keyed) = KeyedSend::stored(&self.with_content_hash(&record).await?)
+            && self
+                .has_changed_retry(&mut peers, &keyed, bounds.since_ms, &evidence.crowded_keys)
+                .await?
         {
             retry = Retry::MaybeCancelled;
         }
         Ok((record, retry))
+    }
+
+    async fn with_content_hash(&self, record: &Found) -> Result<Timer, String> {
+        let mut timer = Timer::from(record.clone());
+        self.read_content_hashes(vec![&mut timer]).await.map_err(|err| err.to_string())?;
+        Ok(timer)
     }
 
     /// Whether the message would arrive before the time to which its retry has been rescheduled.
@@ -240,10 +253,9 @@ impl TimerService {
         record: &Found,
     ) -> Result<Vec<(String, Retry)>, String> {
         let found = self.find_unique_key(peers, &record.held.hold.unique_key).await?;
-        let mut timer = Timer::from(record.clone());
         let mut results = Vec::new();
         for summary in found.iter().filter(|it| is_cancelled(it)) {
-            self.read_content_hashes(vec![&mut timer]).await.map_err(|err| err.to_string())?;
+            let timer = self.with_content_hash(record).await?;
             let retry = compare(&as_sent(&timer), &self.with_details(peers, summary).await?);
             results.push((summary.id.clone(), retry));
         }
@@ -357,6 +369,7 @@ mod tests {
             complete_from_ms,
             needs_lookups: false,
             completeness: Ok(()),
+            crowded_keys: Default::default(),
         };
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));

@@ -1,8 +1,10 @@
-//! Finds the changed retries of clients that give each attempt a new unique key.
+//! Finds changed retries that have a new unique key: those of C++ and Python clients, and those of
+//! applications that build the message again.
 //!
 //! Only a message key leads to such a retry, and cancel records have none. So this depends on the
 //! retry's record or history, and never proves that two messages are copies.
 
+use dashmap::DashSet;
 use hyper::StatusCode;
 
 use super::older_peers::identity;
@@ -17,13 +19,13 @@ use crate::peers::FanOut;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::remoting::stored;
-use crate::store::Found;
 use crate::timers::describe::text;
 use crate::timers::timer::Timer;
 use crate::timers::{Selector, TimerService};
 
 /// A retry has all keys. Further ones are tried only if a key has too many messages.
 const MAX_KEYS: usize = 8;
+const MAX_MESSAGES_PER_KEY: usize = 1_000;
 
 /// A send whose retry would have its message keys, but another unique key.
 #[derive(Debug, Clone)]
@@ -32,23 +34,36 @@ pub(super) struct KeyedSend {
     keys: Vec<String>,
     /// A request may be about to change a retry that is still pending.
     is_overtaken: bool,
+    /// Otherwise only the application can have done so, and a retry needs more evidence.
+    client_renews_key: bool,
 }
 
+/// The topics and keys with too many messages. The sends of one check look each up only once.
+pub(super) type CrowdedKeys = DashSet<(String, String)>;
+
 impl KeyedSend {
-    /// `None` for the sends of other clients, and for those without a key.
+    /// `None` for a send without a key.
     pub(super) fn arriving(
         send: Send<'_>,
         identity: &SendIdentity,
         is_overtaken: bool,
     ) -> Option<Self> {
-        Some(Self { keys: keys_of_retry(send)?, identity: identity.clone(), is_overtaken })
+        Some(Self {
+            keys: keys_of_retry(send)?,
+            identity: identity.clone(),
+            is_overtaken,
+            client_renews_key: send.header().is_resent_as_new_message(),
+        })
     }
 
     /// Like [`Self::arriving`].
-    pub(super) fn stored(record: &Found) -> Option<Self> {
-        let header = stored::decode(&record.held.hold.header).ok()?;
-        let keys = keys_of_retry(Send::of(&header)?)?;
-        Some(Self { identity: as_sent(&Timer::from(record.clone())), keys, is_overtaken: false })
+    pub(super) fn stored(timer: &Timer) -> Option<Self> {
+        let header = stored::decode(&timer.record.as_ref()?.held.hold.header).ok()?;
+        Self::arriving(Send::of(&header)?, &as_sent(timer), false)
+    }
+
+    pub(super) fn client_renews_key(&self) -> bool {
+        self.client_renews_key
     }
 
     /// Rules most messages out before their records are read.
@@ -56,11 +71,17 @@ impl KeyedSend {
         if is_cancelled(other) {
             return ended_ms(other).is_none_or(|ended_ms| ended_ms >= since_ms);
         }
-        other.state.is_held() && (self.is_overtaken || other.due_ms > Some(self.identity.due_ms))
+        let may_be_postponed = self.client_renews_key && other.due_ms > Some(self.identity.due_ms);
+        other.state.is_held() && (self.is_overtaken || may_be_postponed)
     }
 
     fn is_changed_retry(&self, other: &Message, now_ms: EpochMs) -> bool {
         let Some(found) = identity(other) else { return false };
+        // An application may also replace a message, by sending it again and cancelling the first.
+        let is_later_send = found.content_hash.is_some() && found.born_ms > self.identity.born_ms;
+        if !(self.client_renews_key || is_later_send) {
+            return false;
+        }
         let found = SendIdentity { key_hash: self.identity.key_hash, ..found };
         let is_changed = self.is_overtaken || is_cancelled(other) || found.is_postponed();
         let changed_ms = ended_ms(other).unwrap_or(now_ms);
@@ -69,9 +90,6 @@ impl KeyedSend {
 }
 
 fn keys_of_retry(send: Send<'_>) -> Option<Vec<String>> {
-    if !send.header().is_resent_as_new_message() {
-        return None;
-    }
     let [keys] = send.properties().find([name::KEYS]);
     let keys = keys?.split(|byte| *byte == b' ').filter(|key| !key.is_empty());
     let keys: Vec<_> = keys.take(MAX_KEYS).map(text).collect();
@@ -85,10 +103,18 @@ impl TimerService {
         peers: &mut FanOut,
         send: &KeyedSend,
         since_ms: EpochMs,
+        crowded: &CrowdedKeys,
     ) -> Result<bool, String> {
         for key in &send.keys {
+            let name = (send.identity.topic.clone(), key.clone());
+            if crowded.contains(&name) {
+                continue;
+            }
             let found = self.find_with_key(peers, &send.identity.topic, key).await?;
-            let Some(mut candidates) = found else { continue };
+            let Some(mut candidates) = found.filter(|it| it.len() <= MAX_MESSAGES_PER_KEY) else {
+                crowded.insert(name);
+                continue;
+            };
             candidates.retain(|it| send.may_be_changed_retry(it, since_ms));
             if candidates.len() > MAX_CANCELS_PER_KEY {
                 continue;

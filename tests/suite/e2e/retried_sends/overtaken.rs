@@ -63,7 +63,7 @@ async fn other_sends_with_a_cancelled_key_are_held_whatever_the_producers_clock(
         proxies.hold(0, in_an_hour("A1", born_ms)).await;
         proxies.change("DELETE", "?topic=Orders&key=order", "").await;
         proxies.clock.advance(10);
-        proxies.hold(1, in_an_hour("A2", born_ms - TIMEOUT)).await;
+        proxies.hold(1, in_an_hour("A2", born_ms + 5)).await;
         proxies.hold(1, attempt("A1", born_ms - TIMEOUT, "TIMER_DELAY_SEC\u{1}60")).await;
         // The application sends the cancelled message again.
         proxies.hold(1, in_an_hour("A1", born_ms + 10)).await;
@@ -73,15 +73,20 @@ async fn other_sends_with_a_cancelled_key_are_held_whatever_the_producers_clock(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attempt_of_a_cpp_client_is_found_by_its_key() {
-    let proxies = Proxies::start(2).await;
-    let from_cpp = |mut send: Command| {
-        send.header.language = "CPP".into();
-        send
-    };
-    proxies.hold(0, from_cpp(in_an_hour("A2", START))).await;
-    proxies.change("DELETE", "?topic=Orders&key=order", "").await;
-    assert_ne!(proxies.code_of(from_cpp(in_an_hour("A1", START - TIMEOUT))).await, 0);
-    proxies.pending(&[0, 0]).await;
-    proxies.stop().await;
+async fn an_attempt_with_another_unique_key_is_found_by_its_key() {
+    for language in ["CPP", "JAVA"] {
+        let proxies = Proxies::start(2).await;
+        let send = |unique_key, born_ms, body: &'static str| {
+            let mut send = in_an_hour(unique_key, born_ms);
+            send.header.language = language.into();
+            send.body = body.into();
+            send
+        };
+        proxies.hold(0, send("A2", START, "close")).await;
+        proxies.change("DELETE", "?topic=Orders&key=order", "").await;
+        assert_eq!(proxies.code_of(send("A1", START - TIMEOUT, "close")).await, BUSY, "{language}");
+        proxies.hold(1, send("A3", START - TIMEOUT, "remind")).await;
+        proxies.pending(&[0, 1]).await;
+        proxies.stop().await;
+    }
 }

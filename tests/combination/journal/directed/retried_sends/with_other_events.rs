@@ -107,3 +107,23 @@ fn a_first_attempt_with_another_unique_key_is_found_by_its_key() {
     }
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 4);
 }
+
+#[test]
+fn a_message_that_the_application_has_built_again_counts_as_a_retry() {
+    let mut test = Test::pair();
+    test.freeze();
+    let retry = test.send(B, OK);
+    test.write_first_attempt(retry, |record| record.set("UNIQ_KEY", "first-attempt"));
+    test.write_first_attempt(retry, |record| {
+        record.set("UNIQ_KEY", "replacement");
+        record.born_ms += 3_001;
+    });
+    test.group.await_owner(B, A);
+    test.await_complete_cancel(retry);
+
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_pair();
+    let saved = set_aside(&test, A);
+    assert!(saved.contains("first-attempt") && !saved.contains("replacement"), "{saved}");
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
+}
