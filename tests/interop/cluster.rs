@@ -198,6 +198,7 @@ pub(crate) fn start_stock(
         // Keep the broker writable on a nearly full disk.
         "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
         "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
+        "-Ddledger.disk.ratio.clean=0.97".to_owned(),
         "-cp".to_owned(),
         format!("{}/*", options.jars.display()),
         class.to_owned(),
@@ -249,14 +250,24 @@ fn request(address: &str, code: u16, fields: &str) -> Option<String> {
 
 /// Sends one request on a new connection. Returns the response's JSON header and its body.
 pub(crate) fn exchange(address: &str, code: u16, fields: &str) -> Option<(Value, String)> {
+    exchange_with_body(address, code, fields, &[])
+}
+
+fn exchange_with_body(
+    address: &str,
+    code: u16,
+    fields: &str,
+    body: &[u8],
+) -> Option<(Value, String)> {
     let header = format!(
         r#"{{"code":{code},"extFields":{fields},"flag":0,"language":"JAVA","opaque":1,"serializeTypeCurrentRPC":"JSON","version":401}}"#
     );
     let length = u32::try_from(header.len()).ok()?;
     let mut frame = Vec::with_capacity(header.len() + 8);
-    frame.extend((length + 4).to_be_bytes());
+    frame.extend((length + 4 + u32::try_from(body.len()).ok()?).to_be_bytes());
     frame.extend(length.to_be_bytes());
     frame.extend(header.as_bytes());
+    frame.extend(body);
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(&frame).ok()?;

@@ -3,20 +3,23 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::{
-    BROKER_NAME, StockOptions, request, route, scratch_dir, start_namesrv, start_stock,
-    write_topics,
+    BROKER_NAME, StockOptions, exchange_with_body, request, route, scratch_dir, start_namesrv,
+    start_stock, write_topics,
 };
-use crate::child_guard::{ChildGuard, free_ports, poll_until};
+use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
 
 /// Queues per topic.
 pub(crate) const QUEUES: usize = 4;
 const VERSION: &str = "4.9.7";
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(180);
+const PROBE_TOPIC: &str = "Probe";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(40);
+const DLEDGER_ATTEMPTS: usize = 3;
 
 /// The running processes, killed on drop. Members are identified by their index.
 pub(crate) struct ReplicaGroup {
@@ -33,8 +36,40 @@ struct Member {
 }
 
 impl ReplicaGroup {
-    /// Three DLedger members. Returns once they have elected a leader.
+    /// Three DLedger members that have stored a message. A new group can elect a leader and still
+    /// reject every send as busy; such a group is replaced.
     pub(crate) fn dledger(topics: &[&str]) -> Self {
+        for _ in 0..DLEDGER_ATTEMPTS {
+            let group = Self::start_dledger(&[topics, &[PROBE_TOPIC]].concat());
+            let deadline = Instant::now() + PROBE_TIMEOUT;
+            let is_final = |response: &Value| response["code"] == 0 || Instant::now() >= deadline;
+            let probe = || Some(group.send_probe().unwrap_or_default()).filter(is_final);
+            let response = poll_until(REGISTRATION_TIMEOUT, || "a probe".to_owned(), probe);
+            if response["code"] == 0 {
+                return group;
+            }
+            eprintln!("the DLedger group stores nothing: {response}");
+            for process in group.members.iter().flat_map(|member| &member.process) {
+                eprintln!("{}", tail(&process.dir().join("broker.log"), 2_000));
+            }
+        }
+        panic!("no DLedger group stores a message, without any proxy; is the disk over 95% full?");
+    }
+
+    /// Sends a message directly to the master. Returns the header of the response.
+    fn send_probe(&self) -> Option<Value> {
+        const SEND_MESSAGE: u16 = 10;
+        let fields = json!({
+            "producerGroup": "probe", "topic": PROBE_TOPIC, "defaultTopic": "TBW102",
+            "defaultTopicQueueNums": "1", "queueId": "0", "sysFlag": "0", "bornTimestamp": "1",
+            "flag": "0", "properties": "",
+        });
+        let address = &self.members[self.master()?].address;
+        exchange_with_body(address, SEND_MESSAGE, &fields.to_string(), b"probe")
+            .map(|(header, _)| header)
+    }
+
+    fn start_dledger(topics: &[&str]) -> Self {
         let peers = [0, 1, 2].map(|n| format!("n{n}-127.0.0.1:{}", free_ports(1))).join(";");
         let roles = [0, 1, 2].map(|n| {
             format!(
