@@ -1,7 +1,6 @@
 //! Requests get a final response once the messages have their new owner.
 
 use super::Test;
-use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, TOPIC};

@@ -16,6 +16,15 @@ fn in_an_hour(unique_key: &str, born_ms: i64) -> Command {
 }
 
 impl Proxies {
+    async fn cancel_by_list(&self, name: &str) {
+        let cancel = async || self.last().http("POST", "/api/v1/timers/cancel", name).await.1;
+        with_timeout("a cancel", async { while !cancel().await.starts_with("never") {} }).await;
+    }
+
+    async fn recall_until_decided(&self, sent: &Command) {
+        with_timeout("a recall", async { while self.recall(sent).await.0 == BUSY {} }).await;
+    }
+
     async fn code_of(&self, send: Command) -> i32 {
         self.last().client().await.call(send, 1).await.header.code
     }
@@ -31,8 +40,8 @@ async fn every_kind_of_change_covers_an_attempt_that_is_on_its_way() {
                 "id" => drop(proxies.cancel(&id_of(&retry)).await),
                 "unique key" => drop(proxies.cancel("A1").await),
                 "key" => drop(proxies.change("DELETE", "?topic=Orders&key=order", "").await),
-                "list" => drop(proxies.change("POST", "/cancel", "A1").await),
-                "recall" => while proxies.recall(&retry).await.0 == BUSY {},
+                "list" => proxies.cancel_by_list("A1").await,
+                "recall" => proxies.recall_until_decided(&retry).await,
                 _ => drop(proxies.change("PATCH", "/A1", r#"{"due":"2h"}"#).await),
             }
             let code = proxies.code_of(in_an_hour("A1", START - TIMEOUT)).await;
