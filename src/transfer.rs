@@ -26,6 +26,7 @@ mod import_source;
 mod known_outcome;
 mod lines;
 mod peer_check;
+mod reassigner;
 mod target;
 
 use std::io;
@@ -39,6 +40,7 @@ pub(crate) use self::handoff_files::HandoffFiles;
 pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
 pub(crate) use self::peer_check::{PeerCheck, check as check_import};
+pub(crate) use self::reassigner::Reassigner;
 pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 
@@ -74,7 +76,8 @@ pub(crate) enum TransferError {
     PartialExport(String),
     #[error(
         "the export cannot continue, because messages may have been rescheduled while this proxy \
-         did not follow it, as after a restart; start it again"
+         did not follow it, as after a restart, or a forced redirect has reassigned some; start \
+         it again"
     )]
     ExpiredCursor,
     #[error("the messages that could not be read stay here: {0}")]

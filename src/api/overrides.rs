@@ -27,7 +27,8 @@ pub(crate) struct RedirectQuery {
     pub(crate) from: String,
     /// The broker to deliver them to instead.
     pub(crate) to: String,
-    /// With `--journal`: deliver even without a lease from `from`. This can duplicate messages.
+    /// With `--journal`: reassign the messages to the journal on `to`. If `from` is down, deliver
+    /// them without a lease, which can duplicate them.
     pub(crate) force: Option<bool>,
 }
 

@@ -14,11 +14,12 @@ use crate::admin::auth::{AccessPolicy, AuthState};
 use crate::admin::handlers::AdminServices;
 use crate::admin::status::StatusService;
 use crate::admin::topic_sampler::TopicSampler;
+use crate::api::changes::Transferred;
 use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
-use crate::transfer::{Evacuator, Importer, TopicCreation};
+use crate::transfer::{Evacuator, Importer, Reassigner, TopicCreation};
 
 impl App {
     fn spawn_services(
@@ -90,6 +91,18 @@ impl App {
         Ok(AdminServices { timers, importer, evacuation, status, peers, audit })
     }
 
+    fn spawn_reassigner(&mut self, context: &AppContext) {
+        let Some(journal) = context.journal.clone() else { return };
+        let reassigner = Reassigner {
+            timers: Arc::clone(&context.services.timers),
+            journal,
+            nameservers: context.nameservers.clone(),
+            new_topics: context.brokers.new_topics.clone(),
+            owner: Transferred::owner(&self.admin.to_string(), Some(&context.services.peers.store)),
+        };
+        self.tasks.spawn(reassigner.run().map(Ok));
+    }
+
     /// The returned gate opens when deliveries may start.
     pub(super) fn spawn_admin(
         &mut self,
@@ -100,6 +113,7 @@ impl App {
         let tokens = context.credentials.tokens.clone();
         let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
         let services = self.spawn_services(context, evacuator, &guard)?;
+        self.spawn_reassigner(context);
         let (due, wall) = (self.store.clone(), Arc::clone(clock));
         let mut admin_state = admin::ServerOptions::from(admin::State {
             metrics: context.metrics.clone(),

@@ -55,7 +55,7 @@ impl Route {
     }
 
     /// Whether the route lists the broker as not writable. False for an unlisted broker.
-    fn is_unwritable(&self, broker: &str) -> bool {
+    pub(crate) fn is_unwritable(&self, broker: &str) -> bool {
         self.queues_of(broker).is_some_and(|queues| !queues.is_writable())
     }
 

@@ -95,6 +95,8 @@ pub(super) struct Report {
     pub(super) retry_check_problem: Option<String>,
     /// Why the unjournaled messages wait for the queue to be claimed.
     pub(super) presence_problem: Option<String>,
+    /// Why a forced redirect cannot take the messages to its target's queue.
+    pub(super) reassignment_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     /// Entries had expired or were skipped when this proxy took the queue over.

@@ -110,12 +110,6 @@ impl Journal {
         if is_writable { Ok(()) } else { Err(queue.unavailable()) }
     }
 
-    /// Whether this proxy can write to a queue on this broker at the moment.
-    pub(crate) fn has_lease_from(&self, broker: &str) -> bool {
-        let is_on_broker = |queue: &&Arc<Queue>| queue.broker == broker;
-        self.queues.all().iter().filter(is_on_broker).any(|it| it.outbox.lock().is_writable())
-    }
-
     /// Like [`Self::check_writable`], but accepts a queue that this proxy has been unable to claim.
     pub(crate) fn check_not_recovering(&self, broker: &str) -> Result<(), String> {
         let queue = self.queues.of_lane(broker);

@@ -77,19 +77,14 @@ impl Journal {
     /// The problems of all queues, and what else needs attention.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let overrides = self.context.parts.overrides.snapshot();
         for queue in self.describe() {
             let JournalQueue { journal, broker, name, .. } = &queue;
             let label =
                 |problem: &String| format!("{name}: journal {journal} on {broker}: {problem}");
             warnings.extend(queue.problems.iter().map(label));
-            let is_redirected = overrides.redirects.contains_key(broker)
-                && self.context.parts.cluster.master(broker).is_some();
-            if is_redirected && queue.messages > 0 {
-                warnings.push(label(&format!(
-                    "a redirect does not move the journal: keep {broker} until these messages are \
-                     delivered"
-                )));
+            if queue.messages > 0 {
+                let warning = self.redirect_warning(&self.queues.get(journal, broker));
+                warnings.extend(warning.as_ref().map(label));
             }
             if queue.replication == Some(Replication::None) && journal == name {
                 warnings.push(format!("journal on {broker}: {}", Replication::NONE_WARNING));

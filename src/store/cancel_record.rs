@@ -270,6 +270,11 @@ impl CancelRecord {
         }
     }
 
+    /// A copy that belongs in the queue of another broker.
+    pub(crate) fn for_broker(&self, broker: &str) -> Self {
+        Self { place: NO_PLACE, lane_hash: lane_hash(broker), ..*self }
+    }
+
     /// The form in which an evacuation passes the record to another store.
     pub(crate) fn export(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(CANCEL_RECORD_LEN);

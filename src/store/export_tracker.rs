@@ -118,6 +118,11 @@ impl ExportTracker {
         self.state.lock().exports.retain(|export| export.id != id);
     }
 
+    /// Call it before a reassigned message completes. Each export then checks whether it may go on.
+    pub(crate) fn forget_all(&self) {
+        self.state.lock().exports.clear();
+    }
+
     /// The first `limit` replaced records after a cursor. `None` if they are not remembered.
     pub(crate) fn replaced(
         &self,

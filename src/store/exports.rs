@@ -58,7 +58,7 @@ impl Store {
         Ok(checked?.map(|losses| (RunningExport { id, start }, losses)))
     }
 
-    /// `None` if a pending message from before `start` has a later record.
+    /// `None` if a pending message from before `start` may have a later record.
     async fn check_none_rescheduled(
         &self,
         filter: &Filter,
@@ -69,7 +69,11 @@ impl Store {
         let mut from = Some(start);
         while let Some(lsn) = from {
             let page = self.scan(Scan::since(&at_any_time, lsn)).await?;
-            if page.messages.iter().any(|(_, held)| held.id.0 < start.0) {
+            if page
+                .messages
+                .iter()
+                .any(|(_, held)| held.id.0 < start.0 || held.hold.reassignments() > 0)
+            {
                 return Ok(None);
             }
             losses.extend(page.losses);

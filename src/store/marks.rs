@@ -7,6 +7,7 @@
 //! 0x01 j {id}                      journal id; not indexed
 //! 0x01 s                           a delivery was attempted and its result is unknown
 //! 0x01 d {epoch ms}                the latest due time that it has had; not indexed
+//! 0x01 b {hash of a name}          a forced redirect took it from this broker; not indexed
 //! 0x01 r                           imported from a backup, which may have undone a cancel
 //! 0x01 m {id}.{accepted}.{hash}    origin
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
@@ -36,6 +37,7 @@ pub(crate) enum Mark<'a> {
     Restored,
     /// Set by a reschedule to an earlier time. An older export has a due time up to this one.
     LatestDue(EpochMs),
+    FormerBroker(u64),
     Origin(Origin),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
@@ -74,6 +76,7 @@ impl<'a> Mark<'a> {
             "s" if value.is_empty() => Some(Self::MaybeSent),
             "r" if value.is_empty() => Some(Self::Restored),
             "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
+            "b" => number(value).map(Self::FormerBroker),
             "m" => {
                 let mut parts = value.split('.').map(number);
                 Some(Self::Origin(Origin {
@@ -97,7 +100,7 @@ impl<'a> Mark<'a> {
 
     /// Whether lookups can find a message by this word of its keys.
     pub(super) fn is_indexed(word: &[u8]) -> bool {
-        !word.starts_with(b"\x01j") && !word.starts_with(b"\x01d")
+        !matches!(word, [1, b'j' | b'd' | b'b', ..])
     }
 
     pub(super) fn into_original_id(self) -> Option<TimerId> {
@@ -126,6 +129,7 @@ impl fmt::Display for Mark<'_> {
             Self::MaybeSent => write!(f, "{prefix}s"),
             Self::Restored => write!(f, "{prefix}r"),
             Self::LatestDue(due_ms) => write!(f, "{prefix}d{due_ms:x}"),
+            Self::FormerBroker(hash) => write!(f, "{prefix}b{hash:x}"),
             Self::Origin(Origin { id, accepted_ms, key_hash, .. }) => {
                 write!(f, "{prefix}m{:x}.{accepted_ms:x}.{key_hash:x}", id.0)
             }
@@ -184,6 +188,17 @@ impl Held {
         self.hold.original_id().unwrap_or(self.id)
     }
 
+    /// The message as a new one for another broker. It keeps its id, as after an import.
+    pub(crate) fn reassigned_to(&self, broker: &str) -> Hold {
+        let mut hold = self.hold.clone();
+        hold.add_mark(&Mark::Origin(Origin::new(self.id, &hold)));
+        hold.add_mark(&Mark::FormerBroker(xxh3_64(hold.lane.broker_name().as_bytes())));
+        hold.set_original_id(Some(self.public_id()));
+        hold.set_journal_id(None);
+        broker.clone_into(&mut hold.lane.broker);
+        hold
+    }
+
     pub(crate) fn has_id(&self, id: TimerId) -> bool {
         self.id == id || self.hold.original_id() == Some(id)
     }
@@ -214,6 +229,17 @@ impl Hold {
         if let Some(id) = id {
             self.add_mark(&Mark::JournalId(id));
         }
+    }
+
+    /// How often the message has been [reassigned](Held::reassigned_to).
+    pub(crate) fn reassignments(&self) -> usize {
+        Mark::all(&self.keys).filter(|mark| matches!(mark, Mark::FormerBroker(_))).count()
+    }
+
+    /// Whether the message is held for this broker, or was before it was reassigned.
+    pub(crate) fn has_had_broker(&self, name: &str) -> bool {
+        let former = Mark::FormerBroker(xxh3_64(name.as_bytes()));
+        self.lane.broker_name() == name || Mark::all(&self.keys).any(|mark| mark == former)
     }
 
     pub(crate) fn is_maybe_sent(&self) -> bool {
@@ -296,8 +322,16 @@ mod tests {
 
     #[test]
     fn the_stored_bytes_round_trip() {
-        let words =
-            ["\x01i1f", "\x01j20", "\x01s", "\x01d3e8", "\x01m7.5.ab", "\x01tff.c", "\x01a1@b@k"];
+        let words = [
+            "\x01i1f",
+            "\x01j20",
+            "\x01s",
+            "\x01b2a",
+            "\x01d3e8",
+            "\x01m7.5.ab",
+            "\x01tff.c",
+            "\x01a1@b@k",
+        ];
         for word in words {
             assert_eq!(Mark::parse(word.as_bytes()).unwrap().to_string(), word);
         }

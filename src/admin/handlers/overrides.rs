@@ -205,9 +205,6 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
             format!("broker {to} is unknown or has no master; {others}"),
         ));
     }
-    if is_forced && !call.is_forwarded() {
-        check_forced(&api, &from, &to)?;
-    }
     let brokers = api.status.brokers().await.map(|it| it.brokers).unwrap_or_default();
     let overdue =
         Some(brokers.iter().find(|it| it.broker == from).map_or(0, |it| it.overdue + it.parked));
@@ -243,33 +240,19 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
     Ok(all)
 }
 
-/// An operator who forces a redirect expects that the broker is no longer needed.
-fn check_forced(api: &AdminServices, from: &str, to: &str) -> Result<(), Problem> {
-    if !api.status.journal.as_ref().is_some_and(|journal| journal.has_lease_from(from)) {
-        return Ok(());
-    }
-    Err(Problem::new(
-        StatusCode::CONFLICT,
-        format!(
-            "the journal on {from} is writable, and a redirect does not move it. Omit --force, and \
-             keep {from} until `journal` shows no messages there. To remove it sooner: stop it, \
-             repeat this command, and evacuate each proxy to a peer, which journals the messages \
-             on {to}"
-        ),
-    ))
-}
-
 /// What a redirect means with a journal.
 fn explain_redirect(from: &str, is_forced: bool, has_master: bool) -> String {
     match is_forced {
         true => format!(
-            "while the journal on {from} cannot be written, messages are delivered without a \
-             lease, and are only on their proxy's disk. A standby that still reaches {from} can \
-             deliver them again, and cancels report `maybe`"
+            "while the journal on {from} can be written, its messages are reassigned to the \
+             target for good: keep {from} until `journal` shows none there. Otherwise they are \
+             delivered without a lease, and are only on their proxy's disk. A standby that still \
+             reaches {from} can deliver them again, and cancels report `maybe`"
         ),
         false if has_master => format!(
             "messages stay in the journal on {from}, and are redirected only while it can be \
-             written. If {from} is down, add --force, which can duplicate messages"
+             written. To remove {from}, or if it is down, add --force, which can duplicate \
+             messages"
         ),
         false => format!(
             "held messages are redirected only if the target has the store of {from}, and so its \

@@ -68,7 +68,7 @@ impl TimerService {
         }
         let is_for_broker = record
             .zip(recall.broker.as_ref())
-            .is_none_or(|(record, broker)| broker == record.held.hold.lane.broker_name());
+            .is_none_or(|(record, broker)| record.held.hold.has_had_broker(broker));
         let fit = if is_for_broker { fit_of(recall, &send) } else { Fit::Other };
         let state = match &timer.state {
             state if state.may_be_held() => CandidateState::Pending,

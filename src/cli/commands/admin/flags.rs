@@ -255,8 +255,8 @@ pub(crate) enum AdminSubcommand {
         from: String,
         /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
-        /// With --journal: deliver although the journal on FROM cannot be written. A standby may
-        /// then deliver the same messages again. Refused while that journal is writable.
+        /// With --journal: reassign the messages to the journal on TO, so that FROM can be removed.
+        /// If FROM is down, deliver them without a lease; a standby may then deliver them again.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -23,7 +23,7 @@ const DROP: &str = "journal/drop?name=a&broker=broker-a";
 
 impl Test {
     /// With the shortest lease, because these tests wait for several takeovers.
-    fn quick() -> Self {
+    pub(super) fn quick() -> Self {
         let mut this = Self::new(Setup::default());
         this.group.lease = Duration::from_secs(1);
         for side in [A, B] {
@@ -48,7 +48,7 @@ impl Test {
     }
 
     #[track_caller]
-    fn await_status(&self, at: Side, text: &str) {
+    pub(super) fn await_status(&self, at: Side, text: &str) {
         let has_text = || self.status(at).contains(text).then_some(());
         poll_until(TIMEOUT, || format!("{text:?} in {}", self.status(at)), has_text);
     }
@@ -64,7 +64,7 @@ impl Test {
     }
 
     /// Starts `a` with the brokers `broker-a` and `broker-b`, and returns the second.
-    fn start_with_two_brokers(&mut self) -> Model {
+    pub(super) fn start_with_two_brokers(&mut self) -> Model {
         let other = Model::start(Setup::default());
         other.create_topic(TOPIC);
         self.broker.add_broker(&other);
@@ -345,7 +345,7 @@ fn a_journal_outside_the_roster_is_reported_and_never_adopted() {
 }
 
 #[test]
-fn a_forced_redirect_needs_a_lost_journal_and_an_evacuation_protects_its_messages() {
+fn an_evacuation_protects_the_messages_of_a_lost_journal() {
     let mut test = Test::quick();
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
@@ -353,8 +353,6 @@ fn a_forced_redirect_needs_a_lost_journal_and_an_evacuation_protects_its_message
     test.group.start_pair();
     test.hold();
     let forced = "redirects?from=broker-a&to=broker-b&force=true";
-    let refused = test.group.api(A, "PUT", forced, "");
-    assert!(refused.status == 409 && refused.body.contains("evacuate"), "{refused:?}");
     test.redirect("broker-a", "broker-b");
     test.await_status(A, "keep broker-a until");
 

@@ -1,0 +1,109 @@
+//! Finds the queues whose messages a forced redirect takes to another broker's queue.
+
+use std::sync::Arc;
+
+use super::outbox::Mode;
+use super::queue::Queue;
+use super::service::Journal;
+use crate::api::journal::Role;
+use crate::dispatch::overrides::Overrides;
+use crate::shutdown::Stage;
+
+/// A queue that this proxy owns, and its own queue on the target of the redirect.
+pub(crate) struct Reassignment {
+    source: Arc<Queue>,
+    target: Arc<Queue>,
+    source_mode_changes: u64,
+}
+
+impl Journal {
+    pub(crate) fn reassignments(&self) -> Vec<Reassignment> {
+        let overrides = self.context.parts.overrides.snapshot();
+        let of_queue = |source: Arc<Queue>| {
+            let target = self.queues.of_lane(self.forced_target(&source, &overrides)?);
+            let source_mode_changes = source.outbox.lock().mode_changes;
+            Some(Reassignment { source, target, source_mode_changes })
+        };
+        self.queues.all().into_iter().filter_map(of_queue).collect()
+    }
+
+    fn forced_target<'a>(&self, queue: &Queue, overrides: &'a Overrides) -> Option<&'a String> {
+        let applies = overrides.is_forced(&queue.broker)
+            && queue.role() == Role::Owner
+            && self.context.parts.cluster.master(&queue.broker).is_some();
+        overrides.redirects.get(&queue.broker).filter(|_| applies)
+    }
+
+    /// Fails with the cause unless messages can be reassigned now.
+    pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> Result<(), String> {
+        let Reassignment { source, target, .. } = reassignment;
+        let overrides = self.context.parts.overrides.snapshot();
+        for queue in [source, target] {
+            if queue.role() != Role::Owner || !queue.outbox.lock().is_writable() {
+                return Err(queue.unavailable());
+            }
+        }
+        if self.context.parts.stopping.stage() != Stage::Running {
+            Err("the proxy is stopping".to_owned())
+        } else if self.forced_target(source, &overrides) != Some(&target.broker) {
+            Err("the redirect has changed".to_owned())
+        } else if overrides.redirects.contains_key(&target.broker) {
+            Err(format!("{} is redirected too: choose another target", target.broker))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// What an operator must know before removing a redirected broker that has messages.
+    pub(super) fn redirect_warning(&self, queue: &Queue) -> Option<String> {
+        let broker = &queue.broker;
+        let overrides = self.context.parts.overrides.snapshot();
+        let to = overrides.redirects.get(broker)?;
+        self.context.parts.cluster.master(broker).filter(|_| queue.mode() == Mode::Journaled)?;
+        let problem = queue.report.lock().reassignment_problem.clone();
+        Some(match (overrides.is_forced(broker), problem) {
+            (false, _) => format!(
+                "keep {broker} until these messages are delivered, or repeat the redirect with \
+                 --force, which reassigns them to the journal on {to}"
+            ),
+            (true, None) => format!("keep {broker} until these messages are reassigned to {to}"),
+            (true, Some(cause)) => {
+                format!("keep {broker}: cannot reassign these messages to {to}: {cause}")
+            }
+        })
+    }
+
+    /// `--journal-rate`, in bytes per second.
+    pub(crate) fn rewrite_rate(&self) -> u64 {
+        self.context.settings.rate
+    }
+}
+
+impl Reassignment {
+    /// The broker field of the lanes that the messages leave.
+    pub(crate) fn source(&self) -> &str {
+        &self.source.lane_broker
+    }
+
+    pub(crate) fn target(&self) -> &str {
+        &self.target.broker
+    }
+
+    /// If so, a completion may not have reached the source queue.
+    pub(crate) fn has_lost_source(&self) -> bool {
+        self.source.outbox.lock().mode_changes != self.source_mode_changes
+    }
+
+    /// Whether an operator has declared the target lost too.
+    pub(crate) fn has_lost_target(&self) -> bool {
+        self.target.mode() == Mode::Forced
+    }
+
+    pub(crate) fn report(&self, problem: Option<String>) {
+        let Queue { journal, broker, report, .. } = &*self.source;
+        let previous = std::mem::replace(&mut report.lock().reassignment_problem, problem.clone());
+        if let Some(cause) = problem.filter(|_| previous.is_none()) {
+            tracing::warn!(journal, broker, cause, "cannot reassign messages to another broker");
+        }
+    }
+}

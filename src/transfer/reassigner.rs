@@ -1,0 +1,291 @@
+//! Takes the messages of a forced redirect to the journal of its target, so that their first broker
+//! can be removed.
+//!
+//! ```text
+//! withdraw ─► hold a replacement for the target ─► its journal has it ─► complete the original
+//! ```
+//!
+//! A message is always in at least one journal. After a crash it may be in both, with one id, so every
+//! request finds both. The next pass recognizes the replacement, and only completes the original.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::dedup::{self, Duplicates};
+use crate::dispatch::failover::Route;
+use crate::journal::{Journal, Reassignment};
+use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
+use crate::store::{
+    Found, Held, Hold, Lsn, Mark, Origin, Outcome, PageOrder, Scan, TimerId, WithdrawnMessage,
+};
+use crate::timers::{Timer, TimerService, TimerState, text};
+use crate::upstream::nameservers::NameServers;
+use crate::upstream::new_topics::NewTopics;
+
+/// So many messages are withdrawn at a time.
+const BATCH_MESSAGES: usize = 500;
+/// Messages whose due time is this close are left to be delivered.
+const DUE_MARGIN_MS: u64 = 5_000;
+/// A pass scans every index, so the pause after it is a multiple of its duration.
+const PAUSE_FACTOR: u32 = 10;
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(crate) struct Reassigner {
+    pub(crate) timers: Arc<TimerService>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) nameservers: NameServers,
+    pub(crate) new_topics: NewTopics,
+    /// This proxy, as the history names the new owner of a transferred message.
+    pub(crate) owner: String,
+}
+
+/// `F` resolves to the outcome of the write.
+enum Replacement<F> {
+    Earlier(Box<Timer>),
+    Submitted(F),
+}
+
+impl Reassigner {
+    /// Producers may still send to a redirected broker, so the passes never end.
+    pub(crate) async fn run(self) {
+        loop {
+            let started = Instant::now();
+            for reassignment in self.journal.reassignments() {
+                let result = self.run_pass(&reassignment).await;
+                reassignment.report(result.err().map(|err| format!("{err:#}")));
+            }
+            sleep((started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)).await;
+        }
+    }
+
+    async fn run_pass(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
+        self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
+        self.copy_cancels(reassignment).await?;
+        let mut writable_topics = HashMap::new();
+        let mut first_loss = None;
+        let mut cursor = Some(None);
+        while let Some(after) = cursor {
+            let scan = Scan::of_broker(reassignment.source().to_owned(), PageOrder::Due(after));
+            let mut page =
+                self.timers.store.scan(scan.with_bodies(true)).await?.check_completions()?;
+            for topic in page.messages.iter().map(|(_, held)| &held.hold.lane.topic) {
+                if !writable_topics.contains_key(topic) {
+                    let is_writable = self.prepare_topic(topic, reassignment.target()).await?;
+                    writable_topics.insert(Bytes::copy_from_slice(topic), is_writable);
+                }
+            }
+            page.messages.retain(|(_, held)| writable_topics[&held.hold.lane.topic]);
+            for batch in page.messages.chunks(BATCH_MESSAGES) {
+                self.reassign(batch, reassignment).await?;
+                let bytes: usize =
+                    batch.iter().map(|(_, it)| it.hold.body.len() + it.hold.header.len()).sum();
+                sleep(Duration::from_secs_f64(bytes as f64 / self.journal.rewrite_rate() as f64))
+                    .await;
+            }
+            first_loss = first_loss.or(page.losses.pop());
+            cursor = page.next.map(Some);
+        }
+        if let Some(topic) = writable_topics.iter().filter(|(_, it)| !**it).map(|(it, _)| it).min()
+        {
+            bail!("the topic {} is not writable there; change its permission", text(topic));
+        }
+        first_loss.map_or(Ok(()), |loss| Err(anyhow!("{loss}")))
+    }
+
+    /// Keeps an import from restoring cancelled messages once the source queue and this disk are gone.
+    async fn copy_cancels(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
+        let store = &self.timers.store;
+        let target = reassignment.target();
+        let mut cursor = Some(self.timers.now_ms());
+        while let Some(from_ms) = cursor {
+            let (records, next_ms) =
+                store.list_cancels(Some(reassignment.source()), from_ms).await?;
+            let (known, _) = store.list_cancels(Some(target), from_ms).await?;
+            let known: HashSet<_> = known.iter().map(|record| record.key).collect();
+            let missing = records.iter().filter(|record| !known.contains(&record.key));
+            let missing: Vec<_> = missing.map(|record| record.for_broker(target)).collect();
+            for batch in missing.chunks(BATCH_MESSAGES) {
+                store.add_cancels(batch.to_vec()).await?;
+                let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
+                added.map_err(|cause| anyhow!(cause))?;
+            }
+            cursor = next_ms;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the redirect applies to the topic. Like any redirect, it may create it.
+    async fn prepare_topic(&self, topic: &[u8], target: &str) -> anyhow::Result<bool> {
+        let response = self.nameservers.route(topic).await?;
+        let route = match response.header.code {
+            SUCCESS => Route::read(&response.body)?,
+            TOPIC_NOT_EXIST => Route::default(),
+            code => bail!("the name server returned code {code} for the topic {}", text(topic)),
+        };
+        if route.write_queues(target).is_none() {
+            self.new_topics.insert(target, topic);
+            ensure!(self.new_topics.wait_saved().await, "cannot write new-topics.json");
+        }
+        Ok(!route.is_unwritable(target))
+    }
+
+    async fn reassign(
+        &self,
+        batch: &[(Lsn, Held)],
+        reassignment: &Reassignment,
+    ) -> anyhow::Result<()> {
+        let store = &self.timers.store;
+        let earlier = self.find_replacements(batch).await?;
+        self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
+        if let Some(rejection) = store.rejection() {
+            bail!(rejection);
+        }
+        let withdrawn = join_all(batch.iter().map(|(lsn, held)| self.withdraw(*lsn, held))).await;
+        // In the order of the batch, which is that of the deliveries.
+        let start = |(original, earlier): (anyhow::Result<Option<WithdrawnMessage>>, _)| {
+            let started = original.transpose()?.map(|it| self.replace(it, earlier, reassignment));
+            Some(async { started?.await })
+        };
+        let started: Vec<_> = withdrawn.into_iter().zip(earlier).filter_map(start).collect();
+        join_all(started).await.into_iter().collect()
+    }
+
+    /// For each message, the replacement that an interrupted pass has stored.
+    async fn find_replacements(&self, batch: &[(Lsn, Held)]) -> anyhow::Result<Vec<Option<Timer>>> {
+        let origins_of = |held: &Held| -> Vec<_> {
+            let earlier = Mark::all(&held.hold.keys).filter_map(Mark::into_origin);
+            earlier.chain([Origin::new(held.id, &held.hold)]).collect()
+        };
+        let origins: Vec<_> = batch.iter().map(|(_, held)| origins_of(held)).collect();
+        let topics = batch.iter().map(|(_, held)| &held.hold.lane.topic[..]);
+        let wanted: Vec<_> = topics.zip(origins.iter().map(Vec::as_slice)).collect();
+        let found = dedup::find(&self.timers, &wanted).await?;
+        Ok(batch
+            .iter()
+            .zip(found)
+            .map(|((_, held), found)| replacement_among(found, held))
+            .collect())
+    }
+
+    /// `None` if the message is left to its delivery or to another request.
+    async fn withdraw(&self, lsn: Lsn, held: &Held) -> anyhow::Result<Option<WithdrawnMessage>> {
+        let is_in_doubt = self.timers.in_doubt.load().iter().any(|it| it.ids.contains(&held.id));
+        if is_in_doubt || held.hold.due_ms.abs_diff(self.timers.now_ms()) <= DUE_MARGIN_MS {
+            return Ok(None);
+        }
+        self.timers.store.begin_change(held).map(drop).map_err(|cause| anyhow!(cause))?;
+        let maybe_sent = self.timers.maybe_sent_before_start(lsn, &held.hold);
+        Ok(self.timers.store.withdraw_for_transfer(lsn, held.clone(), maybe_sent).await?)
+    }
+
+    /// Queues the replacement at once. The future completes the original, or puts it back.
+    fn replace(
+        &self,
+        original: WithdrawnMessage,
+        earlier: Option<Timer>,
+        reassignment: &Reassignment,
+    ) -> impl Future<Output = anyhow::Result<()>> {
+        let hold = original.held().reassigned_to(reassignment.target());
+        let replacement = match earlier {
+            Some(timer) => Replacement::Earlier(Box::new(timer)),
+            None => Replacement::Submitted(self.timers.store.submit_async(hold.clone())),
+        };
+        async move {
+            let stored = match replacement {
+                Replacement::Earlier(timer) => self.adopt(*timer, hold.is_maybe_sent()).await,
+                Replacement::Submitted(outcome) => record_of(hold, outcome.await),
+            };
+            match stored {
+                Ok(record) => self.complete(original, &record, reassignment).await,
+                Err(err) => {
+                    original.put_back();
+                    Err(err)
+                }
+            }
+        }
+    }
+
+    /// `maybe_sent`: the original has been attempted, perhaps since this replacement was stored.
+    async fn adopt(&self, earlier: Timer, maybe_sent: bool) -> anyhow::Result<Found> {
+        let record = match earlier.state {
+            TimerState::Delivered => earlier.record,
+            TimerState::Held if maybe_sent => {
+                self.mark_maybe_sent(earlier.local_id).await?;
+                // A new record is adopted by the next pass.
+                earlier.record.filter(|it| it.held.hold.is_maybe_sent())
+            }
+            TimerState::Held => earlier.record,
+            _ => None,
+        };
+        record.context("a message is being changed")
+    }
+
+    /// Never puts the original back, however long this takes. A cancel whose lookup has preceded the
+    /// replacement would otherwise succeed without it.
+    async fn complete(
+        &self,
+        original: WithdrawnMessage,
+        replacement: &Found,
+        reassignment: &Reassignment,
+    ) -> anyhow::Result<()> {
+        while let Err(cause) = self.journal.confirm_pending(replacement).await
+            && !reassignment.has_lost_source()
+            && !reassignment.has_lost_target()
+        {
+            reassignment.report(Some(cause));
+            sleep(MIN_PAUSE).await;
+        }
+        let store = &self.timers.store;
+        let id = original.held().id;
+        store.exports().forget_all();
+        original.transferred_to(&self.owner);
+        while store.is_withdrawn(id) {
+            sleep(COMPLETION_POLL_INTERVAL).await;
+        }
+        if reassignment.has_lost_source() {
+            self.mark_maybe_sent(replacement.held.id).await?;
+        }
+        Ok(())
+    }
+
+    async fn mark_maybe_sent(&self, id: TimerId) -> anyhow::Result<()> {
+        let store = &self.timers.store;
+        let unmarked = store.find_record(id).await?.filter(|(_, held)| !held.hold.is_maybe_sent());
+        if let Some((lsn, held)) = unmarked
+            && let Some(message) = store.withdraw_for_transfer(lsn, held, true).await?
+        {
+            message.put_back();
+        }
+        Ok(())
+    }
+}
+
+/// Fails only if nothing was stored.
+fn record_of(hold: Hold, outcome: Option<Outcome>) -> anyhow::Result<Found> {
+    match outcome.context("the store has closed")? {
+        Outcome::Held(id) | Outcome::Unconfirmed { id, .. } | Outcome::Unreplicated { id, .. } => {
+            Ok(Found { lsn: Lsn(id.0), held: Held { id, hold } })
+        }
+        Outcome::Refused(cause) => Err(cause.into()),
+    }
+}
+
+/// One that has left this store or was cancelled does not count, because an import may have restored
+/// the original since.
+fn replacement_among(found: Duplicates, original: &Held) -> Option<Timer> {
+    let is_later =
+        |record: &Found| record.held.hold.reassignments() > original.hold.reassignments();
+    let mut timers = found.matches.into_iter().map(|it| it.timer);
+    timers.find(|it| {
+        it.record.iter().any(is_later)
+            && (it.state.may_be_held() || it.state == TimerState::Delivered)
+    })
+}

@@ -1,0 +1,126 @@
+//! A forced redirect away from a running broker takes its messages to the target's journal.
+
+use super::Test;
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::journal::producer::{By, Index};
+use crate::journal::{A, TOPIC};
+use crate::model::Model;
+use crate::raw_http;
+use crate::runner::TIMEOUT;
+use crate::scenario::Fault;
+use crate::wire::request::SEND;
+use crate::wire::response::BUSY;
+
+impl Test {
+    fn force_redirect(&self, from: &str, to: &str) {
+        let path = format!("redirects?from={from}&to={to}&force=true");
+        let response = self.group.api(A, "PUT", &path, "");
+        assert!(response.status == 200 && response.body.contains("reassigned"), "{response:?}");
+    }
+
+    #[track_caller]
+    fn await_counts(&self, on_a: u64, on_b: u64) {
+        self.await_messages(A, "broker-a", on_a);
+        self.await_messages(A, "broker-b", on_b);
+    }
+
+    /// The message must be the only one that ever arrives.
+    fn deliver_only(&mut self, index: Index, target: &Model) {
+        self.producer.reschedule(A, index, 1);
+        self.await_counts(0, 0);
+        let arrived: Vec<_> =
+            target.read_topic(TOPIC).iter().map(|it| it.key().to_owned()).collect();
+        assert_eq!(arrived, [self.producer.messages[index].record.key()]);
+        assert_eq!(self.broker.read_topic(TOPIC).len(), 0);
+    }
+}
+
+#[test]
+fn messages_and_cancels_survive_the_removal_of_their_broker_and_of_the_disk() {
+    let mut test = Test::quick();
+    let other = test.start_with_two_brokers();
+    let [earlier, recalled, by_id, _kept] = [(); 4].map(|()| test.hold());
+    let backup = test.group.api(A, "GET", "export", "").body;
+    assert_eq!(test.producer.cancel(A, By::Id, earlier), "never");
+    test.force_redirect("broker-a", "broker-b");
+    test.await_counts(0, 3);
+    test.hold();
+    test.await_counts(0, 4);
+    assert_eq!(test.state(A, by_id), "pending");
+    assert_eq!(test.producer.cancel(A, By::RecallHandle, recalled), "never");
+    assert_eq!(test.producer.cancel(A, By::Id, by_id), "never");
+
+    test.group.lose(A);
+    other.rename_broker("broker-b");
+    test.group.members[A].settings.upstream = other.namesrv();
+    test.group.start(A);
+    test.await_messages(A, "broker-b", 2);
+    let import = || test.group.api(A, "POST", "import", &backup);
+    let imported =
+        poll_until(TIMEOUT, || import().body, || Some(import()).filter(|it| it.status == 200));
+    assert_eq!(imported.body.matches("known").count(), 4, "{imported:?}");
+    assert_eq!(test.pending(A), 2);
+}
+
+#[test]
+fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
+    for loses_disk in [false, true] {
+        let mut test = Test::quick();
+        let other = test.start_with_two_brokers();
+        let [cancelled, kept] = [(); 2].map(|()| test.hold());
+        other.configure(|it| it.stored_code = 11);
+        test.force_redirect("broker-a", "broker-b");
+        test.await_status(A, "cannot reassign");
+        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+        match loses_disk {
+            true => test.group.lose(A),
+            false => test.group.crash(A),
+        }
+        other.configure(|it| it.stored_code = 0);
+        test.start_owner();
+        test.await_counts(0, 1);
+        test.deliver_only(kept, &other);
+    }
+}
+
+#[test]
+fn messages_wait_for_the_target_and_can_be_reassigned_back() {
+    let mut test = Test::quick();
+    let other = test.start_with_two_brokers();
+    let message = test.hold();
+    other.inject(&[SEND], Fault::Reject(BUSY));
+    test.await_problem(A, "broker-b", "are not delivered");
+    test.force_redirect("broker-a", "broker-b");
+    test.await_status(A, "journal a on broker-b is not writable");
+    other.heal();
+    test.await_counts(0, 1);
+    test.force_redirect("broker-b", "broker-a");
+    test.await_status(A, "broker-a is redirected too");
+    test.group.api(A, "DELETE", "redirects?from=broker-a", "");
+    test.await_counts(1, 0);
+    test.group.api(A, "DELETE", "redirects?from=broker-b", "");
+    test.force_redirect("broker-a", "broker-b");
+    test.await_counts(0, 1);
+    test.replace_machine();
+    test.await_counts(0, 1);
+    test.deliver_only(message, &other);
+}
+
+#[test]
+fn an_export_does_not_skip_a_reassigned_message() {
+    let mut test = Test::quick();
+    let _other = test.start_with_two_brokers();
+    test.hold();
+    test.hold();
+    let request = raw_http::encode("GET", "/api/v1/export?limit=1", "", "");
+    let first =
+        raw_http::exchange(&test.group.members[A].endpoint.admin, &request, TIMEOUT).unwrap();
+    let cursor = first.lines().find_map(|line| line.strip_prefix("x-timer-proxy-next: "));
+    let next = format!("export?after={}", cursor.unwrap());
+    test.force_redirect("broker-a", "broker-b");
+    test.await_counts(0, 2);
+    let second = test.group.api(A, "GET", &next, "");
+    assert!(second.status >= 400 && second.body.contains("again"), "{second:?}");
+    assert_eq!(test.group.api(A, "GET", "export", "").body.lines().count(), 2);
+}
