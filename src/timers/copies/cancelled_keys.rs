@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use super::keyed_retries::CrowdedKeys;
+use super::keyed_retries::KeyLookups;
 use crate::api::cancelled_keys::{
     CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY,
 };
@@ -28,7 +28,7 @@ pub(super) struct CancelEvidence {
     /// Fails with the cause if a cancel may be at a proxy that has not responded, or in a journal
     /// that no proxy has loaded.
     pub(super) completeness: Result<(), String>,
-    pub(super) crowded_keys: CrowdedKeys,
+    pub(super) key_lookups: KeyLookups,
 }
 
 impl TimerService {
@@ -116,7 +116,7 @@ impl TimerService {
             complete_from_ms,
             needs_lookups,
             completeness,
-            crowded_keys: CrowdedKeys::new(),
+            key_lookups: KeyLookups::new(),
         })
     }
 }

@@ -167,7 +167,7 @@ impl TimerService {
         let keyed = send.keyed.as_ref().filter(|it| is_suspect || it.client_renews_key());
         if let Some(keyed) = keyed.filter(|_| !is_cancelled) {
             is_cancelled = self
-                .has_changed_retry(&mut peers, keyed, bounds.since_ms, &evidence.crowded_keys)
+                .has_changed_retry(&mut peers, keyed, bounds.since_ms, &evidence.key_lookups)
                 .await?;
         }
         Ok(match (is_cancelled, bounds.is_covered_by(evidence)) {
@@ -225,7 +225,7 @@ impl TimerService {
         if retry == Retry::NotCancelled
             && let Some(keyed) = KeyedSend::stored(&self.with_content_hash(&record).await?)
             && self
-                .has_changed_retry(&mut peers, &keyed, bounds.since_ms, &evidence.crowded_keys)
+                .has_changed_retry(&mut peers, &keyed, bounds.since_ms, &evidence.key_lookups)
                 .await?
         {
             retry = Retry::MaybeCancelled;
@@ -369,7 +369,7 @@ mod tests {
             complete_from_ms,
             needs_lookups: false,
             completeness: Ok(()),
-            crowded_keys: Default::default(),
+            key_lookups: Default::default(),
         };
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));

@@ -4,8 +4,11 @@
 //! Only a message key leads to such a retry, and cancel records have none. So this depends on the
 //! retry's record or history, and never proves that two messages are copies.
 
-use dashmap::DashSet;
+use std::sync::Arc;
+
+use dashmap::DashMap;
 use hyper::StatusCode;
+use tokio::sync::OnceCell;
 
 use super::older_peers::identity;
 use super::retry_comparison::{Retry, as_sent, classify, ended_ms, is_cancelled};
@@ -38,8 +41,9 @@ pub(super) struct KeyedSend {
     client_renews_key: bool,
 }
 
-/// The topics and keys with too many messages. The sends of one check look each up only once.
-pub(super) type CrowdedKeys = DashSet<(String, String)>;
+/// The messages with each topic and key; `None` if there are too many. The sends of one check often
+/// share a key, which is looked up only once.
+pub(super) type KeyLookups = DashMap<(String, String), Arc<OnceCell<Option<Vec<Message>>>>>;
 
 impl KeyedSend {
     /// `None` for a send without a key.
@@ -68,7 +72,14 @@ impl KeyedSend {
 
     /// Rules most messages out before their records are read.
     fn may_be_changed_retry(&self, other: &Message, since_ms: EpochMs) -> bool {
-        if is_cancelled(other) {
+        // The history has no keys, and no content that would show an application's retry.
+        let has_keys =
+            |keys: &String| self.keys.iter().all(|key| keys.split(' ').any(|it| it == key));
+        if other.id == self.identity.id
+            || !other.keys.as_ref().map_or(self.client_renews_key, has_keys)
+        {
+            return false;
+        } else if is_cancelled(other) {
             return ended_ms(other).is_none_or(|ended_ms| ended_ms >= since_ms);
         }
         let may_be_postponed = self.client_renews_key && other.due_ms > Some(self.identity.due_ms);
@@ -103,23 +114,19 @@ impl TimerService {
         peers: &mut FanOut,
         send: &KeyedSend,
         since_ms: EpochMs,
-        crowded: &CrowdedKeys,
+        lookups: &KeyLookups,
     ) -> Result<bool, String> {
         for key in &send.keys {
-            let name = (send.identity.topic.clone(), key.clone());
-            if crowded.contains(&name) {
-                continue;
-            }
-            let found = self.find_with_key(peers, &send.identity.topic, key).await?;
-            let Some(mut candidates) = found.filter(|it| it.len() <= MAX_MESSAGES_PER_KEY) else {
-                crowded.insert(name);
-                continue;
-            };
-            candidates.retain(|it| send.may_be_changed_retry(it, since_ms));
+            let topic = &send.identity.topic;
+            let lookup = Arc::clone(&lookups.entry((topic.clone(), key.clone())).or_default());
+            let found = lookup.get_or_try_init(|| self.find_with_key(peers, topic, key)).await?;
+            let Some(found) = found else { continue };
+            let candidates: Vec<_> =
+                found.iter().filter(|it| send.may_be_changed_retry(it, since_ms)).collect();
             if candidates.len() > MAX_CANCELS_PER_KEY {
                 continue;
             }
-            for summary in &candidates {
+            for summary in candidates {
                 let detailed = self.with_details(peers, summary).await?;
                 if send.is_changed_retry(&detailed, self.now_ms()) {
                     return Ok(true);
@@ -146,6 +153,7 @@ impl TimerService {
             return Ok(None);
         }
         let found = responses.merge().map_err(|problem| problem.detail)?.into_complete()?;
-        Ok((!found.more).then_some(found.messages))
+        let is_usable = !found.more && found.messages.len() <= MAX_MESSAGES_PER_KEY;
+        Ok(is_usable.then_some(found.messages))
     }
 }

@@ -82,13 +82,7 @@ fn a_first_attempt_with_another_unique_key_is_found_by_its_key() {
     let mut late_clients = [(); 3].map(|()| test.connect_to_a());
     test.freeze();
     let [stored, late, kept] = [(); 3].map(|()| test.send(B, OK));
-    let [stored_key, ..] = [stored, late, kept].map(|index| {
-        let record = &mut test.producer.messages[index].record;
-        // The producer's other key is that of all its messages.
-        let key = record.get("KEYS").rsplit(' ').next().unwrap().to_owned();
-        record.set("KEYS", key.clone());
-        key
-    });
+    let stored_key = test.producer.messages[stored].record.get("KEYS").to_owned();
     let request = attempt_with_other_unique_key(&test, stored, 3_000);
     test.producer.connect(A).unwrap().write(&request);
     test.group.await_owner(B, A);
