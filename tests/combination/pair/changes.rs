@@ -169,6 +169,8 @@ impl Pair {
         let mut outcomes: Vec<_> = rows.filter_map(|row| row["outcome"].as_str()).collect();
         outcomes.dedup();
         match (response.status, &outcomes[..]) {
+            // A peer that is still starting may have a copy.
+            (200, _) if json["problems"].is_array() && json["complete"] == false => "undecided",
             (200, [outcome]) if *outcome != "undecided" || json["complete"] != true => outcome,
             (404, _) => "unknown",
             (503, _) => "undecided",
