@@ -23,6 +23,9 @@ impl Test {
     fn await_counts(&self, on_a: u64, on_b: u64) {
         self.await_messages(A, "broker-a", on_a);
         self.await_messages(A, "broker-b", on_b);
+        // A queue reports no messages until it has been counted.
+        let is_exact = || (self.pending(A) == on_a + on_b).then_some(());
+        poll_until(TIMEOUT, || format!("the total; it is {}", self.pending(A)), is_exact);
     }
 
     /// The message must be the only one that ever arrives.
