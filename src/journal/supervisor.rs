@@ -151,8 +151,8 @@ impl Supervisor {
                 queue.outbox.lock().set_recovered_end(log_end.0);
                 let check = retry_check::run(Arc::clone(context), Arc::clone(&queue), log_end.0);
                 self.tasks.spawn(check);
-                let worker = Worker::new(Arc::clone(context), queues, queue, state);
-                self.tasks.spawn(worker.run(log_end.0));
+                let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());
+                self.tasks.spawn(worker.run(state, log_end.0));
             }
         }
     }

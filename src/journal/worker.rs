@@ -35,7 +35,7 @@ use tokio::time::sleep;
 
 use super::context::JournalContext;
 use super::entry::EntryCodec;
-use super::header::Base;
+use super::header::{Base, EntryHeader};
 use super::host::Connection;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, Urgency};
@@ -71,8 +71,30 @@ pub(super) struct Worker {
     view: QueueView,
     /// Whether the view has been checked against the queue on this connection.
     is_verified: bool,
-    /// Set while the store may have messages that are in the queue.
-    state: Option<OwnerState>,
+    /// Whether the last owner has been asked to hand the queue back.
+    is_handback_requested: bool,
+    backoff: Backoff,
+}
+
+/// What a worker keeps between connections. Each phase owns its data, so none outlives a change of
+/// the queue's owner.
+enum Phase {
+    Standby(Box<Standby>),
+    Claimed(Box<Claim>),
+}
+
+/// None of the store's messages is in the queue.
+#[derive(Default)]
+struct Standby {
+    replay: Option<replay::Replay>,
+    old_copies: Option<old_copies::OldCopies>,
+    reclaim: Option<copy_space::Reclaim>,
+}
+
+/// The store may have messages that are in the queue. On each connection the worker resumes the
+/// claim, and then either owns the queue or removes those messages.
+struct Claim {
+    state: OwnerState,
     saving: Option<JoinHandle<()>>,
     /// Whether the saved state names this process.
     is_process_saved: bool,
@@ -80,18 +102,65 @@ pub(super) struct Worker {
     must_wait: bool,
     /// Set if the queue has lost all entries, and they may have included another proxy's claim.
     successor: Option<successor_check::Successor>,
-    is_handback_requested: bool,
     /// The first entry of this process's refill.
     refill_base: Option<Base>,
     /// As of the last valid entry.
     rewrite_progress: rewrite::RewriteProgress,
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
-    replay: Option<replay::Replay>,
-    old_copies: Option<old_copies::OldCopies>,
-    reclaim: Option<copy_space::Reclaim>,
     load: Option<load::Load>,
-    backoff: Backoff,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+enum ClaimStatus {
+    Kept,
+    Ended,
+}
+
+impl Phase {
+    fn new(state: Option<OwnerState>) -> Self {
+        match state {
+            Some(state) => Self::Claimed(Box::new(Claim::new(state))),
+            None => Self::Standby(Box::default()),
+        }
+    }
+}
+
+impl Standby {
+    fn has_copies(&self) -> bool {
+        self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.replay.as_ref().is_some_and(replay::Replay::is_complete)
+    }
+}
+
+impl Claim {
+    fn new(state: OwnerState) -> Self {
+        Self {
+            state,
+            saving: None,
+            is_process_saved: false,
+            must_wait: false,
+            successor: None,
+            refill_base: None,
+            rewrite_progress: rewrite::RewriteProgress::default(),
+            diverged_at: None,
+            load: None,
+        }
+    }
+
+    fn is_own_entry(&self, header: &EntryHeader) -> bool {
+        self.state.writer_of(header).is_some()
+    }
+
+    async fn finish_saving(&mut self) {
+        if let Some(task) = self.saving.take() {
+            drop(task.await);
+        }
+    }
 }
 
 impl Worker {
@@ -99,28 +168,16 @@ impl Worker {
         context: Arc<JournalContext>,
         queues: Arc<Queues>,
         queue: Arc<Queue>,
-        state: Option<OwnerState>,
+        state: Option<&OwnerState>,
     ) -> Self {
-        let last = state.as_ref().map(|state| state.last.clone());
+        let last = state.map(|state| state.last.clone());
         Self {
             metrics: context.parts.metrics.journal.of(&queue.journal, &queue.broker),
             codec: EntryCodec::new(&queue.topic(), &queue.broker),
             rng: (context.host.new_rng)(),
             view: QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot()),
             is_verified: false,
-            state,
-            saving: None,
-            is_process_saved: false,
-            must_wait: false,
-            successor: None,
             is_handback_requested: false,
-            refill_base: None,
-            rewrite_progress: rewrite::RewriteProgress::default(),
-            diverged_at: None,
-            replay: None,
-            old_copies: None,
-            reclaim: None,
-            load: None,
             backoff: RECONNECT_BACKOFF,
             location: None,
             may_be_clone: false,
@@ -131,25 +188,31 @@ impl Worker {
     }
 
     /// `log_end` is where the log ended at startup.
-    pub(super) async fn run(mut self, log_end: u64) {
-        if let Some(state) = &mut self.state {
-            state.processes.iter_mut().for_each(|it| it.log_end = it.log_end.or(Some(log_end)));
+    pub(super) async fn run(mut self, state: Option<OwnerState>, log_end: u64) {
+        let mut phase = Phase::new(state);
+        if let Phase::Claimed(claim) = &mut phase {
+            for process in &mut claim.state.processes {
+                process.log_end.get_or_insert(log_end);
+            }
             // An error recurs, and is reported, before the first append.
-            self.save_if_possible().await;
+            self.save_if_possible(claim).await;
+            self.resume_cancels(claim).await;
         }
-        self.resume_cancels().await;
         while !self.is_done() {
-            let Err(err) = self.run_connection().await else { continue };
+            let Err(err) = self.run_connection(&mut phase).await else { continue };
             self.queue.outbox.lock().revoke_lease();
             self.set_role(Role::Waiting);
             self.report(|it| it.is_outage = self.is_verified || err.is::<UpstreamError>());
-            let err = self.work_offline().await.err().unwrap_or(err);
+            let err = self.work_offline(&mut phase).await.err().unwrap_or(err);
             self.report_problem(Some(format!("{err:#}")), err.is::<Obstacle>());
             self.context.parts.cluster.request_refresh();
             sleep(self.backoff.next().min(self.context.settings.lease / 5)).await;
         }
-        self.stop_load().await;
-        self.drop_replay();
+        if let Phase::Claimed(claim) = &mut phase {
+            claim.stop_load().await;
+        }
+        drop(phase);
+        self.release_copies();
         let is_retired = self.queue.mode() == Mode::Retired;
         self.set_role(if is_retired { Role::Retired } else { Role::Waiting });
         let failure = self.context.store().has_failed().then_some(
@@ -163,7 +226,7 @@ impl Worker {
         self.context.is_finished() || self.queue.mode() == Mode::Retired
     }
 
-    async fn run_connection(&mut self) -> anyhow::Result<()> {
+    async fn run_connection(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
         self.location = self.context.other_location(&self.queue);
         self.may_be_clone &= self.location.as_ref().is_some_and(|it| !it.is_recorded);
         self.report(|it| {
@@ -171,12 +234,12 @@ impl Worker {
             it.is_empty = false;
         });
         if self.is_ruled_out() && self.view.last.is_none() {
-            return self.idle().await;
+            return self.idle(phase).await;
         }
         let topic = self.queue.topic();
         let other_broker = self.location.as_ref().map(|it| it.broker.as_str());
         let connection = self.context.connect(&topic, &self.queue.broker, other_broker).await?;
-        if !self.find_at_location(&connection).await? {
+        if !self.find_at_location(phase, &connection).await? {
             return Ok(());
         }
         let previous = self.report(|it| it.facts.replace(connection.facts()));
@@ -185,20 +248,32 @@ impl Worker {
         {
             tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
         }
-        self.ensure_topic(&connection).await?;
+        self.ensure_topic(phase, &connection).await?;
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
         while !self.is_done() && !self.is_ruled_out() && self.follow_location() {
-            match self.state {
-                Some(_) => self.resume(&connection).await?,
-                None => self.stand_by(&connection).await?,
+            match phase {
+                Phase::Claimed(claim) => {
+                    if self.resume(claim, &connection).await? == ClaimStatus::Ended {
+                        *phase = Phase::Standby(Box::default());
+                    }
+                }
+                Phase::Standby(standby) => {
+                    if let Some(claim) = self.stand_by(standby, &connection).await? {
+                        *phase = Phase::Claimed(claim);
+                    }
+                }
             }
         }
         Ok(())
     }
 
     /// A new leader may have a topic's entries without its configuration.
-    async fn ensure_topic(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    async fn ensure_topic(
+        &mut self,
+        phase: &mut Phase,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         while !self.is_done() {
             let (started, (_, max)) = (self.context.now(), connection.bounds().await?);
             if connection.has_topic(max).await? {
@@ -225,108 +300,103 @@ impl Worker {
                 self.queue.topic(),
                 self.queue.journal
             )));
-            self.work_offline().await?;
+            self.work_offline(phase).await?;
             sleep(MISSING_TOPIC_INTERVAL.min(self.context.settings.lease / 5)).await;
         }
         Ok(())
     }
 
     /// Applies the operator's requests that do not need the broker.
-    async fn work_offline(&mut self) -> anyhow::Result<()> {
-        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
-        if let Some(state) = &mut self.state {
-            if is_forced && self.queue.mode() != Mode::Forced {
-                state.needs_reset = true;
-                self.save().await?;
+    async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
+        let Phase::Claimed(claim) = phase else {
+            if self.queue.wants_retire.load(Ordering::Acquire) {
+                self.forget_queue(Mode::Retired);
             }
-            self.queue.outbox.lock().set_mode(if is_forced {
-                Mode::Forced
-            } else {
-                Mode::Journaled
-            });
-            self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+            return Ok(());
+        };
+        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
+        if is_forced && self.queue.mode() != Mode::Forced {
+            claim.state.needs_reset = true;
+            self.save(claim).await?;
         }
-        self.save_outdated_flag().await?;
+        self.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
+        self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        self.save_outdated_flag(claim).await?;
         let Queue { journal, broker, wants_retire, .. } = &*self.queue;
         let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
-        if wants_retire.load(Ordering::Acquire) && (is_forced || has_left || self.state.is_none()) {
-            self.forget_queue(Mode::Retired).await?;
+        if wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
+            self.end_claim(claim, Mode::Retired).await?;
+            claim.stop_load().await;
+            *phase = Phase::Standby(Box::default());
         }
         Ok(())
     }
 
     /// Records that another queue has shown the directory to be an older copy. That queue is then
     /// recovered, so it does not show this again after a restart.
-    async fn save_outdated_flag(&mut self) -> anyhow::Result<()> {
+    async fn save_outdated_flag(&self, claim: &mut Claim) -> anyhow::Result<()> {
         let queues = self.queues.of_journal(&self.queue.journal);
         let is_older_copy = queues.iter().any(|it| it.report.lock().was_ahead_of_directory);
         let is_unread = !self.report(|it| it.has_been_owned);
-        match &mut self.state {
-            Some(state) if is_older_copy && is_unread && !state.may_be_outdated => {
-                state.may_be_outdated = true;
-                self.save().await
-            }
-            _ => Ok(()),
+        if is_older_copy && is_unread && !claim.state.may_be_outdated {
+            claim.state.may_be_outdated = true;
+            self.save(claim).await?;
         }
-    }
-
-    /// Records that none of the store's messages is in the queue.
-    async fn forget_queue(&mut self, mode: Mode) -> anyhow::Result<()> {
-        self.finish_saving().await;
-        if let Some(state) = &self.state {
-            self.context.store().sync().await?;
-            let removed = self.context.host.files.remove_state(state).await;
-            removed.context("cannot update journal/owned")?;
-        }
-        (self.state, self.must_wait, self.is_handback_requested) = (None, false, false);
-        self.successor = None;
-        self.refill_base = None;
-        self.diverged_at = None;
-        self.rewrite_progress = rewrite::RewriteProgress::default();
-        self.view = QueueView::at(0, None, since_boot());
-        self.queue.outbox.lock().set_mode(mode);
         Ok(())
     }
 
+    /// Records that none of the store's messages is in the queue.
+    async fn end_claim(&mut self, claim: &mut Claim, mode: Mode) -> anyhow::Result<()> {
+        claim.finish_saving().await;
+        self.context.store().sync().await?;
+        let removed = self.context.host.files.remove_state(&claim.state).await;
+        removed.context("cannot update journal/owned")?;
+        self.forget_queue(mode);
+        Ok(())
+    }
+
+    fn forget_queue(&mut self, mode: Mode) {
+        self.view = QueueView::at(0, None, since_boot());
+        self.queue.outbox.lock().set_mode(mode);
+    }
+
     /// Saves the state, after the completions that it implies.
-    fn save_task(&self, urgency: Urgency) -> impl Future<Output = anyhow::Result<()>> + use<> {
-        let (context, mut state) = (Arc::clone(&self.context), self.state.clone());
-        if let Some((state, last)) = state.as_mut().zip(self.view.last.clone()) {
+    fn save_task(
+        &self,
+        claim: &Claim,
+        urgency: Urgency,
+    ) -> impl Future<Output = anyhow::Result<()>> + use<> {
+        let context = Arc::clone(&self.context);
+        let mut state = claim.state.clone();
+        if let Some(last) = self.view.last.clone() {
             state.last = last;
         }
         async move {
-            let Some(state) = state else { return Ok(()) };
             context.store().sync().await?;
             let saved = context.host.files.save_state(state, urgency).await;
             saved.context("cannot write to journal/owned")
         }
     }
 
-    async fn save(&mut self) -> anyhow::Result<()> {
-        self.finish_saving().await;
-        self.save_task(Urgency::Required).await
+    async fn save(&self, claim: &mut Claim) -> anyhow::Result<()> {
+        claim.finish_saving().await;
+        self.save_task(claim, Urgency::Required).await
     }
 
-    async fn save_if_possible(&mut self) {
-        self.finish_saving().await;
-        drop(self.save_task(Urgency::Optional).await);
+    async fn save_if_possible(&self, claim: &mut Claim) {
+        claim.finish_saving().await;
+        drop(self.save_task(claim, Urgency::Optional).await);
     }
 
     /// Returns false if the previous save is still running. After a failure, a restart merely reads
     /// more entries.
-    fn save_in_background(&mut self) -> bool {
-        let is_idle = self.saving.as_ref().is_none_or(JoinHandle::is_finished);
+    fn save_in_background(&self, claim: &mut Claim) -> bool {
+        let is_idle = claim.saving.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle {
-            let task = self.save_task(Urgency::Optional);
-            self.saving = Some(tokio::spawn(async move { drop(task.await) }));
+            let task = self.save_task(claim, Urgency::Optional);
+            claim.saving = Some(tokio::spawn(async move { drop(task.await) }));
         }
         is_idle
-    }
-
-    async fn finish_saving(&mut self) {
-        if let Some(task) = self.saving.take() {
-            drop(task.await);
-        }
     }
 
     fn report<T>(&self, update: impl FnOnce(&mut Report) -> T) -> T {

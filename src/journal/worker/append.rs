@@ -137,7 +137,7 @@ impl Worker {
     /// that entry can read it, as long as it has the key.
     pub(super) fn may_skip_unreadable(&self) -> bool {
         let has_key = |id| self.context.keys.get(id).is_some();
-        self.state.is_some() && self.view.last.as_ref().is_some_and(|last| has_key(last.key_id))
+        self.view.last.as_ref().is_some_and(|last| has_key(last.key_id))
     }
 
     /// The key that the current owner can read.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{POLL_INTERVAL, Worker};
+use super::{Claim, POLL_INTERVAL, Worker};
 use crate::clock::EpochMs;
 use crate::journal::header::EntryKind;
 use crate::journal::unchecked_sends::{Moment, Presence, UNKNOWN_START};
@@ -14,9 +14,8 @@ use crate::store::{LookupError, TimerId};
 impl Worker {
     /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
     /// connection, so that no release or removal misses them.
-    pub(super) async fn resume_cancels(&self) {
-        let Some(state) = &self.state else { return };
-        let last_entry_ms = state.last.header.wall_ms;
+    pub(super) async fn resume_cancels(&self, claim: &Claim) {
+        let last_entry_ms = claim.state.last.header.wall_ms;
         while !self.is_done() {
             let store = self.context.store();
             match store.resume_cancels(&self.queue.lane_broker, last_entry_ms).await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::bail;
 use tokio::task::JoinHandle;
 
-use super::Worker;
+use super::{Standby, Worker};
 use crate::journal::host::Connection;
 use crate::store::HoldError;
 
@@ -18,7 +18,11 @@ pub(super) struct Reclaim {
 impl Worker {
     /// Fails while the disk is low. The copies may be the cause, so they are dropped once the queue
     /// has replaced all of them.
-    pub(super) async fn check_space(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn check_space(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         let Some(low @ HoldError::LowSpace { .. }) = self.context.store().rejection() else {
             return Ok(());
         };
@@ -33,17 +37,19 @@ impl Worker {
                 && self.view.header().is_some_and(|it| header.coverage_of(it.owner).is_some())
         });
         if is_replaced && tail.is_complete() {
-            self.drop_replay();
+            self.drop_replay(standby);
         }
         bail!("cannot keep copies: {low}")
     }
 
     /// Starts to free space in the background after each compaction pass of the owner.
-    pub(super) fn reclaim_space(&mut self) {
-        let Some((replay, header)) = self.replay.as_ref().zip(self.view.header()) else { return };
+    pub(super) fn reclaim_space(&mut self, standby: &mut Standby) {
+        let Some((replay, header)) = standby.replay.as_ref().zip(self.view.header()) else {
+            return;
+        };
         let base_offset = header.base.offset;
         let is_waiting = |it: &Reclaim| it.base_offset == base_offset || !it.task.is_finished();
-        if self.reclaim.as_ref().is_some_and(is_waiting) {
+        if standby.reclaim.as_ref().is_some_and(is_waiting) {
             return;
         }
         let copies = Arc::clone(&replay.copies);
@@ -53,6 +59,6 @@ impl Worker {
                 tracing::warn!(%err, "cannot free space in journal/copies");
             }
         });
-        self.reclaim = Some(Reclaim { base_offset, task });
+        standby.reclaim = Some(Reclaim { base_offset, task });
     }
 }

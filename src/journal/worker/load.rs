@@ -5,7 +5,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Worker;
+use super::replay::Replay;
+use super::{Claim, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::journal::header::EntryHeader;
@@ -30,10 +31,19 @@ impl Load {
     }
 }
 
+impl Claim {
+    /// On return, the load submits no further message.
+    pub(super) async fn stop_load(&mut self) {
+        if let Some(Load { stage: Stage::Running(task), .. }) = self.load.take() {
+            task.abort();
+            drop(task.await);
+        }
+    }
+}
+
 impl Worker {
     /// `previous`: the last header of the former owner.
-    pub(super) fn start_load(&mut self, previous: Option<&EntryHeader>) {
-        let Some(replay) = self.replay.take() else { return };
+    pub(super) fn start_load(&self, replay: Replay, previous: Option<&EntryHeader>) -> Load {
         let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), replay.copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
@@ -50,7 +60,7 @@ impl Worker {
             result
         });
         let stage = Stage::Running(AbortOnDropHandle::new(task));
-        self.load = Some(Load { stage, registration });
+        Load { stage, registration }
     }
 
     /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
@@ -63,17 +73,9 @@ impl Worker {
         Ok(())
     }
 
-    /// On return, the load submits no further message.
-    pub(super) async fn stop_load(&mut self) {
-        if let Some(Load { stage: Stage::Running(task), .. }) = self.load.take() {
-            task.abort();
-            drop(task.await);
-        }
-    }
-
     /// Records the end of the load. After an error, the queue is read again.
-    pub(super) async fn poll_load(&mut self) -> anyhow::Result<()> {
-        let Some(Load { stage, registration }) = self.load.take() else { return Ok(()) };
+    pub(super) async fn poll_load(&mut self, claim: &mut Claim) -> anyhow::Result<()> {
+        let Some(Load { stage, registration }) = claim.load.take() else { return Ok(()) };
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
                 task.await?.context("cannot load the copies")?;
@@ -83,11 +85,10 @@ impl Worker {
         };
         if let Stage::Stored(end) = stage
             && self.view.header().is_some_and(|header| header.coverage.end >= end)
-            && let Some(state) = &mut self.state
         {
-            state.is_loaded = true;
-            self.drop_replay();
-            self.save().await?;
+            claim.state.is_loaded = true;
+            self.release_copies();
+            self.save(claim).await?;
             // Before the registration ends, so that lookups stay complete.
             self.report(|it| {
                 if it.role == Role::Loading {
@@ -96,7 +97,7 @@ impl Worker {
                 }
             });
         } else {
-            self.load = Some(Load { stage, registration });
+            claim.load = Some(Load { stage, registration });
         }
         Ok(())
     }

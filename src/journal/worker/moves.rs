@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 
-use super::Worker;
+use super::{Claim, Standby, Worker};
 use crate::dispatch::overrides::{Overrides, QueueMove};
 use crate::journal::header::EntryKind;
 use crate::journal::queue::Queue;
@@ -22,18 +22,17 @@ impl Worker {
 
     /// Records a move if the queue was last written under another broker name, or if an operator
     /// has chosen this copy over the one that another owner has continued.
-    pub(super) async fn record_move(&self) -> anyhow::Result<()> {
-        let Some(state) = &self.state else { return Ok(()) };
+    pub(super) async fn record_move(&self, claim: &Claim) -> anyhow::Result<()> {
         let to = self.connected_broker().to_owned();
         let from = self.last_move().map_or_else(|| self.queue.broker.clone(), |it| it.to);
-        let has_moved = match self.move_by_successor() {
+        let has_moved = match self.move_by_successor(claim) {
             Some(_) => self.queue.skips_unreadable.load(Ordering::Acquire),
             None => from != to,
         };
         if !has_moved {
             return Ok(());
         }
-        let next = QueueMove { at_ms: self.context.wall_ms(), to, owner: state.owner() };
+        let next = QueueMove { at_ms: self.context.wall_ms(), to, owner: claim.state.owner() };
         let journal = self.queue.journal.clone();
         let broker = self.queue.broker.clone();
         let change = move |all: &mut Overrides| all.record_move(&journal, &broker, next);
@@ -41,21 +40,21 @@ impl Worker {
     }
 
     /// The move of an owner that has taken the queue from this directory.
-    pub(super) fn move_by_successor(&self) -> Option<QueueMove> {
-        let own = &self.state.as_ref()?.last.header;
+    pub(super) fn move_by_successor(&self, claim: &Claim) -> Option<QueueMove> {
+        let own = &claim.state.last.header;
         self.last_move().filter(|it| it.at_ms > own.wall_ms && own.coverage_of(it.owner).is_none())
     }
 
     /// A move that a standby's copies lack. Without a pending message, they restore nothing.
-    pub(super) fn missed_move(&self) -> Option<QueueMove> {
-        let replay = self.replay.as_ref().filter(|replay| replay.copies.len() > 0)?;
+    pub(super) fn missed_move(&self, standby: &Standby) -> Option<QueueMove> {
+        let replay = standby.replay.as_ref().filter(|replay| replay.copies.len() > 0)?;
         let copied = replay.overrides.last_move(&self.queue.journal, &self.queue.broker);
         self.last_move().filter(|known| Some(known) > copied)
     }
 
     /// Shares what the queue says about renames with the other queues. Call it at the queue's end.
-    pub(super) async fn adopt_locations(&self) -> anyhow::Result<()> {
-        let Some(replay) = &self.replay else { return Ok(()) };
+    pub(super) async fn adopt_locations(&self, standby: &Standby) -> anyhow::Result<()> {
+        let Some(replay) = &standby.replay else { return Ok(()) };
         let locations = replay.overrides.locations();
         if locations != Overrides::default() {
             let overrides = &self.context.parts.overrides;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::Worker;
 use super::read::QueueTail;
+use super::{Standby, Worker};
 use crate::api::journal::Replication;
 use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::record::Record;
@@ -21,49 +21,60 @@ pub(super) struct OldCopies {
 
 impl Worker {
     /// Call it before the replay is dropped. Older copies take precedence, as the more complete ones.
-    pub(super) fn keep_old_copies(&mut self, tail: &QueueTail, replication: Replication) {
-        let Some((replay, header)) = self.replay.as_ref().zip(self.view.header()) else { return };
+    pub(super) fn keep_old_copies(
+        &mut self,
+        standby: &mut Standby,
+        tail: &QueueTail,
+        replication: Replication,
+    ) {
+        let Some((replay, header)) = standby.replay.as_ref().zip(self.view.header()) else {
+            return;
+        };
         let is_behind = |it: &LastEntry| {
             it.header.lineage == header.lineage && it.header.changes < header.changes
         };
         // A broker that replicates loses only entries that it has not acknowledged with 0.
         let is_truncated = replication == Replication::None && tail.last.iter().any(is_behind);
         let truncated_at = is_truncated.then_some(tail.max);
-        if let Some(old) = &mut self.old_copies {
+        if let Some(old) = &mut standby.old_copies {
             old.truncated_at = truncated_at.or(old.truncated_at);
         } else if is_truncated || replay.copies.len() > 0 {
             let (copies, lineage, owner) =
                 (Arc::clone(&replay.copies), header.lineage, header.owner);
-            self.old_copies = Some(OldCopies { copies, lineage, owner, truncated_at });
+            standby.old_copies = Some(OldCopies { copies, lineage, owner, truncated_at });
         }
     }
 
     /// Whether the broker has lost changes, and no owner has written since.
-    pub(super) fn is_truncated(&self) -> bool {
-        let end = self.old_copies.as_ref().and_then(|old| old.truncated_at);
+    pub(super) fn is_truncated(&self, standby: &Standby) -> bool {
+        let end = standby.old_copies.as_ref().and_then(|old| old.truncated_at);
         end.is_some_and(|end| self.view.last.as_ref().is_none_or(|last| last.offset < end))
     }
 
     /// Call it at the end of the queue.
-    pub(super) async fn resolve_old_copies(&mut self) -> anyhow::Result<()> {
-        let Some((old, header)) = self.old_copies.as_ref().zip(self.view.header()) else {
+    pub(super) async fn resolve_old_copies(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
+        let Some((old, header)) = standby.old_copies.as_ref().zip(self.view.header()) else {
             return Ok(());
         };
         let has_new_owner = old.truncated_at.is_some() && header.owner != old.owner;
-        if self.is_truncated() || self.missed_move().is_some() {
+        if self.is_truncated(standby) || self.missed_move(standby).is_some() {
             return Ok(());
         } else if header.lineage != old.lineage || has_new_owner {
             // A proxy without the owner's directory has taken what was left of the queue.
-            return self.set_old_copies_aside().await;
-        } else if self.replay.as_ref().is_some_and(|it| it.is_complete()) && !header.is_refilling {
-            self.old_copies = None;
+            return self.set_old_copies_aside(standby).await;
+        } else if standby.replay.as_ref().is_some_and(|it| it.is_complete()) && !header.is_refilling
+        {
+            standby.old_copies = None;
         }
         Ok(())
     }
 
     /// They may be outdated, so an operator must decide about them.
-    pub(super) async fn set_old_copies_aside(&mut self) -> anyhow::Result<()> {
-        let Some(copies) = self.old_copies.as_ref().map(|it| Arc::clone(&it.copies)) else {
+    pub(super) async fn set_old_copies_aside(
+        &mut self,
+        standby: &mut Standby,
+    ) -> anyhow::Result<()> {
+        let Some(copies) = standby.old_copies.as_ref().map(|it| Arc::clone(&it.copies)) else {
             return Ok(());
         };
         let mut cursor = vec![MESSAGES];
@@ -80,7 +91,7 @@ impl Worker {
             });
             self.set_aside(messages.collect(), true).await?;
         }
-        self.old_copies = None;
+        standby.old_copies = None;
         self.report(|it| it.is_incomplete = true);
         Ok(())
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::Worker;
 use super::load::Load;
 use super::rewrite::{RewriteProgress, Rewriter};
+use super::{Claim, ClaimStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
@@ -35,6 +35,8 @@ struct Session {
     was_slow: bool,
     /// The kind of the final entry, and when to stop waiting for deliveries.
     release: Option<(EntryKind, Duration)>,
+    /// Set once the queue has the retire entry.
+    mode_after_retire: Option<Mode>,
     overrides_version: Option<u64>,
     /// When the position was saved, and [`EntryHeader::changes`] at that time.
     saved: (Duration, u64),
@@ -44,44 +46,58 @@ struct Session {
 
 impl Worker {
     /// Returns after a release, or when another entry that may be valid has come first.
-    pub(super) async fn own(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn own(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<ClaimStatus> {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
-        if let Some(state) = &mut self.state {
-            state.needs_reset |= was_retired;
-            state.may_be_outdated = false;
-        }
+        claim.state.needs_reset |= was_retired;
+        claim.state.may_be_outdated = false;
         self.follow_unrecorded_names();
-        self.register_process().await?;
-        self.record_move().await?;
+        self.register_process(claim).await?;
+        self.record_move(claim).await?;
         self.record_missing_cancels().await?;
-        self.probe_if_forced(connection).await?;
+        self.probe_if_forced(claim, connection).await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.report(|it| (it.is_compacting, it.rewrite_problem) = (false, None));
-        let rewriter = Rewriter::resume(self.rewrite_progress);
+        let rewriter = Rewriter::resume(claim.rewrite_progress);
         let mut session = Session { rewriter, ..Session::default() };
-        while self.step(connection, &mut session).await? {}
+        while self.step(claim, connection, &mut session).await? {}
+        if let Some(mode) = session.mode_after_retire.clone() {
+            self.end_claim(claim, mode).await?;
+            tracing::info!(
+                journal = self.queue.journal,
+                broker = self.queue.broker,
+                "journal retired"
+            );
+        }
         self.queue.outbox.lock().revoke_lease();
         self.set_role(Role::Waiting);
-        Ok(())
+        Ok(session.mode_after_retire.map_or(ClaimStatus::Kept, |_| ClaimStatus::Ended))
     }
 
     /// A forced redirect applies until the broker accepts an entry. Otherwise one that serves only
     /// reads would suspend deliveries and cancels during every attempt to write.
-    async fn probe_if_forced(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    async fn probe_if_forced(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
-        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        let is_loaded = claim.state.is_loaded;
         if is_forced && is_loaded && self.queue.mode() == Mode::Forced {
-            self.announce_refill(connection).await?;
+            self.announce_refill(claim, connection).await?;
         }
         Ok(())
     }
 
     /// Lets the directory recognize this process's entries.
-    async fn register_process(&mut self) -> anyhow::Result<()> {
-        self.state.iter_mut().for_each(|state| state.add_process(&self.context.process));
-        if !self.is_process_saved {
-            self.save().await?;
-            self.is_process_saved = true;
+    async fn register_process(&mut self, claim: &mut Claim) -> anyhow::Result<()> {
+        claim.state.add_process(&self.context.process);
+        if !claim.is_process_saved {
+            self.save(claim).await?;
+            claim.is_process_saved = true;
         }
         Ok(())
     }
@@ -89,52 +105,53 @@ impl Worker {
     /// Appends once, or waits. Returns whether this proxy still owns the queue.
     async fn step(
         &mut self,
+        claim: &mut Claim,
         connection: &Connection,
         session: &mut Session,
     ) -> anyhow::Result<bool> {
-        self.poll_load().await?;
-        if self.move_by_successor().is_some() {
+        self.poll_load(claim).await?;
+        if self.move_by_successor(claim).is_some() {
             return Ok(false);
         }
-        let Some((state, last)) = self.state.as_ref().zip(self.view.header()) else {
+        let Some(last) = self.view.header() else {
             return Ok(false);
         };
-        let is_loaded = state.is_loaded;
+        let is_loaded = claim.state.is_loaded;
         let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
-        let was_interrupted = header.is_refilling && self.refill_base.is_none();
-        if (state.needs_reset || was_interrupted) && is_loaded {
-            return self.start_refill(connection, session, header).await;
+        let was_interrupted = header.is_refilling && claim.refill_base.is_none();
+        if (claim.state.needs_reset || was_interrupted) && is_loaded {
+            return self.start_refill(claim, connection, session, header).await;
         }
         let is_refilled = header.is_refilling && header.coverage.is_backfilled();
-        if let Some(base) = self.refill_base.filter(|_| is_refilled) {
+        if let Some(base) = claim.refill_base.filter(|_| is_refilled) {
             (header.base, header.is_refilling) = (base, false);
         }
         if session.release.is_none() {
-            session.release = self.begin_release(&header);
+            session.release = self.begin_release(claim, &header);
         }
         let now = since_boot();
         let next_change = self.queue.outbox.lock().next_append();
         if let Some((kind, deadline)) = session.release
             && ((now >= deadline && !self.owes_cancels(deadline)) || self.is_drained())
         {
-            return self.release(connection, session, EntryHeader { kind, ..header }).await;
+            return self.release(claim, connection, session, EntryHeader { kind, ..header }).await;
         }
-        if self.poll_rewriter(connection, &mut session.rewriter, &header) {
+        if self.poll_rewriter(claim, connection, &mut session.rewriter, &header) {
             // A pass includes the overrides.
             session.overrides_version = None;
         }
-        self.rewrite_progress = session.rewriter.progress;
+        claim.rewrite_progress = session.rewriter.progress;
         let overrides = &self.context.parts.overrides;
         let is_caught_up = header.coverage.end >= self.queue.outbox.lock().buffered_from();
         let is_urgent = is_refilled
             || session.overrides_version != Some(overrides.version())
-            || (is_caught_up && self.load.as_ref().is_some_and(Load::is_stored));
+            || (is_caught_up && claim.load.as_ref().is_some_and(Load::is_stored));
         let next_change = next_change.filter(|_| is_caught_up);
         let due = [Some(session.next_heartbeat), next_change, session.rewriter.next_append()];
         let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
         if now < due {
             let is_busy =
-                session.rewriter.is_listing() || session.release.is_some() || self.load.is_some();
+                session.rewriter.is_listing() || session.release.is_some() || claim.load.is_some();
             let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };
             drop(timeout((due - now).min(limit), self.queue.wakeup.notified()).await);
             return Ok(true);
@@ -143,7 +160,7 @@ impl Worker {
         if !session.was_slow {
             batch = self.collect(connection, session, &mut header);
         }
-        self.append_all(connection, session, header, &batch).await
+        self.append_all(claim, connection, session, header, &batch).await
     }
 
     /// Takes the waiting changes, and updates the header to include them.
@@ -172,12 +189,13 @@ impl Worker {
     /// Appends the records in as many parts as they need. Only the last part changes the state.
     async fn append_all(
         &mut self,
+        claim: &mut Claim,
         connection: &Connection,
         session: &mut Session,
         last_header: EntryHeader,
         batch: &Batch,
     ) -> anyhow::Result<bool> {
-        assert!(self.is_process_saved, "a restart must recognize this process's entries");
+        assert!(claim.is_process_saved, "a restart must recognize this process's entries");
         let key = self.context.keys.current();
         let lease = self.context.settings.lease;
         let count = batch.records.len().div_ceil(connection.facts().part_bytes).max(1);
@@ -195,7 +213,7 @@ impl Worker {
             };
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
-            let may_deliver = session.release.is_none() && self.move_by_successor().is_none();
+            let may_deliver = session.release.is_none() && self.move_by_successor(claim).is_none();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
@@ -207,13 +225,13 @@ impl Worker {
             session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
             session.was_slow = wait && since_boot() >= session.next_heartbeat;
         }
-        self.after_append(session, &previous);
+        self.after_append(claim, session, &previous);
         Ok(true)
     }
 
-    fn after_append(&mut self, session: &mut Session, previous: &EntryHeader) {
+    fn after_append(&mut self, claim: &mut Claim, session: &mut Session, previous: &EntryHeader) {
         let Some(header) = self.view.header() else { return };
-        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+        let is_loaded = claim.state.is_loaded;
         let is_compacted = header.base != previous.base;
         let had_problem = self.report(|it| {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
@@ -237,14 +255,13 @@ impl Worker {
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
         let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
         let is_checking = self.is_checking_retries();
-        if let Some(state) = self.state.as_mut().filter(|it| it.has_unchecked_sends != is_checking)
-        {
-            state.has_unchecked_sends = is_checking;
+        if claim.state.has_unchecked_sends != is_checking {
+            claim.state.has_unchecked_sends = is_checking;
             session.is_state_changed = true;
         }
         session.is_state_changed |= is_flag_changed;
         let is_due = session.is_state_changed || now >= session.saved.0 + interval;
-        if is_due && self.save_in_background() {
+        if is_due && self.save_in_background(claim) {
             session.saved = (now, changes);
             session.is_state_changed = false;
         }
@@ -252,13 +269,14 @@ impl Worker {
             self.set_problem(None);
         }
         self.backoff.reset();
-        self.must_wait = false;
+        claim.must_wait = false;
     }
 
     /// Makes the backfill write every pending message again. The old entries remain the base until
     /// it is complete: they may lack tombstones, but they are all that a successor would have.
     async fn start_refill(
         &mut self,
+        claim: &mut Claim,
         connection: &Connection,
         session: &mut Session,
         mut header: EntryHeader,
@@ -271,15 +289,16 @@ impl Worker {
         };
         self.mark_refilling(&mut header, &key, stored_end);
         *session = Session::default();
-        self.refill_base = None;
-        self.rewrite_progress = RewriteProgress::default();
+        claim.refill_base = None;
+        claim.rewrite_progress = RewriteProgress::default();
         let base = self.next_base(key.id);
-        let is_owner = self.append_all(connection, session, header, &Batch::default()).await?;
+        let is_owner =
+            self.append_all(claim, connection, session, header, &Batch::default()).await?;
         if is_owner {
-            self.refill_base = Some(Base { offset: self.view.next - 1, ..base });
+            claim.refill_base = Some(Base { offset: self.view.next - 1, ..base });
             self.queue.skips_unreadable.store(false, Ordering::Release);
-            self.state.iter_mut().for_each(|state| state.needs_reset = false);
-            self.save().await?;
+            claim.state.needs_reset = false;
+            self.save(claim).await?;
         }
         Ok(is_owner)
     }
@@ -293,11 +312,15 @@ impl Worker {
 
     /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
     /// lost entries would otherwise restore what they completed. The entry grants no lease.
-    pub(super) async fn announce_refill(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn announce_refill(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         let Some(last) = self.view.header() else { return Ok(()) };
         let mut header =
             EntryHeader { kind: EntryKind::Data, part: 0, is_last_part: true, ..last.clone() };
-        self.register_process().await?;
+        self.register_process(claim).await?;
         let (key, stored_end) =
             (self.context.keys.current(), self.queue.outbox.lock().stored_end());
         self.mark_refilling(&mut header, &key, stored_end);
@@ -305,8 +328,12 @@ impl Worker {
     }
 
     /// Stops deliveries if there is a reason to release the queue.
-    fn begin_release(&mut self, header: &EntryHeader) -> Option<(EntryKind, Duration)> {
-        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
+    fn begin_release(
+        &mut self,
+        claim: &Claim,
+        header: &EntryHeader,
+    ) -> Option<(EntryKind, Duration)> {
+        let is_loaded = claim.state.is_loaded;
         let kind = if self.context.is_finished() {
             EntryKind::Release
         } else if is_loaded
@@ -343,6 +370,7 @@ impl Worker {
 
     async fn release(
         &mut self,
+        claim: &mut Claim,
         connection: &Connection,
         session: &mut Session,
         mut header: EntryHeader,
@@ -359,21 +387,17 @@ impl Worker {
         if let Some(batch) = unsent.filter(|batch| batch.records.is_empty()) {
             header.coverage.end = batch.end;
         }
-        if !self.append_all(connection, session, header, &Batch::default()).await? {
+        if !self.append_all(claim, connection, session, header, &Batch::default()).await? {
             return Ok(false);
         }
         if is_retiring {
-            self.forget_queue(if is_automatic { Mode::Local } else { Mode::Retired }).await?;
-            tracing::info!(
-                journal = self.queue.journal,
-                broker = self.queue.broker,
-                "journal retired"
-            );
+            session.mode_after_retire =
+                Some(if is_automatic { Mode::Local } else { Mode::Retired });
         } else {
             // If no other proxy claims the queue, this one resumes after the takeover timeout.
-            self.must_wait = true;
+            claim.must_wait = true;
             // This fails if the store has failed, and a restart then reads more entries.
-            self.save_if_possible().await;
+            self.save_if_possible(claim).await;
         }
         Ok(false)
     }

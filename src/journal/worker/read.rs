@@ -15,7 +15,7 @@ use crate::journal::view::LastEntry;
 /// The most that brokers return.
 const PULL_COUNT: u64 = 32;
 /// A broker indexes an entry shortly after it has acknowledged it.
-const INDEX_LAG: Duration = Duration::from_secs(1);
+pub(super) const INDEX_LAG: Duration = Duration::from_secs(1);
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The search for the last valid entry ends after this many unreadable ones.
 const MAX_UNREADABLE: usize = 64;
@@ -68,12 +68,13 @@ impl Worker {
     }
 
     /// Whether the queue still has the view's last entry. A failover can lose or replace entries.
-    pub(super) async fn verify_view(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+    pub(super) async fn verify_view(
+        &mut self,
+        connection: &Connection,
+        index_lag: Duration,
+    ) -> anyhow::Result<bool> {
         let Some(last) = &self.view.last else { return Ok(false) };
-        // The queue is refilled whatever the result, and that must be announced before a standby's
-        // takeover timeout ends.
-        let needs_refill = self.state.as_ref().is_some_and(|state| state.needs_reset);
-        let deadline = Instant::now() + if needs_refill { Duration::ZERO } else { INDEX_LAG };
+        let deadline = Instant::now() + index_lag;
         let is_intact = loop {
             let pulled = connection.pull(last.offset, 1).await?;
             match pulled.bodies.first() {
@@ -135,8 +136,8 @@ impl Worker {
     pub(super) fn note_entry(&mut self, entry: &Entry) {
         match entry {
             Entry::HandbackRequest(owner) => {
-                self.is_handback_requested |= !self.queue.is_own()
-                    && self.state.as_ref().is_some_and(|state| state.owner() == *owner);
+                self.is_handback_requested |=
+                    !self.queue.is_own() && self.view.header().is_some_and(|it| it.owner == *owner);
             }
             Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(),
             Entry::Valid(_) | Entry::Misplaced => {}

@@ -9,13 +9,12 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::read::QueueTail;
-use super::{POLL_INTERVAL, Worker};
+use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
-use crate::journal::owner_state::OwnerState;
 use crate::journal::view::LastEntry;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
@@ -75,12 +74,16 @@ struct Counts {
 
 impl Worker {
     /// Returns when the store has none of the queue's messages, or the worker is done.
-    pub(super) async fn give_up(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn give_up(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<ClaimStatus> {
         let mut tail = self.read_tail(connection).await?;
         let is_refilling = tail.last.as_ref().is_some_and(|last| last.header.is_refilling);
         let has_other_copy = (tail.is_complete() && !is_refilling)
-            || self.await_successor(connection, &mut tail).await?;
-        let Some(state) = &self.state else { return Ok(()) };
+            || self.await_successor(claim, connection, &mut tail).await?;
+        let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
         let knowledge = match latest.coverage_of(state.owner()) {
@@ -89,7 +92,7 @@ impl Worker {
             _ if is_new_lineage => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
-                diverged_at: self.diverged_at.unwrap_or(u64::MAX),
+                diverged_at: claim.diverged_at.unwrap_or(u64::MAX),
                 is_complete: has_other_copy
                     && !latest.is_refilling
                     && (state.is_loaded || !state.needs_reset),
@@ -98,7 +101,7 @@ impl Worker {
         };
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = state.log_limit();
-        let is_outdated = self.diverged_at.is_some()
+        let is_outdated = claim.diverged_at.is_some()
             || latest.coverage_of(state.owner()).is_some_and(|it| it.end > limit)
             || latest.writer == self.context.settings.name
                 && latest.changes != state.last.header.changes;
@@ -106,17 +109,21 @@ impl Worker {
         self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
         self.report(|it| it.was_ahead_of_directory |= is_outdated);
-        self.stop_load().await;
-        self.drop_replay();
+        claim.stop_load().await;
+        self.release_copies();
+        let mut status = ClaimStatus::Kept;
         let mut counts = Counts::default();
         while !self.is_done() {
             let result = async {
                 self.remove_all((knowledge, limit), &owner, &mut counts).await?;
                 self.context.store().flush_history().await;
                 self.queue.outbox.lock().check_unjournaled();
-                self.forget_queue(Mode::Local).await
+                self.end_claim(claim, Mode::Local).await
             };
-            let Err(err) = result.await else { break };
+            let Err(err) = result.await else {
+                status = ClaimStatus::Ended;
+                break;
+            };
             self.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
             sleep(RETRY_INTERVAL).await;
         }
@@ -126,17 +133,18 @@ impl Worker {
             journal, broker, %owner, removed, set_aside, kept,
             "the journal is ahead of this data directory; removed the messages that it covers"
         );
-        Ok(())
+        Ok(status)
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
     /// its refill while that makes progress, and updates the tail meanwhile.
     async fn await_successor(
         &self,
+        claim: &Claim,
         connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
-        let Some(owner) = self.state.as_ref().map(OwnerState::owner) else { return Ok(false) };
+        let owner = claim.state.owner();
         let max_wait = self.context.settings.lease * MAX_SUCCESSOR_WAIT_LEASES;
         let mut deadline = since_boot() + max_wait;
         let mut silent_since = since_boot();

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::read::QueueTail;
-use super::{POLL_INTERVAL, Worker};
+use super::{POLL_INTERVAL, Phase, Standby, Worker};
 use crate::api::journal::Role;
 use crate::journal::entry::digest;
 use crate::journal::host::Connection;
@@ -59,13 +59,14 @@ impl Worker {
     /// of its entries.
     pub(super) async fn find_at_location(
         &mut self,
+        phase: &Phase,
         connection: &Connection,
     ) -> anyhow::Result<bool> {
         let Some(location) = self.location.clone() else { return Ok(true) };
         let is_unknown = self.view.last.is_none();
         let may_search = (is_unknown || location.is_recorded) && !self.is_ruled_out();
         if !(self.has_last_entry(connection).await?
-            || (may_search && self.has_any_entry(connection).await?))
+            || (may_search && self.has_any_entry(phase, connection).await?))
         {
             self.rule_out();
             let other = &location.broker;
@@ -119,7 +120,7 @@ impl Worker {
 
     /// An unreadable entry may be this queue's, so it counts. The search may read the whole topic,
     /// so a forced redirect does not wait for it.
-    async fn has_any_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
+    async fn has_any_entry(&self, phase: &Phase, connection: &Connection) -> anyhow::Result<bool> {
         let is_forced = || self.context.parts.overrides.current().is_forced(&self.queue.broker);
         let forced = async {
             while !is_forced() {
@@ -128,7 +129,7 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            () = forced, if self.state.is_some() => bail!("the broker has no master"),
+            () = forced, if matches!(phase, Phase::Claimed(_)) => bail!("the broker has no master"),
             tail = self.read_tail(connection) => {
                 tail.map(|it| it.last.is_some() || it.unreadable.is_some())
             }
@@ -136,20 +137,20 @@ impl Worker {
     }
 
     /// Leaves a queue that has been retired under its former name: no new message can get into it.
-    pub(super) fn leave_ended_queue(&mut self) {
+    pub(super) fn leave_ended_queue(&mut self, standby: &mut Standby) {
         self.rule_out();
-        self.drop_replay();
+        self.drop_replay(standby);
         self.view.last = None;
     }
 
     /// Waits for a change of the brokers or the redirect.
-    pub(super) async fn idle(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn idle(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
         self.set_role(Role::Waiting);
         self.report(|it| {
             it.problem = None;
             it.has_obstacle = false;
         });
-        self.work_offline().await?;
+        self.work_offline(phase).await?;
         sleep(IDLE_INTERVAL).await;
         Ok(())
     }

@@ -6,7 +6,8 @@ use anyhow::Context;
 use rand::Rng;
 use tokio::task::spawn_blocking;
 
-use super::Worker;
+use super::read::INDEX_LAG;
+use super::{Standby, Worker};
 use crate::clock::since_boot;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
@@ -50,10 +51,15 @@ impl Replay {
 
 impl Worker {
     /// Positions the view where the copies can be continued.
-    pub(super) async fn prepare_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let may_continue = self.replay.is_some() || self.restore_replay(connection).await?;
-        if !(may_continue && self.verify_view(connection).await?) {
-            self.start_replay(connection).await?;
+    pub(super) async fn prepare_replay(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        let may_continue =
+            standby.replay.is_some() || self.restore_replay(standby, connection).await?;
+        if !(may_continue && self.verify_view(connection, INDEX_LAG).await?) {
+            self.start_replay(standby, connection).await?;
         }
         Ok(())
     }
@@ -64,7 +70,11 @@ impl Worker {
 
     /// Takes the copies of an earlier process, as if this one had been disconnected since. Returns
     /// whether continuing them is better than a replay from the base.
-    async fn restore_replay(&mut self, connection: &Connection) -> anyhow::Result<bool> {
+    async fn restore_replay(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<bool> {
         // After a crash their last entry may be old, and then a snapshot of the broker has it too.
         if self.location.is_some() {
             return Ok(false);
@@ -86,7 +96,7 @@ impl Worker {
             && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
         let copies = Arc::new(copies);
         self.queue.copies.store(Some(Arc::clone(&copies)));
-        self.replay = Some(Replay {
+        standby.replay = Some(Replay {
             copies,
             overrides,
             generation: Some(last.header.generation),
@@ -108,9 +118,13 @@ impl Worker {
     }
 
     /// Discards the copies, and positions the view at the start of the last complete pass.
-    pub(super) async fn start_replay(&mut self, connection: &Connection) -> anyhow::Result<()> {
+    pub(super) async fn start_replay(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         let tail = self.read_tail(connection).await?;
-        if let Some(replay) = &mut self.replay
+        if let Some(replay) = &mut standby.replay
             && replay.copies.len() > 0
             && tail.last.is_none()
         {
@@ -120,8 +134,8 @@ impl Worker {
             return Ok(());
         }
         let is_new_name = self.inspect_other_name(connection, &tail).await;
-        self.keep_old_copies(&tail, connection.facts().replication);
-        self.drop_replay();
+        self.keep_old_copies(standby, &tail, connection.facts().replication);
+        self.drop_replay(standby);
         let table =
             self.context.host.files.create_table(self.table_name(), self.rng.random()).await;
         let table = table.context("cannot create a database in journal/copies")?;
@@ -132,7 +146,7 @@ impl Worker {
         self.view.unreadable = tail.unreadable.filter(|_| header.is_none());
         self.view.first_sequence = header.map(|header| header.base.sequence);
         self.queue.copies.store(Some(Arc::clone(&copies)));
-        self.replay = Some(Replay {
+        standby.replay = Some(Replay {
             copies,
             overrides: Overrides::default(),
             generation: header.map(|header| header.generation),
@@ -144,8 +158,13 @@ impl Worker {
         Ok(())
     }
 
-    pub(super) fn drop_replay(&mut self) {
-        self.replay = None;
+    pub(super) fn drop_replay(&self, standby: &mut Standby) {
+        standby.replay = None;
+        self.release_copies();
+    }
+
+    /// Stops requests from searching the copies.
+    pub(super) fn release_copies(&self) {
         self.report(|it| it.caught_up_at = None);
         self.queue.copies.store(None);
     }
@@ -153,15 +172,16 @@ impl Worker {
     /// Returns whether the page was the last, or `None` if the replay must start again.
     pub(super) async fn copy_page(
         &mut self,
+        standby: &mut Standby,
         connection: &Connection,
     ) -> anyhow::Result<Option<bool>> {
-        self.check_space(connection).await?;
+        self.check_space(standby, connection).await?;
         let Some(page) = self.read(connection).await? else { return Ok(None) };
         page.entries.iter().for_each(|entry| self.note_entry(entry));
-        let Some(replay) = &mut self.replay else { return Ok(None) };
+        let Some(replay) = &mut standby.replay else { return Ok(None) };
         let unreadable = replay.gap.and_then(|(_, why)| why).or(self.view.unreadable);
         if matches!(unreadable, Some(Unreadable::Key(id)) if self.context.keys.get(id).is_some()) {
-            self.drop_replay();
+            self.drop_replay(standby);
             return Ok(None);
         }
         let mut records = Vec::new();
@@ -201,10 +221,10 @@ impl Worker {
         if (update.is_some() || !records.is_empty())
             && let Err(err) = copies.run(move |copies| copies.apply(&records, update)).await
         {
-            self.drop_replay();
+            self.drop_replay(standby);
             return Err(err.context("cannot write to journal/copies"));
         }
-        self.reclaim_space();
+        self.reclaim_space(standby);
         let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
         self.report(|it| {
             (it.replay_bytes, it.owner) =

@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::{Instant, sleep};
 
+use super::read::INDEX_LAG;
 use super::rewrite::RewriteProgress;
 use super::successor_check::Successor;
-use super::{Obstacle, POLL_INTERVAL, Worker};
+use super::{Claim, ClaimStatus, Obstacle, POLL_INTERVAL, Worker};
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -33,83 +34,81 @@ type Tombstones = HashMap<TimerId, (MessageKey, HistoryRecord)>;
 
 impl Worker {
     /// Returns when the queue has been owned and released, or has been given up.
-    pub(super) async fn resume(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let was_interrupted = self.load.is_none() && self.state.iter().any(|it| !it.is_loaded);
-        if was_interrupted || !(self.is_verified || self.relocate(connection).await?) {
-            return self.give_up(connection).await;
+    pub(super) async fn resume(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<ClaimStatus> {
+        let was_interrupted = claim.load.is_none() && !claim.state.is_loaded;
+        if was_interrupted || !(self.is_verified || self.relocate(claim, connection).await?) {
+            return self.give_up(claim, connection).await;
         }
         self.is_verified = true;
         let mut first_sequence = None;
         while !self.is_done() {
             let Some(page) = self.read(connection).await? else {
                 self.is_verified = false;
-                return Ok(());
+                return Ok(ClaimStatus::Kept);
             };
-            if !self.apply_own_entries(page.entries).await? {
-                return self.give_up(connection).await;
+            if !self.apply_own_entries(claim, page.entries).await? {
+                return self.give_up(claim, connection).await;
             } else if !page.is_last {
                 continue;
             }
             if let Some(why) = self.view.unreadable.filter(|_| !self.may_skip_unreadable()) {
-                self.skip_or_fail(&self.explain(why))?;
+                self.skip_or_fail(claim, &self.explain(why))?;
             }
-            if let Some(missed) = self.move_by_successor() {
-                self.skip_or_fail(&self.explain_outdated(&missed))?;
+            if let Some(missed) = self.move_by_successor(claim) {
+                self.skip_or_fail(claim, &self.explain_outdated(&missed))?;
             }
-            if let Some(cause) = self.explain_successor().await {
-                self.skip_or_fail(&cause)?;
+            if let Some(cause) = self.explain_successor(claim).await {
+                self.skip_or_fail(claim, &cause)?;
             }
-            if self.may_resume() {
-                self.successor = None;
-                return self.own(connection).await;
+            if self.may_resume(claim) {
+                claim.successor = None;
+                return self.own(claim, connection).await;
             }
             let sequence = self.view.header().map(|it| it.sequence);
-            self.explain_wait(*first_sequence.get_or_insert(sequence) != sequence);
+            self.explain_wait(claim, *first_sequence.get_or_insert(sequence) != sequence);
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
+        Ok(ClaimStatus::Kept)
     }
 
     /// `is_copy`: a process that this directory knows is still writing.
-    fn explain_wait(&self, is_copy: bool) {
+    fn explain_wait(&self, claim: &Claim, is_copy: bool) {
         let problem = if is_copy {
             Some(RUNNING_ORIGINAL)
         } else if self.view.unreadable.is_some() {
             Some(UNREADABLE_WRITER)
         } else {
-            self.state.as_ref().filter(|state| state.needs_reset).map(|_| AWAITING_REFILL)
+            claim.state.needs_reset.then_some(AWAITING_REFILL)
         };
         self.report(|it| it.has_name_conflict = is_copy);
         self.set_problem(problem.map(str::to_owned));
     }
 
     /// Goes on without some entries if the operator has asked for that.
-    fn skip_or_fail(&mut self, cause: &str) -> anyhow::Result<()> {
+    fn skip_or_fail(&self, claim: &mut Claim, cause: &str) -> anyhow::Result<()> {
         if !self.queue.skips_unreadable.load(Ordering::Acquire) {
             bail!(Obstacle(cause.to_owned()));
         }
-        self.must_wait = true;
-        self.state.iter_mut().for_each(|state| state.needs_reset = true);
+        claim.must_wait = true;
+        claim.state.needs_reset = true;
         Ok(())
     }
 
-    fn is_own_entry(&self, header: &EntryHeader) -> bool {
-        self.state.as_ref().is_some_and(|state| state.writer_of(header).is_some())
-    }
-
     /// Call it with the first entry that this directory has not written.
-    fn note_divergence(&mut self, header: &EntryHeader) {
-        let is_by_copy = self.state.as_ref().is_some_and(|state| {
-            header.owner == state.owner()
-                && state.processes.iter().all(|it| it.id != header.process)
-        });
-        self.diverged_at = self.view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
+    fn note_divergence(&self, claim: &mut Claim, header: &EntryHeader) {
+        let is_by_copy = header.owner == claim.state.owner()
+            && claim.state.processes.iter().all(|it| it.id != header.process);
+        claim.diverged_at = self.view.header().filter(|_| is_by_copy).map(|it| it.coverage.end);
     }
 
     /// Whether the last entry is by a process on this directory that no longer delivers under it.
-    fn has_writer_stopped(&self) -> bool {
+    fn has_writer_stopped(&self, claim: &Claim) -> bool {
         let (own, header) = (&self.context.process, self.view.header());
-        let writer = self.state.as_ref().zip(header).and_then(|(state, it)| state.writer_of(it));
+        let writer = header.and_then(|it| claim.state.writer_of(it));
         writer.zip(header).is_some_and(|(writer, header)| {
             writer.id == own.id
                 || header.kind != EntryKind::Data
@@ -117,30 +116,37 @@ impl Worker {
         })
     }
 
-    fn may_resume(&self) -> bool {
+    fn may_resume(&self, claim: &Claim) -> bool {
         // An unreadable entry may be a forced claim.
-        (self.has_writer_stopped() && !self.must_wait && self.view.unreadable.is_none())
+        (self.has_writer_stopped(claim) && !claim.must_wait && self.view.unreadable.is_none())
             || self.view.is_abandoned(self.context.settings.lease, since_boot())
     }
 
     /// Positions the view in the queue. Returns false if the queue is ahead of this directory.
-    async fn relocate(&mut self, connection: &Connection) -> anyhow::Result<bool> {
-        if self.verify_view(connection).await? {
+    async fn relocate(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<bool> {
+        // A queue that is refilled whatever the result must say so before a standby's takeover
+        // timeout ends.
+        let index_lag = if claim.state.needs_reset { Duration::ZERO } else { INDEX_LAG };
+        if self.verify_view(connection, index_lag).await? {
             return Ok(true);
         }
-        self.rewrite_progress = RewriteProgress::default();
+        claim.rewrite_progress = RewriteProgress::default();
         let tail = self.read_tail(connection).await?;
         let Some(known) = self.view.last.take() else { return Ok(false) };
         self.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
-        self.must_wait = true;
-        self.successor = Successor::of(&tail, &known);
+        claim.must_wait = true;
+        claim.successor = Successor::of(&tail, &known);
         if let Some(why) = tail.unreadable {
-            self.skip_or_fail(&self.explain(why))?;
+            self.skip_or_fail(claim, &self.explain(why))?;
         }
         let mut is_older = false;
         if let Some(last) = &tail.last {
             let (header, known) = (&last.header, &known.header);
-            let is_own = self.is_own_entry(header);
+            let is_own = claim.is_own_entry(header);
             is_older = header.lineage == known.lineage
                 && header.sequence < known.sequence
                 && (is_own || known.former_owners.iter().any(|(id, _)| *id == header.owner));
@@ -149,7 +155,7 @@ impl Worker {
                 self.view = QueueView::at(last.offset + 1, Some(last.clone()), since_boot());
                 return Ok(true);
             } else if !is_older && (!is_own || tail.is_complete()) {
-                self.note_divergence(header);
+                self.note_divergence(claim, header);
                 return Ok(false);
             }
             if let Some(LastEntry { header: known, .. }) = &mut self.view.last {
@@ -163,16 +169,20 @@ impl Worker {
                 "the broker has lost or deleted journal entries; writing the pending messages again"
             );
         }
-        self.state.iter_mut().for_each(|state| state.needs_reset = true);
-        let is_loaded = self.state.as_ref().is_some_and(|state| state.is_loaded);
-        if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped() {
-            self.announce_refill(connection).await?;
+        claim.state.needs_reset = true;
+        let is_loaded = claim.state.is_loaded;
+        if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped(claim) {
+            self.announce_refill(claim, connection).await?;
         }
         Ok(true)
     }
 
     /// Returns false at another writer's entry, or if the store cannot follow the entries.
-    async fn apply_own_entries(&mut self, entries: Vec<Entry>) -> anyhow::Result<bool> {
+    async fn apply_own_entries(
+        &mut self,
+        claim: &mut Claim,
+        entries: Vec<Entry>,
+    ) -> anyhow::Result<bool> {
         let mut tombstones = Tombstones::new();
         let mut result = Ok(true);
         for entry in entries {
@@ -181,11 +191,11 @@ impl Worker {
                 let header = &valid.header;
                 let expected = self.view.header().map(|it| it.sequence.wrapping_add(1));
                 let skipped = self.view.unreadable.filter(|_| expected != Some(header.sequence));
-                if !self.is_own_entry(header) {
-                    self.note_divergence(header);
+                if !claim.is_own_entry(header) {
+                    self.note_divergence(claim, header);
                     return Ok(false);
                 } else if let Some(Err(err)) =
-                    skipped.map(|it| self.skip_or_fail(&self.explain(it)))
+                    skipped.map(|it| self.skip_or_fail(claim, &self.explain(it)))
                 {
                     result = Err(err);
                     break;
@@ -195,7 +205,7 @@ impl Worker {
             self.note_entry(&entry);
             let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
             if observed.follows_gap {
-                self.state.iter_mut().for_each(|state| state.needs_reset = true);
+                claim.state.needs_reset = true;
             }
             let records = is_earlier_process.then(|| decode_all(observed.records)).flatten();
             for (record, _) in records.into_iter().flatten() {
@@ -206,7 +216,7 @@ impl Worker {
         }
         if self.complete_all(tombstones).await.is_err() {
             // The store may have messages that the queue has completed.
-            self.state.iter_mut().for_each(|state| state.is_loaded = false);
+            claim.state.is_loaded = false;
             return Ok(false);
         }
         result

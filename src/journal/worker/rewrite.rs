@@ -20,7 +20,7 @@ use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Worker;
+use super::{Claim, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::context::JournalContext;
 use crate::journal::header::{Base, EntryHeader};
@@ -180,6 +180,7 @@ impl Worker {
     /// Starts and collects listings. Returns whether a pass starts with the next entry.
     pub(super) fn poll_rewriter(
         &self,
+        claim: &Claim,
         connection: &Connection,
         rewriter: &mut Rewriter,
         header: &EntryHeader,
@@ -204,7 +205,7 @@ impl Worker {
         let needs_backfill = !coverage.is_backfilled();
         let is_idle =
             coverage.end >= buffered_from && !needs_backfill && rewriter.progress.pass.is_none();
-        let starts_pass = is_idle && self.needs_pass(connection, header);
+        let starts_pass = is_idle && self.needs_pass(claim, connection, header);
         if starts_pass {
             rewriter.progress.pass = Some((self.next_base(self.context.keys.current().id), None));
         }
@@ -304,8 +305,8 @@ impl Worker {
         age < 2 * connection.facts().compaction_period() && !self.report(|it| it.has_expired_base)
     }
 
-    fn needs_pass(&self, connection: &Connection, header: &EntryHeader) -> bool {
-        if self.state.as_ref().is_none_or(|state| !state.is_loaded) {
+    fn needs_pass(&self, claim: &Claim, connection: &Connection, header: &EntryHeader) -> bool {
+        if !claim.state.is_loaded {
             return false;
         }
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));

@@ -7,9 +7,8 @@ use bytes::Bytes;
 use rand::Rng;
 use tokio::time::sleep;
 
-use super::replay::Replay;
 use super::unread_brokers::Wait;
-use super::{POLL_INTERVAL, Worker};
+use super::{Claim, POLL_INTERVAL, Standby, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
@@ -42,42 +41,47 @@ struct OwnerWatch {
 
 impl Worker {
     /// Returns when this proxy has claimed the queue, is done, or must use another broker.
-    pub(super) async fn stand_by(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        assert!(self.load.is_none(), "a standby loads nothing");
+    pub(super) async fn stand_by(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<Box<Claim>>> {
         assert!(self.queue.outbox.lock().expiry().is_none(), "a standby has no lease");
-        self.prepare_replay(connection).await?;
+        self.prepare_replay(standby, connection).await?;
         self.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         while !self.is_done() && self.follow_location() {
             let started = self.context.now();
-            let Some(is_last) = self.copy_page(connection).await? else {
-                self.start_replay(connection).await?;
+            let Some(is_last) = self.copy_page(standby, connection).await? else {
+                self.start_replay(standby, connection).await?;
                 continue;
             };
             if !is_last {
                 continue;
             }
             self.backoff.reset();
-            self.adopt_locations().await?;
-            self.resolve_old_copies().await?;
+            self.adopt_locations(standby).await?;
+            self.resolve_old_copies(standby).await?;
             self.watch_owner(&mut watch, started.wall_ms);
             let is_unused = self.view.unreadable.is_none()
                 && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
             self.report_unused(is_unused, started.since_boot);
             self.record_presence(is_unused, started);
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
-                return self.forget_queue(Mode::Retired).await;
+                self.forget_queue(Mode::Retired);
+                break;
             }
             if is_unused && self.location.is_some() {
-                self.leave_ended_queue();
-                return Ok(());
+                self.leave_ended_queue(standby);
+                break;
             }
-            let obstacle = self.obstacle();
+            let obstacle = self.obstacle(standby);
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
                 && self.could_owner_have_written(connection, &mut watch).await?
-                && self.may_claim();
-            let wait = if may_claim { self.check_other_brokers(&watch).await } else { None };
+                && self.may_claim(standby);
+            let wait =
+                if may_claim { self.check_other_brokers(standby, &watch).await } else { None };
             if let Some(Wait::Blocked(problem)) = wait {
                 self.set_obstacle(problem);
                 sleep(BLOCKED_INTERVAL).await;
@@ -85,14 +89,16 @@ impl Worker {
             }
             match &obstacle {
                 Some(cause) => self.set_obstacle(cause.clone()),
-                None => self.set_problem(self.name_conflict(&watch).or(watch.refusal.clone())),
+                None => {
+                    self.set_problem(self.name_conflict(standby, &watch).or(watch.refusal.clone()))
+                }
             }
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
                 if may_claim {
-                    match self.claim(connection).await? {
-                        true => return Ok(()),
-                        false => continue,
+                    match self.claim(standby, connection).await? {
+                        None => continue,
+                        claim => return Ok(claim),
                     }
                 } else if self.is_owned_by_standby()
                     && started.since_boot >= watch.next_request
@@ -100,7 +106,7 @@ impl Worker {
                     && !self.is_checking_retries()
                 {
                     watch.next_request = started.since_boot + self.context.settings.lease;
-                    watch.refusal = self.explain_no_handback(connection).await?;
+                    watch.refusal = self.explain_no_handback(standby, connection).await?;
                     if watch.refusal.is_none() {
                         self.request_handback(connection).await?;
                     }
@@ -108,7 +114,7 @@ impl Worker {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
+        Ok(None)
     }
 
     /// An owner that has not written during this connection may be unable to, because the broker is
@@ -133,7 +139,7 @@ impl Worker {
     }
 
     /// An owner that has written during this connection has shown that this copy is current.
-    async fn check_other_brokers(&self, watch: &OwnerWatch) -> Option<Wait> {
+    async fn check_other_brokers(&self, standby: &Standby, watch: &OwnerWatch) -> Option<Wait> {
         if watch.is_alive {
             return None;
         }
@@ -141,11 +147,11 @@ impl Worker {
             return Some(Wait::Blocked(problem));
         }
         // Next, because the other checks depend on what those brokers record.
-        let wait = self.await_unread_brokers().await;
+        let wait = self.await_unread_brokers(standby).await;
         match self.check_reused_name().await {
             Some(problem) => Some(Wait::Blocked(problem)),
             // Another queue may have recorded a move since the caller looked for an obstacle.
-            None => wait.or_else(|| self.obstacle().map(Wait::Blocked)),
+            None => wait.or_else(|| self.obstacle(standby).map(Wait::Blocked)),
         }
     }
 
@@ -165,10 +171,10 @@ impl Worker {
         }
     }
 
-    fn name_conflict(&self, watch: &OwnerWatch) -> Option<String> {
+    fn name_conflict(&self, standby: &Standby, watch: &OwnerWatch) -> Option<String> {
         let name = &self.context.settings.name;
         let has_same_name = self.view.header().is_some_and(|it| it.writer == *name);
-        let is_conflict = watch.is_alive && has_same_name && !self.may_claim();
+        let is_conflict = watch.is_alive && has_same_name && !self.may_claim(standby);
         self.report(|it| it.has_name_conflict = is_conflict);
         is_conflict.then(|| {
             format!(
@@ -179,8 +185,8 @@ impl Worker {
     }
 
     /// Why this proxy must not take the queue over.
-    fn obstacle(&self) -> Option<String> {
-        let replay = self.replay.as_ref()?;
+    fn obstacle(&self, standby: &Standby) -> Option<String> {
+        let replay = standby.replay.as_ref()?;
         if let Some(rejection) =
             self.context.store().rejection().filter(|_| replay.copies.len() > 0)
         {
@@ -190,7 +196,7 @@ impl Worker {
         }
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
-            (None, None) if !self.is_truncated() => match self.missed_move() {
+            (None, None) if !self.is_truncated(standby) => match self.missed_move(standby) {
                 Some(missed) => self.explain_outdated(&missed),
                 None => self.explain_possible_clone().filter(|_| replay.copies.len() > 0)?,
             },
@@ -203,13 +209,12 @@ impl Worker {
         Some(format!("cannot take over: {cause}"))
     }
 
-    fn may_claim(&self) -> bool {
+    fn may_claim(&self, standby: &Standby) -> bool {
         let is_own = self.queue.is_own();
         let is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
-        let is_complete = self.replay.as_ref().is_some_and(Replay::is_complete);
+        let is_complete = standby.is_complete();
         if self.view.unreadable.is_some() || !is_complete {
-            let has_copies = self.replay.as_ref().is_some_and(|it| it.copies.len() > 0);
-            return is_abandoned && (is_own || has_copies);
+            return is_abandoned && (is_own || standby.has_copies());
         }
         match self.view.header() {
             None => is_own,
@@ -228,10 +233,14 @@ impl Worker {
     }
 
     /// The owner's store may be the only complete copy, which a handback would remove.
-    async fn explain_no_handback(&self, connection: &Connection) -> anyhow::Result<Option<String>> {
+    async fn explain_no_handback(
+        &self,
+        standby: &Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<String>> {
         let Some(header) = self.view.header() else { return Ok(None) };
         let (min, _) = connection.bounds().await?;
-        let is_complete = self.replay.as_ref().is_some_and(Replay::is_complete);
+        let is_complete = standby.is_complete();
         let owner = &header.writer;
         Ok((!is_complete || header.base.offset < min).then(|| {
             format!(
@@ -241,14 +250,18 @@ impl Worker {
         }))
     }
 
-    /// Returns false if another entry came first.
-    async fn claim(&mut self, connection: &Connection) -> anyhow::Result<bool> {
-        self.set_old_copies_aside().await?;
+    /// `None` if another entry came first.
+    async fn claim(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<Box<Claim>>> {
+        self.set_old_copies_aside(standby).await?;
         let previous = self.view.header().cloned();
         let has_gap = self.view.unreadable.is_some()
-            || self.replay.iter().any(|it| it.gap.is_some())
-            || self.missed_move().is_some();
-        let is_complete = !has_gap && self.replay.as_ref().is_some_and(Replay::is_complete);
+            || standby.replay.iter().any(|it| it.gap.is_some())
+            || self.missed_move(standby).is_some();
+        let is_complete = !has_gap && standby.is_complete();
         let (owner, key) = (self.rng.random(), self.owners_key());
         let coverage = Coverage::starting_at(self.end_absence());
         let mut header = match &previous {
@@ -266,11 +279,10 @@ impl Worker {
             // A former owner may have the only copy of a message, and must not just remove it.
             header.former_owners.clear();
         }
-        if self.append(connection, (header, &[]), &key, true).await?.is_none() {
-            return Ok(false);
-        }
+        let appended = self.append(connection, (header, &[]), &key, true).await?;
+        let Some(last) = appended.and(self.view.last.clone()) else { return Ok(None) };
         let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
-        self.state = self.view.last.clone().map(|last| OwnerState {
+        let mut claim = Claim::new(OwnerState {
             proxy: self.context.settings.name.clone(),
             journal: self.queue.journal.clone(),
             broker: self.queue.broker.clone(),
@@ -283,25 +295,24 @@ impl Worker {
             has_unchecked_sends: self.is_checking_retries(),
             absence,
         });
-        if let Err(err) = self.save().await {
-            self.state = None;
-            return Err(err);
-        }
-        (self.is_verified, self.is_process_saved) = (true, true);
+        self.save(&mut claim).await?;
+        claim.is_process_saved = true;
+        self.is_verified = true;
+        self.is_handback_requested = false;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {
             (it.is_unused, it.has_name_conflict, it.skew_ms) = (false, false, None);
             it.is_incomplete |= !is_complete;
         });
-        self.log_claim(previous.as_ref(), is_complete);
-        self.start_load(previous.as_ref());
-        Ok(true)
+        self.log_claim(standby, previous.as_ref(), is_complete);
+        claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));
+        Ok(Some(Box::new(claim)))
     }
 
-    fn log_claim(&self, previous: Option<&EntryHeader>, is_complete: bool) {
+    fn log_claim(&self, standby: &Standby, previous: Option<&EntryHeader>, is_complete: bool) {
         let (journal, broker) = (&self.queue.journal, &self.queue.broker);
-        let messages = self.replay.as_ref().map_or(0, |replay| replay.copies.len());
+        let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
         if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
             self.metrics.takeovers.inc();
             tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");

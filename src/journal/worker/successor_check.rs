@@ -3,8 +3,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Worker;
 use super::read::QueueTail;
+use super::{Claim, Worker};
 use crate::dispatch::overrides::Overrides;
 use crate::journal::header::EntryKind;
 use crate::journal::view::LastEntry;
@@ -33,8 +33,8 @@ impl Successor {
 
 impl Worker {
     /// Why this directory must not write its messages to the queue again.
-    pub(super) async fn explain_successor(&self) -> Option<String> {
-        let owner = match self.successor? {
+    pub(super) async fn explain_successor(&self, claim: &Claim) -> Option<String> {
+        let owner = match claim.successor? {
             Successor::Certain => Ok(Some("another proxy".to_owned())),
             Successor::Possible => self.later_owner().await,
         };

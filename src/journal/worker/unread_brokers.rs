@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use super::Worker;
+use super::{Standby, Worker};
 use crate::dispatch::overrides::Listing;
 use crate::journal::outbox::Mode;
 
@@ -25,8 +25,8 @@ struct UnreadBroker {
 
 impl Worker {
     /// `None` if no other broker can object to a claim.
-    pub(super) async fn await_unread_brokers(&self) -> Option<Wait> {
-        let has_copies = self.replay.as_ref().is_some_and(|replay| replay.copies.len() > 0);
+    pub(super) async fn await_unread_brokers(&self, standby: &Standby) -> Option<Wait> {
+        let has_copies = standby.has_copies();
         let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
         if is_forced || !(has_copies || self.view.last.is_none()) {
             return None;
