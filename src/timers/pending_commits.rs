@@ -2,7 +2,7 @@
 //! cancel can overtake one; the cancel must then wait instead of reporting "not found". The same
 //! applies to a late send that waits for its check.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ struct State {
     half_messages: LruCache<u64, HalfMessage>,
     /// The total number of keys in `half_messages`.
     key_count: usize,
-    /// The number of pending commits with each key or transaction mark.
-    pending: HashMap<u64, usize>,
+    /// Each key or transaction mark of a pending commit, with that commit's number.
+    pending: BTreeSet<(u64, u64)>,
+    next_number: u64,
 }
 
 struct HalfMessage {
@@ -46,12 +47,27 @@ struct HalfMessage {
 
 impl Default for State {
     fn default() -> Self {
-        Self { half_messages: LruCache::unbounded(), key_count: 0, pending: HashMap::new() }
+        Self {
+            half_messages: LruCache::unbounded(),
+            key_count: 0,
+            pending: BTreeSet::new(),
+            next_number: 0,
+        }
+    }
+}
+
+impl State {
+    fn has_pending_before(&self, key: u64, number: u64) -> bool {
+        self.pending.range((key, 0)..(key, number)).next().is_some()
     }
 }
 
 /// Keeps a commit pending until it is dropped.
-pub(crate) struct PendingCommit(Arc<PendingCommits>, Arc<[u64]>);
+pub(crate) struct PendingCommit {
+    all: Arc<PendingCommits>,
+    keys: Arc<[u64]>,
+    number: u64,
+}
 
 impl PendingCommits {
     /// Once the `lease` of its journal has expired, peers stop asking this proxy about check-backs.
@@ -124,7 +140,7 @@ impl PendingCommits {
 
     pub(crate) fn is_being_held(&self, marks: &[String]) -> bool {
         let state = self.lock();
-        marks.iter().any(|mark| state.pending.contains_key(&xxh3_64(mark.as_bytes())))
+        marks.iter().any(|mark| state.has_pending_before(xxh3_64(mark.as_bytes()), u64::MAX))
     }
 
     /// Like [`Self::begin`], with the [`PendingCommit::key_hashes`] of an earlier run.
@@ -134,19 +150,23 @@ impl PendingCommits {
 
     fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
         let mut state = self.lock();
-        keys.iter().for_each(|key| *state.pending.entry(*key).or_default() += 1);
-        PendingCommit(Arc::clone(self), keys)
+        let number = state.next_number;
+        state.next_number += 1;
+        state.pending.extend(keys.iter().map(|key| (*key, number)));
+        PendingCommit { all: Arc::clone(self), keys, number }
     }
 
-    /// Waits briefly. Returns the key hashes that still have a pending commit.
+    /// Waits briefly. Returns the key hashes that still have a pending commit from before the call.
+    /// Later ones could keep a busy key waiting for ever.
     pub(super) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
         if self.lock().pending.is_empty() {
             return Vec::new();
         }
+        let end = self.lock().next_number;
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let mut open = hashes.to_vec();
         loop {
-            open.retain(|hash| self.lock().pending.contains_key(hash));
+            open.retain(|hash| self.lock().has_pending_before(*hash, end));
             if open.is_empty() || Instant::now() >= deadline {
                 return open;
             }
@@ -166,17 +186,15 @@ fn key_hashes(unique_key: &[u8], keys: &[u8]) -> Arc<[u64]> {
 impl PendingCommit {
     /// The hash of the unique key is the last.
     pub(crate) fn key_hashes(&self) -> &[u64] {
-        &self.1
+        &self.keys
     }
 }
 
 impl Drop for PendingCommit {
     fn drop(&mut self) {
-        let pending = &mut self.0.lock().pending;
-        for key in self.1.iter() {
-            if let Some(count @ 2..) = pending.remove(key) {
-                pending.insert(*key, count - 1);
-            }
+        let pending = &mut self.all.lock().pending;
+        for key in self.keys.iter() {
+            pending.remove(&(*key, self.number));
         }
     }
 }
@@ -184,6 +202,21 @@ impl Drop for PendingCommit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancel_waits_only_for_earlier_commits() {
+        let commits = Arc::new(PendingCommits::new(None));
+        let earlier = commits.begin_with_keys(b"A1", b"shared");
+        let keys = [PendingCommits::hash_of(b"shared")];
+        let replace = async {
+            let later = commits.begin_with_keys(b"A2", b"shared");
+            drop(earlier);
+            later
+        };
+        let (open, _later) = tokio::join!(biased; commits.wait(&keys), replace);
+        assert!(open.is_empty());
+        assert_eq!(commits.wait(&keys).await, keys);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_recent_half_message_of_this_proxy_precedes_every_check_back() {
