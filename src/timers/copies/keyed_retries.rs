@@ -132,9 +132,10 @@ impl TimerService {
                     return Ok(true);
                 }
             }
-            break;
+            return Ok(false);
         }
-        Ok(false)
+        // No key has few enough messages to compare.
+        Ok(send.is_overtaken)
     }
 
     /// `None` if too many messages have the key.
