@@ -38,7 +38,10 @@ impl Journal {
     pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> Result<(), String> {
         let Reassignment { source, target, .. } = reassignment;
         let overrides = self.context.parts.overrides.snapshot();
-        for queue in [source, target] {
+        // The former owner of the source may have left replacements there.
+        let former = self.queues.get(&source.journal, &target.broker);
+        let former = Some(&former).filter(|queue| !self.is_unused(queue));
+        for queue in [source, target].into_iter().chain(former) {
             if queue.role() != Role::Owner || !queue.outbox.lock().is_writable() {
                 return Err(queue.unavailable());
             }
@@ -47,6 +50,8 @@ impl Journal {
             Err("the proxy is stopping".to_owned())
         } else if self.forced_target(source, &overrides) != Some(&target.broker) {
             Err("the redirect has changed".to_owned())
+        } else if reassignment.has_lost_source() {
+            Err("the journal was interrupted".to_owned())
         } else if overrides.redirects.contains_key(&target.broker) {
             Err(format!("{} is redirected too: choose another target", target.broker))
         } else {

@@ -5,8 +5,9 @@
 //! withdraw ─► hold a replacement for the target ─► its journal has it ─► complete the original
 //! ```
 //!
-//! A message is always in at least one journal. After a crash it may be in both, with one id, so every
-//! request finds both. The next pass recognizes the replacement, and only completes the original.
+//! Unless the target is declared lost, a message is always in at least one journal. After a crash it
+//! may be in both, with one id, so every request finds both. The next pass recognizes the
+//! replacement, and only completes the original.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -113,9 +114,15 @@ impl Reassigner {
             let missing = records.iter().filter(|record| !known.contains(&record.key));
             let missing: Vec<_> = missing.map(|record| record.for_broker(target)).collect();
             for batch in missing.chunks(BATCH_MESSAGES) {
+                let append = async || {
+                    let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
+                    added.map_err(|cause| anyhow!(cause))
+                };
+                // Before the store, whose records the next pass skips, and again after it, because a
+                // compaction may have started in between.
+                append().await?;
                 store.add_cancels(batch.to_vec()).await?;
-                let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
-                added.map_err(|cause| anyhow!(cause))?;
+                append().await?;
             }
             cursor = next_ms;
         }
@@ -149,6 +156,11 @@ impl Reassigner {
             bail!(rejection);
         }
         let withdrawn = join_all(batch.iter().map(|(lsn, held)| self.withdraw(*lsn, held))).await;
+        // A delivery in flight can delay that for longer than a lease.
+        if let Err(cause) = self.journal.check_reassignment(reassignment) {
+            withdrawn.into_iter().flatten().flatten().for_each(WithdrawnMessage::put_back);
+            bail!(cause);
+        }
         // In the order of the batch, which is that of the deliveries.
         let start = |(original, earlier): (anyhow::Result<Option<WithdrawnMessage>>, _)| {
             let started = original.transpose()?.map(|it| self.replace(it, earlier, reassignment));

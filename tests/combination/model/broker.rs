@@ -36,10 +36,17 @@ pub(crate) struct BrokerOptions {
     pub(crate) disk_usage: f64,
     /// The code for a stored message: 0, or 10 to 12.
     pub(crate) stored_code: i32,
+    /// A send is rejected if its body contains this.
+    pub(crate) rejected_text: Option<&'static str>,
 }
 
-const DEFAULT_OPTIONS: BrokerOptions =
-    BrokerOptions { role: "SYNC_MASTER", creates_topics: true, disk_usage: 0.3, stored_code: OK };
+const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
+    role: "SYNC_MASTER",
+    creates_topics: true,
+    disk_usage: 0.3,
+    stored_code: OK,
+    rejected_text: None,
+};
 
 pub(super) struct Broker {
     setup: Setup,
@@ -130,6 +137,12 @@ impl Broker {
             return Packet::error(NO_TOPIC, format!("topic[{}] not exist", record.topic));
         } else if queue >= QUEUES {
             return Packet::error(ERROR, format!("request queueId[{queue}] is illegal"));
+        } else if self
+            .options
+            .rejected_text
+            .is_some_and(|it| String::from_utf8_lossy(&record.body).contains(it))
+        {
+            return Packet::error(ERROR, "the body is rejected");
         }
         record.set("CLUSTER", CLUSTER);
         let stored = if request.send_field("batch") == "true" {

@@ -1,14 +1,15 @@
 //! A forced redirect away from a running broker takes its messages to the target's journal.
 
 use super::Test;
+use super::bad_input::set_aside;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
-use crate::journal::{A, TOPIC};
+use crate::journal::{A, B, TOPIC};
 use crate::model::Model;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
-use crate::scenario::Fault;
+use crate::scenario::{Fault, Setup};
 use crate::wire::request::SEND;
 use crate::wire::response::BUSY;
 
@@ -126,4 +127,28 @@ fn an_export_does_not_skip_a_reassigned_message() {
     let second = test.group.api(A, "GET", &next, "");
     assert!(second.status >= 400 && second.body.contains("again"), "{second:?}");
     assert_eq!(test.group.api(A, "GET", "export", "").body.lines().count(), 2);
+}
+
+#[test]
+fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
+    let mut test = Test::new(Setup::default());
+    let other = Model::start(Setup::default());
+    other.create_topic(TOPIC);
+    test.broker.add_broker(&other);
+    test.group.start_pair();
+    let message = test.hold();
+    test.await_counts(1, 0);
+    assert_eq!(test.pending(B), 1);
+    // The target stores heartbeats, but no entry with a message.
+    other.configure(|it| it.rejected_text = Some("order-"));
+    test.force_redirect("broker-a", "broker-b");
+    poll_until(TIMEOUT, || "the replacement".into(), || (test.pending(A) == 2).then_some(()));
+    test.group.crash(A);
+    test.group.api(B, "DELETE", "redirects?from=broker-a", "");
+    other.configure(|it| it.rejected_text = None);
+    assert_eq!(test.producer.cancel(B, By::Id, message), "never");
+
+    test.group.start(A);
+    test.await_counts(0, 0);
+    assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
 }
