@@ -4,7 +4,7 @@
 //! checked in lifecycle order: another request has withdrawn the message, the history has its
 //! completion, it has a newer record, or it has a cancel record.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, ready};
@@ -17,6 +17,7 @@ use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
     CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
+    TimerId,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -68,6 +69,10 @@ impl TimerService {
         operation: Operation,
         deadline: Instant,
     ) {
+        let may_be_reassigned =
+            operation != Operation::Inspect && self.settings.journal_lease.is_some();
+        let mut selected: Option<HashSet<_>> =
+            may_be_reassigned.then(|| open.iter().map(|it| it.local_id).collect());
         open.retain(|it| it.state.may_be_held());
         while !open.is_empty() {
             self.attempt(&mut open, operation, deadline).await;
@@ -84,6 +89,11 @@ impl TimerService {
                     .into_iter()
                     .filter(|it| it.state == TimerState::Ended)
                     .for_each(|it| it.state = TimerState::Unknown(err.to_string()));
+            }
+            if let Some(selected) = &mut selected
+                && open.iter().any(|it| may_have_replacement(it))
+            {
+                Box::pin(self.follow_reassignments(&mut open, selected, deadline)).await;
             }
             open.retain(|it| it.state == TimerState::Changing);
             if open.is_empty()
@@ -248,6 +258,44 @@ impl TimerService {
         Ok(())
     }
 
+    /// Continues with the replacement of each message that was reassigned after its lookup.
+    /// `selected` has the local ids that the operation covers already.
+    async fn follow_reassignments(
+        &self,
+        timers: &mut [&mut Timer],
+        selected: &mut HashSet<TimerId>,
+        deadline: Instant,
+    ) {
+        let mut gone: Vec<_> = timers.iter_mut().filter(|it| may_have_replacement(it)).collect();
+        let ids: Vec<_> = gone.iter().map(|it| Some(it.id)).collect();
+        let records =
+            match with_deadline(deadline, self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS))
+                .await
+            {
+                Ok(records) => records,
+                Err(err) => {
+                    for timer in gone {
+                        timer.state = TimerState::Unknown(err.to_string());
+                    }
+                    return;
+                }
+            };
+        for (positions, record) in records {
+            let hold = &record.held.hold;
+            let is_replaced = |old: &Found| {
+                old.held.hold.accepted_ms == hold.accepted_ms
+                    && old.held.hold.reassignments() < hold.reassignments()
+            };
+            if let Some(at) =
+                positions.into_iter().find(|at| gone[*at].record.iter().any(is_replaced))
+                && selected.insert(record.held.id)
+            {
+                let content_hash = gone[at].content_hash;
+                **gone[at] = Timer { state: TimerState::Changing, content_hash, ..record.into() };
+            }
+        }
+    }
+
     /// A journal that this proxy has taken over again may say what became of a transferred message.
     async fn resolve_returned(&self, timers: Vec<&mut Timer>) -> Result<(), LookupError> {
         let mut transferred = HashMap::new();
@@ -266,6 +314,10 @@ impl TimerService {
         }
         Ok(())
     }
+}
+
+fn may_have_replacement(timer: &Timer) -> bool {
+    matches!(timer.state, TimerState::Ended | TimerState::Transferred(_))
 }
 
 /// Bounds a lookup by a deadline. An `async fn` would have room for the lookup twice.

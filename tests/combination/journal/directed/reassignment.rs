@@ -152,3 +152,21 @@ fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
     test.await_counts(0, 0);
     assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
 }
+
+#[test]
+fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
+    for history in ["--history=0s", "--history=1h"] {
+        let mut test = Test::quick();
+        test.group.flags(A).push(history.into());
+        let _other = test.start_with_two_brokers();
+        test.hold();
+        let range = format!("timers?topic={TOPIC}&to=2h");
+        let preview = test.group.api(A, "DELETE", &range, "").json();
+        let confirmed = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+        test.force_redirect("broker-a", "broker-b");
+        test.await_counts(0, 1);
+        let response = test.group.api(A, "DELETE", &confirmed, "").json();
+        assert_eq!(response["messages"][0]["outcome"], "never", "{history}: {response}");
+        test.await_counts(0, 0);
+    }
+}
