@@ -421,7 +421,8 @@ impl Worker {
             it.has_obstacle = is_obstacle;
             std::mem::replace(&mut it.problem, problem.clone())
         });
-        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
         match problem {
             _ if problem == previous => {}
             Some(cause) => tracing::warn!(journal, broker, cause, "the journal is not available"),

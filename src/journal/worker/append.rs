@@ -48,18 +48,21 @@ impl Worker {
 
     /// Makes readers discard their copies and start at the next entry.
     pub(super) fn start_generation(&mut self, header: &mut EntryHeader, key: &JournalKey) {
-        (header.generation, header.base) = (self.rng.random(), self.next_base(key.id));
+        header.generation = self.rng.random();
+        header.base = self.next_base(key.id);
         header.is_refilling = false;
     }
 
     /// Fills in the fields that describe the entry itself.
     fn stamp(&self, header: &mut EntryHeader, records: &[u8]) {
-        let (last, settings) = (self.view.header(), &self.context.settings);
+        let last = self.view.header();
+        let settings = &self.context.settings;
         header.sequence = last.map_or(0, |it| it.sequence.wrapping_add(1));
         header.changes = last.map_or(0, |it| it.changes).wrapping_add((!records.is_empty()).into());
         header.written =
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
-        (header.process, header.wall_ms) = (self.context.process.id, self.context.wall_ms());
+        header.process = self.context.process.id;
+        header.wall_ms = self.context.wall_ms();
         header.lease_ms = settings.lease.as_millis() as u32;
         header.writer.clone_from(&settings.name);
     }
@@ -76,7 +79,8 @@ impl Worker {
         let mut is_retry = false;
         loop {
             // The lease starts before the time in the header, so a successor never underestimates it.
-            let (sent, expected) = (since_boot(), self.view.next);
+            let sent = since_boot();
+            let expected = self.view.next;
             self.stamp(&mut header, records);
             let body = self.codec.seal(expected, (&header, records), key, &mut self.rng);
             let body = body.context("cannot encrypt an entry")?;

@@ -39,8 +39,9 @@ impl Worker {
         if let Some(old) = &mut standby.old_copies {
             old.truncated_at = truncated_at.or(old.truncated_at);
         } else if is_truncated || replay.copies.len() > 0 {
-            let (copies, lineage, owner) =
-                (Arc::clone(&replay.copies), header.lineage, header.owner);
+            let copies = Arc::clone(&replay.copies);
+            let lineage = header.lineage;
+            let owner = header.owner;
             standby.old_copies = Some(OldCopies { copies, lineage, owner, truncated_at });
         }
     }

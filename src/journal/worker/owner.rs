@@ -124,7 +124,8 @@ impl Worker {
         }
         let is_refilled = header.is_refilling && header.coverage.is_backfilled();
         if let Some(base) = claim.refill_base.filter(|_| is_refilled) {
-            (header.base, header.is_refilling) = (base, false);
+            header.base = base;
+            header.is_refilling = false;
         }
         if session.release.is_none() {
             session.release = self.begin_release(claim, &header);
@@ -170,8 +171,8 @@ impl Worker {
         session: &mut Session,
         header: &mut EntryHeader,
     ) -> Batch {
-        let (part_bytes, overrides) =
-            (connection.facts().part_bytes, &self.context.parts.overrides);
+        let part_bytes = connection.facts().part_bytes;
+        let overrides = &self.context.parts.overrides;
         self.queues.extend_coverage(&self.queue);
         let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
@@ -201,11 +202,13 @@ impl Worker {
         let count = batch.records.len().div_ceil(connection.facts().part_bytes).max(1);
         let parts =
             batch.records.chunks(connection.facts().part_bytes).chain([&[][..]]).take(count);
-        let (wait, previous) = (!session.was_slow, self.view.header().cloned().unwrap_or_default());
+        let wait = !session.was_slow;
+        let previous = self.view.header().cloned().unwrap_or_default();
         for (index, records) in parts.enumerate() {
             let is_last_part = index + 1 == count;
             let state = if is_last_part { &last_header } else { &previous };
-            let (kind, part) = (last_header.kind, index as u32);
+            let kind = last_header.kind;
+            let part = index as u32;
             let header = EntryHeader { kind, part, is_last_part, ..state.clone() };
             let Some(appended) = self.append(connection, (header, records), &key, wait).await?
             else {
@@ -237,7 +240,8 @@ impl Worker {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
             it.has_been_owned |= is_loaded;
             it.overrides_version = session.overrides_version.unwrap_or_default();
-            (it.replay_bytes, it.compacted_ms) = (header.replay_bytes(), Some(header.base.wall_ms));
+            it.replay_bytes = header.replay_bytes();
+            it.compacted_ms = Some(header.base.wall_ms);
             it.is_compacting = session.rewriter.is_compacting();
             it.has_expired_base &= !is_compacted;
             if it.owner.as_ref() != Some(&header.writer) {
@@ -247,11 +251,13 @@ impl Worker {
         });
         if is_compacted && header.generation == previous.generation {
             self.metrics.compactions.inc();
-            let (journal, broker, bytes) =
-                (&self.queue.journal, &self.queue.broker, header.replay_bytes());
+            let journal = &self.queue.journal;
+            let broker = &self.queue.broker;
+            let bytes = header.replay_bytes();
             tracing::info!(journal, broker, bytes, "journal compacted");
         }
-        let (now, changes) = (since_boot(), header.changes);
+        let now = since_boot();
+        let changes = header.changes;
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
         let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
         let is_checking = self.is_checking_retries();
@@ -307,7 +313,8 @@ impl Worker {
         if header.base.offset >= self.view.next {
             self.start_generation(header, key);
         }
-        (header.is_refilling, header.coverage) = (true, Coverage::starting_at(stored_end));
+        header.is_refilling = true;
+        header.coverage = Coverage::starting_at(stored_end);
     }
 
     /// Blocks takeovers while this proxy waits to refill the queue. A standby that never read the
@@ -321,8 +328,8 @@ impl Worker {
         let mut header =
             EntryHeader { kind: EntryKind::Data, part: 0, is_last_part: true, ..last.clone() };
         self.register_process(claim).await?;
-        let (key, stored_end) =
-            (self.context.keys.current(), self.queue.outbox.lock().stored_end());
+        let key = self.context.keys.current();
+        let stored_end = self.queue.outbox.lock().stored_end();
         self.mark_refilling(&mut header, &key, stored_end);
         self.append(connection, (header, &[]), &key, false).await.map(drop)
     }

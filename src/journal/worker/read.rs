@@ -47,7 +47,8 @@ impl QueueTail {
 impl Worker {
     /// `None` if the queue no longer has the view's next offset.
     pub(super) async fn read(&self, connection: &Connection) -> anyhow::Result<Option<EntryPage>> {
-        let (next, deadline) = (self.view.next, Instant::now() + INDEX_LAG);
+        let next = self.view.next;
+        let deadline = Instant::now() + INDEX_LAG;
         loop {
             let pulled = connection.pull(next, PULL_COUNT).await?;
             if !pulled.bodies.is_empty() || next == pulled.max {
@@ -85,7 +86,8 @@ impl Worker {
         };
         if is_intact {
             // The entries after it were not valid, but may have been replaced by valid ones.
-            (self.view.next, self.view.unreadable) = (last.offset + 1, None);
+            self.view.next = last.offset + 1;
+            self.view.unreadable = None;
         }
         Ok(is_intact)
     }
@@ -94,9 +96,12 @@ impl Worker {
     pub(super) async fn read_tail(&self, connection: &Connection) -> anyhow::Result<QueueTail> {
         let (min, max) = connection.bounds().await?;
         let mut tail = QueueTail { min, max, last: None, unreadable: None, tag_mismatch: None };
-        let (mut end, mut count, mut unreadable) = (max, 1, 0);
+        let mut end = max;
+        let mut count = 1;
+        let mut unreadable = 0;
         while end > tail.min && unreadable < MAX_UNREADABLE {
-            let (start, mut bodies) = (end.saturating_sub(count).max(tail.min), Vec::new());
+            let start = end.saturating_sub(count).max(tail.min);
+            let mut bodies = Vec::new();
             while start + (bodies.len() as u64) < end && start >= tail.min {
                 let next = start + bodies.len() as u64;
                 let pulled = connection.pull(next, end - next).await?;
@@ -113,7 +118,9 @@ impl Worker {
                 let offset = start + index as u64;
                 match self.codec.open(offset, body, &self.context.keys) {
                     Entry::Valid(entry) => {
-                        let (digest, key_id, header) = (entry.digest, entry.key_id, entry.header);
+                        let digest = entry.digest;
+                        let key_id = entry.key_id;
+                        let header = entry.header;
                         tail.last = Some(LastEntry { offset, digest, key_id, header });
                         return Ok(tail);
                     }
@@ -127,7 +134,8 @@ impl Worker {
                     Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
                 }
             }
-            (end, count) = (start, (count * 2).min(PULL_COUNT));
+            end = start;
+            count = (count * 2).min(PULL_COUNT);
         }
         Ok(tail)
     }
@@ -151,7 +159,9 @@ impl Worker {
             it.invalid_entries
         });
         if count.is_power_of_two() {
-            let (topic, broker, offset) = (self.queue.topic(), &self.queue.broker, self.view.next);
+            let topic = self.queue.topic();
+            let broker = &self.queue.broker;
+            let offset = self.view.next;
             tracing::warn!(topic, broker, offset, count, "skipping a foreign or unreadable entry");
         }
     }

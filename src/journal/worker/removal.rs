@@ -130,7 +130,8 @@ impl Worker {
             sleep(RETRY_INTERVAL).await;
         }
         let Counts { removed, set_aside, kept } = counts;
-        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
         tracing::info!(
             journal, broker, %owner, removed, set_aside, kept,
             "the journal is ahead of this data directory; removed the messages that it covers"
@@ -180,7 +181,9 @@ impl Worker {
         owner: &str,
         counts: &mut Counts,
     ) -> anyhow::Result<()> {
-        let (context, mut after, mut busy) = (Arc::clone(&self.context), None, 0);
+        let context = Arc::clone(&self.context);
+        let mut after = None;
+        let mut busy = 0;
         let store = context.store();
         store.sync().await?;
         counts.kept = 0;
@@ -188,7 +191,9 @@ impl Worker {
             let order = PageOrder::Due(after);
             let page = store.list(&self.queue.lane_broker, order, knowledge.needs_bodies());
             let MessagePage { messages, next, .. } = page.await?;
-            let (mut removed, mut unknown, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+            let mut removed = Vec::new();
+            let mut unknown = Vec::new();
+            let mut kept = Vec::new();
             for (lsn, held) in messages {
                 let journaled =
                     if held.id.0 >= limit { Journaled::No } else { knowledge.classify(lsn, &held) };
@@ -208,7 +213,8 @@ impl Worker {
             });
             let outcomes = try_join_all(discards).await?;
             let missed = outcomes.iter().filter(|it| **it == Changed::TooLate).count();
-            (busy, counts.removed) = (busy + missed, counts.removed + outcomes.len() - missed);
+            busy += missed;
+            counts.removed += outcomes.len() - missed;
             counts.kept += kept.len();
             after = next;
             if after.is_none() {

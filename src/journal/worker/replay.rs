@@ -81,7 +81,8 @@ impl Worker {
         }
         let tail = self.read_tail(connection).await?;
         let saved = self.open_copies().await.unwrap_or_else(|err| {
-            let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+            let journal = &self.queue.journal;
+            let broker = &self.queue.broker;
             tracing::warn!(journal, broker, %err, "cannot open the copies; reading them again");
             None
         });
@@ -129,7 +130,8 @@ impl Worker {
             && tail.last.is_none()
         {
             // These may be the only copies, but they may also be outdated.
-            (replay.gap, replay.generation) = (Some((tail.max, tail.unreadable)), None);
+            replay.gap = Some((tail.max, tail.unreadable));
+            replay.generation = None;
             self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
             return Ok(());
         }
@@ -190,7 +192,8 @@ impl Worker {
             if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
                 return Ok(None);
             }
-            let (skipped, is_first) = (self.view.unreadable, self.view.last.is_none());
+            let skipped = self.view.unreadable;
+            let is_first = self.view.last.is_none();
             let starts_refill = matches!(&entry, Entry::Valid(it) if it.header.is_refilling)
                 && self.view.header().is_some_and(|it| !it.is_refilling);
             let Some(observed) = self.view.observe(entry, since_boot()) else { continue };

@@ -107,7 +107,8 @@ impl Worker {
 
     /// Whether the last entry is by a process on this directory that no longer delivers under it.
     fn has_writer_stopped(&self, claim: &Claim) -> bool {
-        let (own, header) = (&self.context.process, self.view.header());
+        let own = &self.context.process;
+        let header = self.view.header();
         let writer = header.and_then(|it| claim.state.writer_of(it));
         writer.zip(header).is_some_and(|(writer, header)| {
             writer.id == own.id
@@ -145,7 +146,8 @@ impl Worker {
         }
         let mut is_older = false;
         if let Some(last) = &tail.last {
-            let (header, known) = (&last.header, &known.header);
+            let header = &last.header;
+            let known = &known.header;
             let is_own = claim.is_own_entry(header);
             is_older = header.lineage == known.lineage
                 && header.sequence < known.sequence
@@ -159,7 +161,8 @@ impl Worker {
                 return Ok(false);
             }
             if let Some(LastEntry { header: known, .. }) = &mut self.view.last {
-                (known.generation, known.base) = (header.generation, header.base);
+                known.generation = header.generation;
+                known.base = header.base;
             }
         }
         if !self.report(|it| it.has_obstacle) {

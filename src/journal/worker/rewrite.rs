@@ -171,7 +171,8 @@ impl Rewriter {
             }
         }
         if next_lsn.is_none() {
-            (self.page, self.changed) = (None, HashSet::new());
+            self.page = None;
+            self.changed = HashSet::new();
         }
     }
 }
@@ -185,7 +186,8 @@ impl Worker {
         rewriter: &mut Rewriter,
         header: &EntryHeader,
     ) -> bool {
-        let (now, coverage) = (since_boot(), header.coverage);
+        let now = since_boot();
+        let coverage = header.coverage;
         let buffered_from = self.queue.outbox.lock().buffered_from();
         self.check_expiry(connection, rewriter, header);
         let purpose = rewriter
@@ -196,7 +198,9 @@ impl Worker {
         if coverage.end < buffered_from
             && purpose.is_some_and(|it| !matches!(it, Purpose::CatchUp(_)))
         {
-            (rewriter.listing, rewriter.page, rewriter.not_before) = (None, None, now);
+            rewriter.listing = None;
+            rewriter.page = None;
+            rewriter.not_before = now;
         }
         self.collect_listing(rewriter);
         if rewriter.listing.is_some() || rewriter.page.is_some() {
@@ -275,7 +279,8 @@ impl Worker {
         let previous =
             self.report(|it| std::mem::replace(&mut it.rewrite_problem, problem.clone()));
         if let Some(cause) = problem.filter(|_| previous.is_none()) {
-            let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+            let journal = &self.queue.journal;
+            let broker = &self.queue.broker;
             tracing::warn!(journal, broker, cause, "cannot write pending messages to the journal");
         }
     }
@@ -286,7 +291,8 @@ impl Worker {
         {
             self.report(|it| it.has_expired_base = header.base.offset < min);
             rewriter.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
-                (rewriter.listing, rewriter.page) = (None, None);
+                rewriter.listing = None;
+                rewriter.page = None;
             });
         }
         if since_boot() >= rewriter.next_expiry_check {

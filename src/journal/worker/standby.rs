@@ -262,7 +262,8 @@ impl Worker {
             || standby.replay.iter().any(|it| it.gap.is_some())
             || self.missed_move(standby).is_some();
         let is_complete = !has_gap && standby.is_complete();
-        let (owner, key) = (self.rng.random(), self.owners_key());
+        let owner = self.rng.random();
+        let key = self.owners_key();
         let coverage = Coverage::starting_at(self.end_absence());
         let mut header = match &previous {
             Some(previous) => previous.claimed_by(owner, coverage),
@@ -270,7 +271,9 @@ impl Worker {
                 EntryHeader { lineage: self.rng.random(), owner, coverage, ..Default::default() }
             }
         };
-        (header.part, header.is_last_part, header.is_refilling) = (0, true, false);
+        header.part = 0;
+        header.is_last_part = true;
+        header.is_refilling = false;
         header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         if previous.as_ref().is_none_or(|previous| previous.kind == EntryKind::Retire) {
             self.start_generation(&mut header, &key);
@@ -302,7 +305,9 @@ impl Worker {
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {
-            (it.is_unused, it.has_name_conflict, it.skew_ms) = (false, false, None);
+            it.is_unused = false;
+            it.has_name_conflict = false;
+            it.skew_ms = None;
             it.is_incomplete |= !is_complete;
         });
         self.log_claim(standby, previous.as_ref(), is_complete);
@@ -311,7 +316,8 @@ impl Worker {
     }
 
     fn log_claim(&self, standby: &Standby, previous: Option<&EntryHeader>, is_complete: bool) {
-        let (journal, broker) = (&self.queue.journal, &self.queue.broker);
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
         let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
         if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
             self.metrics.takeovers.inc();
