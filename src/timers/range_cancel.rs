@@ -72,7 +72,11 @@ impl TimerService {
         self.store.check_none_set_aside(&filter.due_ms)?;
         let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
-            return self.save_and_cancel(self.by_local_ids(&set.ids).await?, set).await;
+            let mut timers = self.by_local_ids(&set.ids).await?;
+            let mut all: Vec<_> = timers.iter_mut().collect();
+            let mut selected = self.selected_ids(&all);
+            self.follow_reassignments(&mut all, &mut selected, Instant::now() + BULK_TIMEOUT).await;
+            return self.save_and_cancel(timers, set).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
         // What is in no index is never delivered, and no other range would avoid it.

@@ -69,10 +69,8 @@ impl TimerService {
         operation: Operation,
         deadline: Instant,
     ) {
-        let may_be_reassigned =
-            operation != Operation::Inspect && self.settings.journal_lease.is_some();
-        let mut selected: Option<HashSet<_>> =
-            may_be_reassigned.then(|| open.iter().map(|it| it.local_id).collect());
+        let mut selected = self.selected_ids(&open).filter(|_| operation != Operation::Inspect);
+        self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
         while !open.is_empty() {
             self.attempt(&mut open, operation, deadline).await;
@@ -90,11 +88,7 @@ impl TimerService {
                     .filter(|it| it.state == TimerState::Ended)
                     .for_each(|it| it.state = TimerState::Unknown(err.to_string()));
             }
-            if let Some(selected) = &mut selected
-                && open.iter().any(|it| may_have_replacement(it))
-            {
-                Box::pin(self.follow_reassignments(&mut open, selected, deadline)).await;
-            }
+            self.follow_reassignments(&mut open, &mut selected, deadline).await;
             open.retain(|it| it.state == TimerState::Changing);
             if open.is_empty()
                 || operation == Operation::Inspect
@@ -258,28 +252,39 @@ impl TimerService {
         Ok(())
     }
 
+    /// For [`Self::follow_reassignments`]. `None` without a journal, where nothing is reassigned.
+    pub(super) fn selected_ids(&self, timers: &[&mut Timer]) -> Option<HashSet<TimerId>> {
+        self.settings.journal_lease.map(|_| timers.iter().map(|it| it.local_id).collect())
+    }
+
     /// Continues with the replacement of each message that was reassigned after its lookup.
     /// `selected` has the local ids that the operation covers already.
-    async fn follow_reassignments(
+    pub(super) async fn follow_reassignments(
         &self,
         timers: &mut [&mut Timer],
-        selected: &mut HashSet<TimerId>,
+        selected: &mut Option<HashSet<TimerId>>,
         deadline: Instant,
     ) {
-        let mut gone: Vec<_> = timers.iter_mut().filter(|it| may_have_replacement(it)).collect();
+        let Some(selected) = selected else { return };
+        let has_left = |it: &Timer| {
+            it.record.is_some()
+                && matches!(it.state, TimerState::Ended | TimerState::Transferred(_))
+        };
+        let mut gone: Vec<_> = timers.iter_mut().filter(|it| has_left(it)).collect();
+        if gone.is_empty() {
+            return;
+        }
         let ids: Vec<_> = gone.iter().map(|it| Some(it.id)).collect();
-        let records =
-            match with_deadline(deadline, self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS))
-                .await
-            {
-                Ok(records) => records,
-                Err(err) => {
-                    for timer in gone {
-                        timer.state = TimerState::Unknown(err.to_string());
-                    }
-                    return;
+        let lookup = Box::pin(self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS));
+        let records = match with_deadline(deadline, lookup).await {
+            Ok(records) => records,
+            Err(err) => {
+                for timer in gone {
+                    timer.state = TimerState::Unknown(err.to_string());
                 }
-            };
+                return;
+            }
+        };
         for (positions, record) in records {
             let hold = &record.held.hold;
             let is_replaced = |old: &Found| {
@@ -314,10 +319,6 @@ impl TimerService {
         }
         Ok(())
     }
-}
-
-fn may_have_replacement(timer: &Timer) -> bool {
-    matches!(timer.state, TimerState::Ended | TimerState::Transferred(_))
 }
 
 /// Bounds a lookup by a deadline. An `async fn` would have room for the lookup twice.
