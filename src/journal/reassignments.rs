@@ -13,7 +13,10 @@ use crate::shutdown::Stage;
 pub(crate) struct Reassignment {
     source: Arc<Queue>,
     target: Arc<Queue>,
+    /// The source journal's queue on the target, where a former owner may have left replacements.
+    former: Arc<Queue>,
     source_mode_changes: u64,
+    target_mode_changes: u64,
 }
 
 impl Journal {
@@ -21,8 +24,10 @@ impl Journal {
         let overrides = self.context.parts.overrides.snapshot();
         let of_queue = |source: Arc<Queue>| {
             let target = self.queues.of_lane(self.forced_target(&source, &overrides)?);
-            let source_mode_changes = source.outbox.lock().mode_changes;
-            Some(Reassignment { source, target, source_mode_changes })
+            let former = self.queues.get(&source.journal, &target.broker);
+            let source_mode_changes = mode_changes(&source);
+            let target_mode_changes = mode_changes(&target) + mode_changes(&former);
+            Some(Reassignment { source, target, former, source_mode_changes, target_mode_changes })
         };
         self.queues.all().into_iter().filter_map(of_queue).collect()
     }
@@ -36,11 +41,12 @@ impl Journal {
 
     /// Fails with the cause unless messages can be reassigned now.
     pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> Result<(), String> {
-        let Reassignment { source, target, .. } = reassignment;
+        let Reassignment { source, target, former, .. } = reassignment;
         let overrides = self.context.parts.overrides.snapshot();
-        // The former owner of the source may have left replacements there.
-        let former = self.queues.get(&source.journal, &target.broker);
-        let former = Some(&former).filter(|queue| !self.is_unused(queue));
+        // If another standby has that queue, it does not come here.
+        let is_other = |owner: &String| ![&former.journal, &target.journal].contains(&owner);
+        let is_elsewhere = former.report.lock().owner.iter().any(is_other);
+        let former = Some(former).filter(|queue| !is_elsewhere && !self.is_unused(queue));
         for queue in [source, target].into_iter().chain(former) {
             if queue.role() != Role::Owner || !queue.outbox.lock().is_writable() {
                 return Err(queue.unavailable());
@@ -50,7 +56,7 @@ impl Journal {
             Err("the proxy is stopping".to_owned())
         } else if self.forced_target(source, &overrides) != Some(&target.broker) {
             Err("the redirect has changed".to_owned())
-        } else if reassignment.has_lost_source() {
+        } else if reassignment.has_lost_source() || reassignment.has_lost_target() {
             Err("the journal was interrupted".to_owned())
         } else if overrides.redirects.contains_key(&target.broker) {
             Err(format!("{} is redirected too: choose another target", target.broker))
@@ -96,12 +102,12 @@ impl Reassignment {
 
     /// If so, a completion may not have reached the source queue.
     pub(crate) fn has_lost_source(&self) -> bool {
-        self.source.outbox.lock().mode_changes != self.source_mode_changes
+        mode_changes(&self.source) != self.source_mode_changes
     }
 
-    /// Whether an operator has declared the target lost too.
+    /// If so, a replacement may have been removed, or may never be journaled.
     pub(crate) fn has_lost_target(&self) -> bool {
-        self.target.mode() == Mode::Forced
+        mode_changes(&self.target) + mode_changes(&self.former) != self.target_mode_changes
     }
 
     pub(crate) fn report(&self, problem: Option<String>) {
@@ -111,4 +117,8 @@ impl Reassignment {
             tracing::warn!(journal, broker, cause, "cannot reassign messages to another broker");
         }
     }
+}
+
+fn mode_changes(queue: &Queue) -> u64 {
+    queue.outbox.lock().mode_changes
 }

@@ -64,7 +64,8 @@ impl From<LookupError> for ChangeError {
 pub(super) struct Rewrite {
     hold: Hold,
     len: u64,
-    marked_len: u64,
+    /// With the mark for an unconfirmed delivery.
+    pub(super) marked_len: u64,
 }
 
 impl Rewrite {

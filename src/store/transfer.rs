@@ -22,6 +22,7 @@ pub(crate) struct WithdrawnMessage {
     due: Due,
     /// The length of the record that puts it back.
     len: u64,
+    marked_len: u64,
     guard: WithdrawnGuard,
     queue: Arc<CommitQueue>,
     removal: Removal,
@@ -40,12 +41,20 @@ impl Store {
             (held.id, held.hold.lane.topic.clone(), (held.hold.due_ms, lsn));
         let (queue, removal) = (Arc::clone(&self.shared.queue), self.removal(&held, lsn));
         let rewrite = Rewrite::new(held.hold, self.shared.max_record_bytes)?;
+        let marked_len = rewrite.marked_len;
         let (sender, mut receiver) = oneshot::channel();
         let withdrawn = Arc::clone(&self.shared.withdrawn);
         let then = move |_: &CommitQueue, due, maybe_sent, done: DurableCallback| {
             let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id));
-            let message =
-                WithdrawnMessage { held: Held { id, hold }, due, len, guard, queue, removal };
+            let message = WithdrawnMessage {
+                held: Held { id, hold },
+                due,
+                len,
+                marked_len,
+                guard,
+                queue,
+                removal,
+            };
             sender.send(message).unwrap_or_else(WithdrawnMessage::put_back);
             done(Ok(()));
         };
@@ -70,6 +79,13 @@ impl WithdrawnMessage {
     pub(crate) fn transferred_to(self, proxy: &str) {
         let Self { removal, due, guard, .. } = self;
         removal.transfer(due, proxy, Box::new(move |_| drop(guard)));
+    }
+
+    /// For a message of which a copy may be delivered elsewhere.
+    pub(crate) fn put_back_as_maybe_sent(mut self) {
+        self.held.hold.set_maybe_sent();
+        self.len = self.marked_len;
+        self.put_back();
     }
 
     pub(crate) fn put_back(self) {

@@ -5,9 +5,9 @@
 //! withdraw ─► hold a replacement for the target ─► its journal has it ─► complete the original
 //! ```
 //!
-//! Unless the target is declared lost, a message is always in at least one journal. After a crash it
-//! may be in both, with one id, so every request finds both. The next pass recognizes the
-//! replacement, and only completes the original.
+//! A message is always in at least one journal. After a crash it may be in both, with one id, so
+//! every request finds both. The next pass recognizes the replacement, and only completes the
+//! original.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ impl Reassigner {
         reassignment: &Reassignment,
     ) -> anyhow::Result<()> {
         let store = &self.timers.store;
-        let earlier = self.find_replacements(batch).await?;
+        let earlier = self.find_replacements(batch, reassignment.target()).await?;
         self.journal.check_reassignment(reassignment).map_err(|cause| anyhow!(cause))?;
         if let Some(rejection) = store.rejection() {
             bail!(rejection);
@@ -171,7 +171,11 @@ impl Reassigner {
     }
 
     /// For each message, the replacement that an interrupted pass has stored.
-    async fn find_replacements(&self, batch: &[(Lsn, Held)]) -> anyhow::Result<Vec<Option<Timer>>> {
+    async fn find_replacements(
+        &self,
+        batch: &[(Lsn, Held)],
+        target: &str,
+    ) -> anyhow::Result<Vec<Option<Timer>>> {
         let origins_of = |held: &Held| -> Vec<_> {
             let earlier = Mark::all(&held.hold.keys).filter_map(Mark::into_origin);
             earlier.chain([Origin::new(held.id, &held.hold)]).collect()
@@ -183,7 +187,7 @@ impl Reassigner {
         Ok(batch
             .iter()
             .zip(found)
-            .map(|((_, held), found)| replacement_among(found, held))
+            .map(|((_, held), found)| replacement_among(found, held, target))
             .collect())
     }
 
@@ -240,8 +244,8 @@ impl Reassigner {
         record.context("a message is being changed")
     }
 
-    /// Never puts the original back, however long this takes. A cancel whose lookup has preceded the
-    /// replacement would otherwise succeed without it.
+    /// Waits however long the target takes. An original that is put back now can no longer be
+    /// cancelled for certain, because the cancel's lookup may have preceded the replacement.
     async fn complete(
         &self,
         original: WithdrawnMessage,
@@ -254,6 +258,10 @@ impl Reassigner {
         {
             reassignment.report(Some(cause));
             sleep(MIN_PAUSE).await;
+        }
+        if reassignment.has_lost_target() {
+            original.put_back_as_maybe_sent();
+            bail!("the journal on {} was interrupted", reassignment.target());
         }
         let store = &self.timers.store;
         let id = original.held().id;
@@ -292,9 +300,11 @@ fn record_of(hold: Hold, outcome: Option<Outcome>) -> anyhow::Result<Found> {
 
 /// One that has left this store or was cancelled does not count, because an import may have restored
 /// the original since.
-fn replacement_among(found: Duplicates, original: &Held) -> Option<Timer> {
-    let is_later =
-        |record: &Found| record.held.hold.reassignments() > original.hold.reassignments();
+fn replacement_among(found: Duplicates, original: &Held, target: &str) -> Option<Timer> {
+    let is_later = |record: &Found| {
+        let hold = &record.held.hold;
+        hold.lane.broker_name() == target && hold.reassignments() > original.hold.reassignments()
+    };
     let mut timers = found.matches.into_iter().map(|it| it.timer);
     timers.find(|it| {
         it.record.iter().any(is_later)

@@ -45,7 +45,9 @@ impl Knowledge {
                 match coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()) {
                     Journaled::Yes if !is_complete || lsn.0 >= diverged_at => Journaled::Unknown,
                     // The new owner may have delivered or changed the message that it replaces.
-                    Journaled::No if held.hold.reassignments() > 0 => Journaled::Unknown,
+                    Journaled::No if held.id.0 >= coverage.end && held.hold.reassignments() > 0 => {
+                        Journaled::Unknown
+                    }
                     journaled => journaled,
                 }
             }

@@ -129,8 +129,8 @@ fn an_export_does_not_skip_a_reassigned_message() {
     assert_eq!(test.group.api(A, "GET", "export", "").body.lines().count(), 2);
 }
 
-#[test]
-fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
+/// A pair in which `a` has stored a message's replacement, but cannot journal it.
+fn with_unjournaled_replacement() -> (Test, Model, Index) {
     let mut test = Test::new(Setup::default());
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
@@ -143,6 +143,22 @@ fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
     other.configure(|it| it.rejected_text = Some("order-"));
     test.force_redirect("broker-a", "broker-b");
     poll_until(TIMEOUT, || "the replacement".into(), || (test.pending(A) == 2).then_some(()));
+    (test, other, message)
+}
+
+#[test]
+fn the_original_stays_if_only_the_target_queue_is_taken_over() {
+    let (mut test, other, message) = with_unjournaled_replacement();
+    let has_removed = || test.group.process(A).log().contains("set_aside=1").then_some(());
+    poll_until(TIMEOUT, || "the removal".into(), has_removed);
+    other.configure(|it| it.rejected_text = None);
+    test.await_counts(0, 1);
+    test.deliver_only(message, &other);
+}
+
+#[test]
+fn an_unjournaled_replacement_does_not_survive_a_cancel_at_the_standby() {
+    let (mut test, other, message) = with_unjournaled_replacement();
     test.group.crash(A);
     test.group.api(B, "DELETE", "redirects?from=broker-a", "");
     other.configure(|it| it.rejected_text = None);
