@@ -73,9 +73,7 @@ impl TimerService {
         let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
             let mut timers = self.by_local_ids(&set.ids).await?;
-            let mut all: Vec<_> = timers.iter_mut().collect();
-            let mut selected = self.selected_ids(&all);
-            self.follow_reassignments(&mut all, &mut selected, Instant::now() + BULK_TIMEOUT).await;
+            self.replace_reassigned(&mut timers).await;
             return self.save_and_cancel(timers, set).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;

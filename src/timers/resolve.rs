@@ -252,14 +252,21 @@ impl TimerService {
         Ok(())
     }
 
+    /// Like [`Self::follow_reassignments`], for timers that were inspected before a change.
+    pub(super) async fn replace_reassigned(&self, timers: &mut [Timer]) {
+        let mut timers: Vec<_> = timers.iter_mut().collect();
+        let mut selected = self.selected_ids(&timers);
+        self.follow_reassignments(&mut timers, &mut selected, Instant::now() + BULK_TIMEOUT).await;
+    }
+
     /// For [`Self::follow_reassignments`]. `None` without a journal, where nothing is reassigned.
-    pub(super) fn selected_ids(&self, timers: &[&mut Timer]) -> Option<HashSet<TimerId>> {
+    fn selected_ids(&self, timers: &[&mut Timer]) -> Option<HashSet<TimerId>> {
         self.settings.journal_lease.map(|_| timers.iter().map(|it| it.local_id).collect())
     }
 
     /// Continues with the replacement of each message that was reassigned after its lookup.
     /// `selected` has the local ids that the operation covers already.
-    pub(super) async fn follow_reassignments(
+    async fn follow_reassignments(
         &self,
         timers: &mut [&mut Timer],
         selected: &mut Option<HashSet<TimerId>>,

@@ -202,6 +202,7 @@ impl TimerService {
         timers.retain(|it| !has_records || it.record.is_some() || it.has_changed_owner());
         if is_counted {
             self.inspect(&mut timers).await;
+            self.replace_reassigned(&mut timers).await;
             let held = timers.iter().filter(|it| it.state.may_be_held()).count();
             check_count(held, expect)?;
             timers.retain(|it| held == 0 || it.state.may_be_held() || it.has_changed_owner());
