@@ -91,6 +91,8 @@ impl Worker {
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
         let knowledge = match latest.coverage_of(state.owner()) {
+            // The entries after this directory's have expired, and with them its final coverage.
+            _ if tail.last.is_none() && tail.max > state.last.offset + 1 => Knowledge::Forgotten,
             _ if is_new_lineage && self.report(|it| it.has_been_owned) => Knowledge::Unrelated,
             // The lost entries may have included a takeover while this directory was not in use.
             _ if is_new_lineage => Knowledge::Forgotten,
