@@ -11,7 +11,7 @@ use super::keys::Keyring;
 use super::owner_state::ProcessRecord;
 use super::queue::Queue;
 use super::unchecked_sends::Moment;
-use crate::clock::{Clock, since_boot};
+use crate::clock::{Clock, EpochMs, since_boot};
 use crate::config::journal::JournalSettings;
 use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
@@ -39,6 +39,7 @@ pub(super) struct JournalContext {
     pub(super) host: Host,
     pub(super) keys: Keyring,
     pub(super) process: ProcessRecord,
+    pub(super) started_ms: EpochMs,
     /// Set once deliveries have ended, so that the queues can be released.
     pub(super) is_closing: AtomicBool,
 }
@@ -53,7 +54,16 @@ impl JournalContext {
         lock: Option<String>,
     ) -> Self {
         let process = ProcessRecord { id: (host.new_rng)().random(), log_end: None, lock };
-        Self { parts, settings, host, keys, process, is_closing: AtomicBool::new(false) }
+        let started_ms = parts.clock.wall_ms();
+        Self {
+            parts,
+            settings,
+            host,
+            keys,
+            process,
+            started_ms,
+            is_closing: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn store(&self) -> &dyn JournalStore {

@@ -38,7 +38,7 @@ impl Journal {
 
     /// A forwarder can keep a send across a restart, for as long as late sends are expected.
     fn estimate_start(&self, since_ms: EpochMs) -> EpochMs {
-        since_ms.max(self.started_ms.saturating_sub(LATE_ARRIVAL_MS))
+        since_ms.max(self.context.started_ms.saturating_sub(LATE_ARRIVAL_MS))
     }
 
     pub(crate) fn recent_absence(&self, broker: &str) -> Option<RecentAbsence> {

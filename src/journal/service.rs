@@ -15,7 +15,7 @@ use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
 use crate::api::journal::Role;
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome};
@@ -37,13 +37,11 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
-    pub(super) started_ms: EpochMs,
 }
 
 impl Journal {
     pub(super) fn new(context: Arc<JournalContext>, queues: Arc<Queues>) -> Self {
         Self {
-            started_ms: context.wall_ms(),
             context,
             queues,
             has_started: false.into(),

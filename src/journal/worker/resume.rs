@@ -65,6 +65,9 @@ impl Worker {
                 self.skip_or_fail(claim, &cause)?;
             }
             if self.may_resume(claim) {
+                if self.may_have_delivered_since_start(claim) {
+                    return self.give_up(claim, connection).await;
+                }
                 claim.successor = None;
                 return self.own(claim, connection).await;
             }
@@ -115,6 +118,16 @@ impl Worker {
                 || header.kind != EntryKind::Data
                 || (writer.lock.is_some() && writer.lock == own.lock)
         })
+    }
+
+    /// Whether the last writer may have run on the original of this directory, with a lease that
+    /// outlasted this process's start. Only a load marks its deliveries as possible.
+    fn may_have_delivered_since_start(&self, claim: &Claim) -> bool {
+        let until_ms = self.view.header().map(EntryHeader::delivered_until_ms);
+        // A queue that must be refilled cannot be loaded.
+        !claim.state.needs_reset
+            && !self.has_writer_stopped(claim)
+            && until_ms > Some(self.context.started_ms)
     }
 
     fn may_resume(&self, claim: &Claim) -> bool {
