@@ -9,6 +9,8 @@ use crate::dispatch::overrides::Overrides;
 use crate::journal::header::EntryKind;
 use crate::journal::view::LastEntry;
 
+const UNKNOWN_OWNER: &str = "another proxy";
+
 /// Whether another proxy has written the entries that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Successor {
@@ -35,10 +37,15 @@ impl Worker {
     /// Why this directory must not write its messages to the queue again.
     pub(super) async fn explain_successor(&self, claim: &Claim) -> Option<String> {
         let owner = match claim.successor? {
-            Successor::Certain => Ok(Some("another proxy".to_owned())),
+            Successor::Certain => Ok(Some(UNKNOWN_OWNER.to_owned())),
             Successor::Possible => self.later_owner().await,
         };
         let cause = match owner.transpose()? {
+            Ok(owner) if owner == UNKNOWN_OWNER => {
+                "it is possible that another proxy has owned the queue after this \
+                one: if so, start it on its directory, and force the takeover there"
+                    .to_owned()
+            }
             Ok(owner) => {
                 format!("{owner} has owned the queue after this one: start it on its directory")
             }
@@ -66,11 +73,14 @@ impl Worker {
         ))
     }
 
-    /// Without peers, the roster may be older than this directory's claim.
+    /// Without peers, the roster may be older than this directory's claim. A proxy that stands by
+    /// for others is then assumed to have a standby too.
     async fn later_owner(&self) -> Result<Option<String>, String> {
         let peers = &self.context.parts.peers;
         if !peers.is_enabled() {
-            return Ok(None);
+            let settings = &self.context.settings;
+            let is_in_group = settings.standby_for.iter().any(|name| *name != settings.name);
+            return Ok(is_in_group.then(|| UNKNOWN_OWNER.to_owned()));
         }
         Ok(self.other_listed_owner(&peers.fetch_overrides().await.into_complete()?))
     }

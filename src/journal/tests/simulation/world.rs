@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -283,7 +284,28 @@ impl World {
 
     /// Runs until the pair is healthy.
     pub(super) fn settle(&mut self) {
-        self.wait_for(|world| world.problem().map(|cause| Violation::Stuck { cause }));
+        self.wait_for(|world| {
+            world.force_last_owners();
+            world.problem().map(|cause| Violation::Stuck { cause })
+        });
+    }
+
+    /// Does what the guide asks of an operator if a queue has lost all its entries.
+    fn force_last_owners(&self) {
+        for machine in &self.machines {
+            for queue in machine.process.iter().flat_map(|it| it.app.journal.queues.all()) {
+                let problem = queue.report.lock().problem.clone().unwrap_or_default();
+                let key = (queue.journal.clone(), queue.broker.clone());
+                let last_entry_ms =
+                    |it: &Machine| Some(it.directory.lock().states.get(&key)?.last.header.wall_ms);
+                if problem.contains("force the takeover there")
+                    && last_entry_ms(machine)
+                        == self.machines.iter().filter_map(last_entry_ms).max()
+                {
+                    queue.skips_unreadable.store(true, Ordering::Release);
+                }
+            }
+        }
     }
 
     /// Runs until every acknowledged message has been delivered or cancelled.
