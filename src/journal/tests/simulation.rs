@@ -52,6 +52,15 @@ fn random_faults_keep_the_guarantees() {
 }
 
 #[test]
+fn seeds_that_have_found_faults_keep_the_guarantees() {
+    // A copy of a running directory, an expired queue with a later owner and without one, and a queue
+    // that expires during a removal.
+    for seed in [101_034, 102_212, 100_442, 102_437] {
+        assert_eq!(run(seed, Losses::of_seed(seed), None).violation, None, "{seed}");
+    }
+}
+
+#[test]
 fn a_seed_determines_the_outcome() {
     assert_eq!(run(1, Losses::Disks, None), run(1, Losses::Disks, None));
 }

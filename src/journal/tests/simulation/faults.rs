@@ -221,6 +221,7 @@ impl Run {
             1 => {
                 let Some(copy) = self.copy_of(original) else { return };
                 self.backups[original] = Some(copy.clone());
+                self.world.shared.ledger.lock().start_copy_of(JOURNALS[original]);
                 self.world.replace_directory(SPARE, Some(copy));
                 self.world.machines[SPARE].name = JOURNALS[original].to_owned();
             }

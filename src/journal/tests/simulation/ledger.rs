@@ -57,6 +57,8 @@ pub(super) struct Message {
     pub(super) broker: String,
     /// The guarantees apply from then on.
     is_acknowledged: bool,
+    /// Its directory was copied and started before then, and each copy delivers it.
+    is_in_two_directories: bool,
     earliest_due_ms: EpochMs,
     reschedules: u32,
     deliveries: u32,
@@ -107,12 +109,18 @@ impl Ledger {
         self.outcome.acknowledged += 1;
     }
 
+    pub(super) fn start_copy_of(&mut self, journal: &str) {
+        for message in self.messages.iter_mut().filter(|it| it.journal == journal) {
+            message.is_in_two_directories |= !message.is_acknowledged;
+        }
+    }
+
     pub(super) fn deliver(&mut self, index: usize, now_ms: EpochMs) {
         tracing::debug!(index, "delivered");
         let message = &mut self.messages[index];
         message.deliveries += 1;
         self.outcome.deliveries += 1;
-        if !message.is_acknowledged {
+        if !message.is_acknowledged || message.is_in_two_directories {
             // Each copy of a directory delivers its unjournaled messages.
         } else if message.is_cancelled {
             self.report(Violation::CancelledButDelivered { message: index });
@@ -138,7 +146,7 @@ impl Ledger {
         let message = &mut self.messages[index];
         message.is_cancelled = true;
         self.outcome.cancelled += 1;
-        if message.is_acknowledged && message.deliveries > 0 {
+        if message.is_acknowledged && !message.is_in_two_directories && message.deliveries > 0 {
             self.report(Violation::CancelledButDelivered { message: index });
         }
     }
