@@ -19,6 +19,8 @@ use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::shutdown::Stage;
 
+/// How long a handback waits for a retry check that is not failing.
+const RETRY_CHECK_LEASES: u32 = 3;
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
 const SKEW_SAMPLES: u32 = 5;
@@ -35,6 +37,8 @@ struct OwnerWatch {
     next_request: Duration,
     /// When the broker first stored a probe on this connection.
     probed_at: Option<Duration>,
+    /// When the handback first waited for the retry check.
+    checking_since: Option<Duration>,
     /// Why this proxy does not request a handback.
     refusal: Option<String>,
 }
@@ -102,8 +106,7 @@ impl Worker {
                     }
                 } else if self.is_owned_by_standby()
                     && started.since_boot >= watch.next_request
-                    // The standby keeps delivering while the check waits.
-                    && !self.is_checking_retries()
+                    && !self.awaits_retry_check(&mut watch)
                 {
                     watch.next_request = started.since_boot + self.context.settings.lease;
                     watch.refusal = self.explain_no_handback(standby, connection).await?;
@@ -225,6 +228,17 @@ impl Worker {
                 _ => is_abandoned || header.process == self.context.process.id,
             },
         }
+    }
+
+    /// The standby keeps delivering while the check runs. But on an overloaded machine each late
+    /// announcement starts the check again, and only a claim ends that.
+    fn awaits_retry_check(&self, watch: &mut OwnerWatch) -> bool {
+        if !self.is_checking_retries() {
+            return false;
+        }
+        let since = *watch.checking_since.get_or_insert_with(since_boot);
+        self.report(|it| it.retry_check_problem.is_some())
+            || since_boot() < since + self.context.settings.lease * RETRY_CHECK_LEASES
     }
 
     fn is_owned_by_standby(&self) -> bool {
