@@ -53,9 +53,9 @@ fn random_faults_keep_the_guarantees() {
 
 #[test]
 fn seeds_that_have_found_faults_keep_the_guarantees() {
-    // A copy of a running directory, an expired queue with a later owner and without one, and a queue
-    // that expires during a removal.
-    for seed in [101_034, 102_212, 100_442, 102_437] {
+    // A copy of a running directory, an expired queue with a later owner and without one, a queue
+    // that expires during a removal, and a lost handback.
+    for seed in [101_034, 102_212, 100_442, 102_437, 107_179] {
         assert_eq!(run(seed, Losses::of_seed(seed), None).violation, None, "{seed}");
     }
 }

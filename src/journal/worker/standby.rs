@@ -224,8 +224,14 @@ impl Worker {
             Some(header) => match header.kind {
                 EntryKind::Retire => is_own,
                 EntryKind::Release if is_own => true,
-                // The response to this process's last claim was lost.
-                _ => is_abandoned || header.process == self.context.process.id,
+                // The response to this process's last claim was lost. Any later entry of its own is
+                // the last one only because the broker has lost a successor's.
+                EntryKind::Data
+                    if !header.is_loaded && header.process == self.context.process.id =>
+                {
+                    true
+                }
+                _ => is_abandoned,
             },
         }
     }
