@@ -362,7 +362,7 @@ fn put_cancel(
 ) {
     let due_ms = tombstone.latest_due_ms().unwrap_or_default();
     batch.put(&[cancels_from(due_ms), key_bytes(key)].concat(), encoded);
-    if CancelRecord::from_journal(key, due_ms, "", tombstone.completion()).is_transaction() {
+    if tombstone.to_cancel_record(key, "").is_some_and(|record| record.is_transaction()) {
         batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }
 }

@@ -15,7 +15,8 @@
 //! due time is the latest one that the message has had. With a key of zeros, it says that cancels of
 //! messages due before that time are missing. With a due time in the year 2100, its key says
 //! which cancels an earlier release has not recorded. Otherwise an id of zero stands for a
-//! transaction whose message has been withdrawn, and the hash is that of its mark.
+//! transaction whose message has been withdrawn, and the hash is that of its mark. With a key
+//! hash, it stands for a key request instead.
 
 use bytes::{Buf, BufMut, Bytes};
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
-//!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled
+//!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
 //! 45 u8 origins │ 46 u16 zero │ 48 u64 hash of the unique key, or zero
 //! ```
 
@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
 use super::key_hash::unique_key_hash;
+use super::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
@@ -58,6 +59,9 @@ pub(crate) enum CancelCause {
     Unconfirmed { maybe_sent: bool },
     /// The unconfirmed cancel of the record at this place has its result.
     Settled,
+    /// Not about one message: a cancel or reschedule by key was complete although a proxy had not
+    /// responded. The hashes are those of its [`KeyRequest`].
+    KeyRequest,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,8 +128,30 @@ impl CancelRecord {
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
 
-    pub(super) fn with_unique_key_hash(self, hash: Option<u64>) -> Self {
-        Self { unique_key_hash: hash.and_then(NonZeroU64::new), ..self }
+    /// Completes [`Self::from_journal`]. Only this hash tells a key request from a transaction.
+    pub(super) fn with_unique_key_hash(mut self, hash: Option<u64>) -> Self {
+        self.unique_key_hash = hash.and_then(NonZeroU64::new);
+        if self.is_transaction() && self.unique_key_hash.is_some() {
+            self.cause = CancelCause::KeyRequest;
+        }
+        self
+    }
+
+    /// `broker` is the broker field of the journal queue that gets the record.
+    pub(crate) fn of_key_request(request: KeyRequest, made_ms: EpochMs, broker: &str) -> Self {
+        let until_ms = made_ms.saturating_add(KEY_REQUEST_RETENTION_MS);
+        Self {
+            key: MessageKey { hash: request.selector_hash, ..NO_KEY },
+            lane_hash: lane_hash(broker),
+            unique_key_hash: NonZeroU64::new(request.key_hash),
+            ..Self::without_key(until_ms, CancelCause::KeyRequest)
+        }
+    }
+
+    /// When the request was made, for a record of [`CancelCause::KeyRequest`].
+    pub(crate) fn key_request_ms(&self) -> Option<EpochMs> {
+        let made_ms = self.latest_due_ms.saturating_sub(KEY_REQUEST_RETENTION_MS);
+        (self.cause == CancelCause::KeyRequest).then_some(made_ms)
     }
 
     /// For a message that a commit has held. A check-back searches for the marks that have no
@@ -253,7 +279,10 @@ impl CancelRecord {
     pub(super) fn is_passed_on(&self) -> bool {
         self.as_cancel().is_some()
             || self.is_transaction()
-            || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
+            || matches!(
+                self.cause,
+                CancelCause::Forgotten | CancelCause::Unrecorded | CancelCause::KeyRequest
+            )
     }
 
     /// Returns a test for the records that belong in the journal queue of this broker field.
@@ -304,6 +333,7 @@ impl CancelRecord {
             CancelCause::Unrecorded => 8,
             CancelCause::Unconfirmed { maybe_sent } => 9 + u8::from(maybe_sent),
             CancelCause::Settled => 11,
+            CancelCause::KeyRequest => 12,
         };
         out.extend([cause, self.origins, 0, 0]);
         out.put_u64s([self.unique_key_hash.map_or(0, NonZeroU64::get)]);
@@ -319,6 +349,7 @@ impl CancelRecord {
             9 => CancelCause::Unconfirmed { maybe_sent: false },
             10 => CancelCause::Unconfirmed { maybe_sent: true },
             11 => CancelCause::Settled,
+            12 => CancelCause::KeyRequest,
             code => CancelCause::Completed(Completion::from_code(code)?),
         };
         Some(Self {

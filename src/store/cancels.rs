@@ -56,15 +56,16 @@ pub(crate) struct UniqueKeyCancels {
 
 impl Store {
     /// Finds the cancels that may have been reported as final, of messages whose unique key has one
-    /// of these hashes. Only those that were made from `since_ms` on need to be found. Reads all
-    /// cancel files.
+    /// of these hashes. Also finds the key requests with them. Only those that were made from
+    /// `since_ms` on need to be found. Reads all cancel files.
     pub(crate) async fn find_cancels_by_unique_key(
         &self,
         hashes: HashSet<u64>,
         since_ms: EpochMs,
     ) -> Result<UniqueKeyCancels, LookupError> {
         let is_wanted = move |record: &CancelRecord| {
-            record.as_requested_cancel() == Some(Completion::Cancelled)
+            let is_cancel = record.as_requested_cancel() == Some(Completion::Cancelled);
+            (is_cancel || record.cause == CancelCause::KeyRequest)
                 && record.unique_key_hash.is_some_and(|hash| hashes.contains(&hash.get()))
         };
         let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;

@@ -65,6 +65,7 @@ fn evidence_of(record: &CancelRecord, message: &MessageIdentity) -> Option<Cance
         | CancelCause::Forgotten
         | CancelCause::Transaction
         | CancelCause::Settled
+        | CancelCause::KeyRequest
         | CancelCause::Unrecorded => None,
     }
 }

@@ -118,7 +118,10 @@ impl CancelFiles {
                 !own_ids.contains(&record.key.id)
             }
             CancelCause::Forgotten | CancelCause::Unrecorded => true,
-            CancelCause::Replaced | CancelCause::Transaction | CancelCause::Settled => false,
+            CancelCause::Replaced
+            | CancelCause::Transaction
+            | CancelCause::Settled
+            | CancelCause::KeyRequest => false,
         };
         let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();
         for record in records {

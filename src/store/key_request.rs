@@ -1,0 +1,78 @@
+//! Identifies the messages that a cancel or reschedule by key has selected.
+//!
+//! A proxy that has missed such a request checks its unjournaled messages against the records of
+//! them. See [`super::CancelRecord::of_key_request`].
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::key_hash::unique_key_hash;
+
+/// How long the record of a request is kept. Its time is derived from this, so it is part of the
+/// format.
+pub(crate) const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeyRequest {
+    /// Records are searched by this.
+    pub(crate) key_hash: u64,
+    /// Covers the topic and the tag too.
+    pub(crate) selector_hash: u64,
+}
+
+impl KeyRequest {
+    /// Without a topic, the key is a unique key.
+    pub(crate) fn new(topic: Option<&[u8]>, key: &[u8], tag: Option<&[u8]>) -> Self {
+        let key_hash = unique_key_hash(key);
+        let with_topic = xxh3_64_with_seed(topic.unwrap_or_default(), key_hash);
+        let selector_hash = xxh3_64_with_seed(tag.unwrap_or_default(), with_topic);
+        Self { key_hash, selector_hash }
+    }
+
+    /// Stands for any request that the proxy with this journal has missed.
+    pub(crate) fn any(journal: &str) -> Self {
+        // No key has a space.
+        Self::new(Some(journal.as_bytes()), b"any key", None)
+    }
+
+    /// The requests that select a message. Its keys are separated by spaces.
+    pub(crate) fn selecting(
+        topic: &[u8],
+        unique_key: &[u8],
+        keys: &[u8],
+        tag: Option<&[u8]>,
+    ) -> Vec<Self> {
+        let mut requests = vec![Self::new(None, unique_key, None)];
+        let keys = keys.split(|byte| *byte == b' ').chain([unique_key]);
+        for key in keys.filter(|key| !key.is_empty()) {
+            requests.push(Self::new(Some(topic), key, None));
+            if tag.is_some() {
+                requests.push(Self::new(Some(topic), key, tag));
+            }
+        }
+        requests
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_selects_by_topic_key_and_tag() {
+        let selecting = KeyRequest::selecting(b"Orders", b"UNIQUE", b"one  two", Some(b"close"));
+        for (topic, key, tag, expected) in [
+            (None, "UNIQUE", None, true),
+            (Some("Orders"), "UNIQUE", None, true),
+            (Some("Orders"), "one", None, true),
+            (Some("Orders"), "two", Some("close"), true),
+            (Some("Orders"), "two", Some("remind"), false),
+            (Some("Orders"), "three", None, false),
+            (Some("Rides"), "one", None, false),
+            (None, "one", None, false),
+        ] {
+            let request =
+                KeyRequest::new(topic.map(str::as_bytes), key.as_bytes(), tag.map(str::as_bytes));
+            assert_eq!(selecting.contains(&request), expected, "{topic:?} {key} {tag:?}");
+        }
+    }
+}
