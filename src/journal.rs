@@ -24,6 +24,8 @@ mod former_names;
 pub(crate) mod fuzz;
 mod header;
 mod host;
+mod key_request_budget;
+mod key_requests;
 mod keys;
 mod known_orphans;
 mod loader;

@@ -5,6 +5,7 @@ pub(super) mod changes;
 mod errors;
 pub(super) mod extract;
 pub(super) mod journal;
+mod key_requests;
 pub(super) mod messages;
 pub(super) mod overrides;
 pub(super) mod peers;

@@ -1,4 +1,5 @@
-//! Asks a peer for its cancelled and postponed messages with certain unique keys.
+//! Asks a peer for its cancelled and postponed messages with certain unique keys, and for the
+//! requests with certain keys that it has recorded for silent proxies.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -15,7 +16,7 @@ pub(crate) const MAX_CANCELS_PER_KEY: usize = 64;
 #[serde(rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct CancelledKeysQuery {
-    /// The hexadecimal hashes of the unique keys, separated by periods; at most 400.
+    /// The hexadecimal hashes of the keys and unique keys, separated by periods; at most 400.
     pub(crate) key_hashes: String,
     /// Cancels that were made before this time may be left out.
     pub(crate) since_ms: i64,
@@ -30,6 +31,16 @@ pub(crate) struct CancelledKey {
     pub(crate) due_ms: i64,
 }
 
+/// A cancel or reschedule by key that a proxy has missed.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct MissedRequest {
+    /// The hash of its key, topic and tag.
+    pub(crate) selector_hash: u64,
+    /// When it was last made.
+    pub(crate) made_ms: i64,
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CancelledKeys {
@@ -37,6 +48,8 @@ pub(crate) struct CancelledKeys {
     /// The messages that are due later than they were sent for.
     #[serde(default)]
     pub(crate) postponed: Vec<SendIdentity>,
+    #[serde(default)]
+    pub(crate) missed_requests: Vec<MissedRequest>,
     /// The proxy's own cancels may be missing if they were made, and were due, before this time.
     pub(crate) lost_until_ms: i64,
     /// The same for the cancels that it has from a journal or an evacuation.
@@ -65,6 +78,7 @@ impl Merge for CancelledKeys {
     fn merge(&mut self, other: Self) {
         self.cancels.extend(other.cancels);
         self.postponed.extend(other.postponed);
+        self.missed_requests.extend(other.missed_requests);
         self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
         self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
         self.age_ms = self.age_ms.min(other.age_ms);

@@ -28,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Once the check has been failing for this long, each send is set aside when it is due.
 const MAX_DELAY: Duration = Duration::from_secs(60);
-const SET_ASIDE_CAUSE: &str = "these messages may be copies of cancelled or rescheduled ones";
+const SET_ASIDE_CAUSE: &str =
+    "a cancel or reschedule during a takeover may have missed these messages";
 const SET_ASIDE_POLICY: &str = "Start that proxy or broker. After a minute, the due messages are \
     set aside";
 

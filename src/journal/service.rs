@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
+use super::key_request_budget::KeyRequestBudgets;
 use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
@@ -37,6 +38,7 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
+    pub(super) key_request_budgets: Mutex<KeyRequestBudgets>,
 }
 
 impl Journal {
@@ -47,6 +49,7 @@ impl Journal {
             has_started: false.into(),
             has_set_aside_files: false.into(),
             orphans: Mutex::default(),
+            key_request_budgets: Mutex::default(),
         }
     }
 
@@ -143,7 +146,9 @@ impl Journal {
                 return Ok(());
             }
             // The few records that concern every queue must not make one broker block the others.
-            let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction());
+            let must_wait = own.iter().any(|it| {
+                it.as_cancel().is_some() || it.is_transaction() || it.key_request_ms().is_some()
+            });
             if must_wait {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;

@@ -283,5 +283,6 @@ impl UncheckedSends {
 
 /// A message from another proxy's store has been checked there.
 pub(super) fn may_have_retry(hold: &Hold) -> bool {
-    !hold.has_origin() && !hold.unique_key.is_empty()
+    let has_key = !hold.unique_key.is_empty() || !hold.keys.is_empty();
+    has_key && !hold.has_origin()
 }

@@ -19,7 +19,7 @@ use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
-use crate::api::{Merge, Merged, header};
+use crate::api::{Merge, Merged, header, path};
 use crate::clock::since_boot;
 
 /// Forwards one request to the peers, possibly in several rounds.
@@ -99,17 +99,52 @@ impl FanOut {
         self.local.as_ref()?.scope_snapshot(self.extent?)
     }
 
+    fn add_own_scope(&mut self, snapshot: Option<ScopeSnapshot>) {
+        let mut scope = snapshot.map(ScopeSnapshot::finish);
+        if let Some((peers, scope)) = self.peers.as_ref().zip(scope.as_mut()) {
+            peers.add_presence(scope);
+        }
+        self.scopes.extend(scope);
+    }
+
+    /// The name of this proxy's journal.
+    pub(crate) fn own_journal(&self) -> Option<String> {
+        Some(self.local.as_ref()?.journal_scope()?.name)
+    }
+
+    /// The journals whose owners have responded in the last round, in place of a silent proxy.
+    pub(crate) fn silent_journals(&self) -> BTreeSet<String> {
+        let scopes = self.scopes.iter().filter(|_| self.has_peers());
+        let owned = scopes.flat_map(|scope| scope.owned.iter().chain(scope.shared.keys()));
+        owned.filter(|name| !self.has_responded(name)).cloned().collect()
+    }
+
+    /// Asks the peers again. Fails if the proxy of one of these journals may have returned.
+    pub(crate) async fn check_still_silent(
+        &mut self,
+        journals: &BTreeSet<String>,
+    ) -> Result<(), String> {
+        let own_scope = self.own_scope();
+        self.send(|_| Request::get(path::LIVE)).await;
+        self.add_own_scope(own_scope);
+        let silent = self.silent_journals();
+        let is_present = |name| self.scopes.iter().any(|scope| scope.present.contains(name));
+        match journals.iter().find(|name| !silent.contains(*name) || is_present(*name)) {
+            Some(name) => Err(format!("{name} may have returned")),
+            None => {
+                let unanswered = self.missing_responses();
+                Merged { body: (), unanswered, problems: Vec::new() }.into_complete()
+            }
+        }
+    }
+
     fn combine<T: Merge>(
         &mut self,
         own_scope: Option<ScopeSnapshot>,
         local: Result<T, Problem>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
-        let mut own_scope = own_scope.map(ScopeSnapshot::finish);
-        if let Some((peers, scope)) = self.peers.as_ref().zip(own_scope.as_mut()) {
-            peers.add_presence(scope);
-        }
-        self.scopes.extend(own_scope);
+        self.add_own_scope(own_scope);
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
         all.unsearched = self.unsearched();
         all.push(LOCAL.to_owned(), local);
@@ -127,16 +162,20 @@ impl FanOut {
         self.unsearched_journal().or_else(|| self.unsearched_disk())
     }
 
-    /// A standby has only the journaled messages of the proxy that it responds for.
     fn unsearched_disk(&self) -> Option<String> {
+        Some(format!("not found, but {}", self.explain_unjournaled()?))
+    }
+
+    /// A standby has only the journaled messages of the proxy that it responds for.
+    pub(crate) fn explain_unjournaled(&self) -> Option<String> {
         let is_needed = self.extent.is_some() && !self.unanswered.is_empty();
         let members = self.peers.as_ref().filter(|_| is_needed)?.members.all();
         let (store, member) = members.iter().find(|(store, member)| {
             self.unanswered.iter().any(|peer| member.is_called(store, peer))
         })?;
         Some(format!(
-            "not found, but {} has not responded, and may have accepted it without journaling it; \
-             start that proxy, or run `peers --remove {store}` if its disk is gone for good",
+            "{} has not responded, and may have accepted a match without journaling it; start \
+             that proxy, or run `peers --remove {store}` if its disk is gone for good",
             member.address
         ))
     }

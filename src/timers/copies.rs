@@ -6,6 +6,7 @@ mod content;
 mod everywhere;
 mod keyed_retries;
 mod late_send;
+mod missed_requests;
 mod older_peers;
 mod results;
 mod retry_comparison;

@@ -14,7 +14,8 @@ use crate::api::messages::MatchedBy;
 use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{
-    Candidates, Filter, Found, HistoryQuery, HistoryRecord, KeyQuery, LookupError, TimerId,
+    Candidates, Filter, Found, HistoryQuery, HistoryRecord, KeyQuery, KeyRequest, LookupError,
+    TimerId,
 };
 
 /// Outcomes that are still unknown after this time are reported as undecided.
@@ -274,6 +275,11 @@ impl TimerService {
 }
 
 impl Selector {
+    pub(crate) fn key_request(&self) -> KeyRequest {
+        let (topic, key) = self.topic_and_key();
+        KeyRequest::new(topic, key, self.tag().map(String::as_bytes))
+    }
+
     fn history_query(&self, records: &[Found]) -> HistoryQuery {
         let wanted = HistoryQuery::ids(records.iter().map(|it| it.held.id));
         let (topic, key) = self.topic_and_key();

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
+use super::key_requests::{of_bulk_cancel, record_for_silent_proxies};
 use super::messages::{by_key, by_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
@@ -111,7 +112,18 @@ async fn change(
         let originals = with_ids(&mut changed.body.results).collect();
         let missing = extend_to_copies(api, operation, originals, &mut call).await;
         changed.add_missing(missing);
+        return finish(changed, &call);
     }
+    finish_by_key(api, selector, changed, call).await
+}
+
+async fn finish_by_key(
+    api: &AdminServices,
+    selector: &Selector,
+    mut changed: Merged<Changed>,
+    mut call: ApiCall,
+) -> Reply<Changed> {
+    record_for_silent_proxies(api, &mut call.peers, &[selector.key_request()], &mut changed).await;
     finish(changed, &call)
 }
 
@@ -130,7 +142,7 @@ async fn change_by_key(
         && let Some(changed) =
             Box::pin(change_at_one(api, &selector, operation, &query, &mut call)).await
     {
-        return finish(changed?, &call);
+        return finish_by_key(api, &selector, changed?, call).await;
     }
     Box::pin(count_and_change(api, selector, operation, query, call)).await
 }
@@ -164,7 +176,7 @@ async fn count_and_change(
         .peers
         .gather_each(|peer| call.request.clone().query(&expecting(share(Some(peer)))), local)
         .await;
-    finish(changed.merge()?, &call)
+    finish_by_key(api, &selector, changed.merge()?, call).await
 }
 
 /// See [`crate::peers::FanOut::change_at_one`].
@@ -229,6 +241,9 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
     let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
     changed.add_missing(missing);
+    if !changed.is_partial() {
+        changed.problems.extend(call.peers.explain_unjournaled());
+    }
     finish(changed, &call)
 }
 
@@ -297,7 +312,8 @@ pub(crate) async fn cancel_many(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let OptionalTopicQuery { topic } = call.query()?;
-    let (names, is_forwarded) = (parse_names(&body)?, call.is_forwarded());
+    let names = parse_names(&body)?;
+    let is_forwarded = call.is_forwarded();
     let local =
         || async { Ok(api.timers.cancel_all(topic.as_deref(), &names, is_forwarded).await?) };
     let request = call.request.clone().body(names.join("\n"));
@@ -305,11 +321,13 @@ pub(crate) async fn cancel_many(
     if call.caller == Caller::Peer {
         return Ok(Json(merged.body).into_response());
     }
+    let key_requests = of_bulk_cancel(topic.as_deref(), &names, &merged.body);
+    record_for_silent_proxies(&api, &mut call.peers, &key_requests, &mut merged).await;
     let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
     let missing = extend_to_copies(&api, Operation::Cancel, originals, &mut call).await;
     merged.add_missing(missing);
-    let (is_partial, mut text) =
-        (merged.is_partial(), String::with_capacity(body.len() + names.len() * 10));
+    let is_partial = merged.is_partial();
+    let mut text = String::with_capacity(body.len() + names.len() * 10);
     let has_unsearched = call.peers.unsearched().is_some();
     for (name, mut result) in names.iter().zip(merged.body.0) {
         if call.caller == Caller::LegacyPeer {

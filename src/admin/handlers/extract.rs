@@ -112,7 +112,8 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
         Some("") => has_param(uri, "key"),
         // An id, or the bulk cancel.
         Some(rest) => rest.starts_with('/'),
-        None => [path::RECALL, path::COPIES].contains(&uri.path()),
+        // After a change by key, a peer repeats its check of the scopes at the last of these.
+        None => [path::RECALL, path::COPIES, path::LIVE].contains(&uri.path()),
     };
     if is_by_name { Extent::Names } else { Extent::AllMessages }
 }

@@ -4,8 +4,11 @@
 use std::cmp::Reverse;
 
 use super::keyed_retries::KeyLookups;
+use super::missed_requests::{MissedRequests, are_retained};
+use super::retry_comparison::Retry;
 use crate::api::cancelled_keys::{
-    CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY,
+    CancelledKey, CancelledKeys, CancelledKeysQuery, MAX_CANCELS_PER_KEY, MAX_KEY_HASHES,
+    MissedRequest,
 };
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
@@ -14,13 +17,16 @@ use crate::api::{Merged, path};
 use crate::clock::EpochMs;
 use crate::peers::FanOut;
 use crate::remoting::message_id;
-use crate::store::LookupError;
+use crate::store::{KeyRequest, LookupError};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerError, TimerService};
 
 /// The cancels of all proxies.
 pub(super) struct CancelEvidence {
     pub(super) cancels: Vec<CancelledKey>,
     pub(super) postponed: Vec<SendIdentity>,
+    pub(super) missed_requests: MissedRequests,
+    /// Stands for all requests that this proxy has missed, if there were too many.
+    pub(super) any_request: Option<KeyRequest>,
     /// A cancel may be missing if it was made, and was due, before this time.
     pub(super) complete_from_ms: EpochMs,
     /// An earlier release may have made a cancel, without a record. Each key must be looked up.
@@ -29,6 +35,36 @@ pub(super) struct CancelEvidence {
     /// that no proxy has loaded.
     pub(super) completeness: Result<(), String>,
     pub(super) key_lookups: KeyLookups,
+}
+
+impl Default for CancelEvidence {
+    fn default() -> Self {
+        Self {
+            cancels: Vec::new(),
+            postponed: Vec::new(),
+            missed_requests: MissedRequests::default(),
+            any_request: None,
+            complete_from_ms: EpochMs::MIN,
+            needs_lookups: false,
+            completeness: Ok(()),
+            key_lookups: KeyLookups::new(),
+        }
+    }
+}
+
+impl CancelEvidence {
+    /// Whether this proxy has missed one of these requests from `since_ms` on.
+    pub(super) fn check_requests(&self, requests: &[KeyRequest], since_ms: EpochMs) -> Retry {
+        if self.missed_requests.has_any_since(requests, since_ms) {
+            Retry::Cancelled
+        } else if self.missed_requests.has_any_since(self.any_request.as_slice(), since_ms)
+            || !are_retained(since_ms, self.complete_from_ms)
+        {
+            Retry::MaybeCancelled
+        } else {
+            Retry::NotCancelled
+        }
+    }
 }
 
 impl TimerService {
@@ -45,7 +81,12 @@ impl TimerService {
         let hashes = hashes.iter().copied().collect();
         let found = self.store.find_cancels_by_unique_key(hashes, since_ms).await?;
         let mut all = Vec::new();
+        let mut missed_requests = MissedRequests::default();
         for record in found.records {
+            if let Some(made_ms) = record.key_request_ms() {
+                missed_requests.insert(MissedRequest { selector_hash: record.key.hash, made_ms });
+                continue;
+            }
             let Some(hash) = record.unique_key_hash else { continue };
             let id = message_id::short(record.key.id.0);
             all.push(CancelledKey { key_hash: hash.get(), id, due_ms: record.latest_due_ms });
@@ -57,6 +98,7 @@ impl TimerService {
         Ok(CancelledKeys {
             cancels: listed.cloned().collect(),
             postponed,
+            missed_requests: missed_requests.into_list(),
             lost_until_ms: found.lost_until_ms,
             imported_from_ms: found.imported_from_ms,
             age_ms: self.uptime_ms(),
@@ -79,13 +121,31 @@ impl TimerService {
         Ok(listed.map(|it| SendIdentity { unique_key: None, ..it.clone() }).collect())
     }
 
-    /// Searches for the cancels that were made from `since_ms` on.
+    /// Searches for the cancels and requests with these key hashes, from `since_ms` on.
     pub(super) async fn gather_cancels(
+        &self,
+        peers: &mut FanOut,
+        mut hashes: Vec<u64>,
+        since_ms: EpochMs,
+    ) -> Result<CancelEvidence, String> {
+        let any_request = peers.own_journal().as_deref().map(KeyRequest::any);
+        hashes.extend(any_request.map(|request| request.key_hash));
+        hashes.sort_unstable();
+        hashes.dedup();
+        let mut evidence = CancelEvidence { any_request, ..CancelEvidence::default() };
+        for hashes in hashes.chunks(MAX_KEY_HASHES) {
+            self.add_evidence(peers, hashes, since_ms, &mut evidence).await?;
+        }
+        Ok(evidence)
+    }
+
+    async fn add_evidence(
         &self,
         peers: &mut FanOut,
         hashes: &[u64],
         since_ms: EpochMs,
-    ) -> Result<CancelEvidence, String> {
+        evidence: &mut CancelEvidence,
+    ) -> Result<(), String> {
         let query = CancelledKeysQuery::new(hashes.iter().copied(), since_ms);
         let request = Request::get(path::CANCELLED_KEYS).query(&query);
         let local = async {
@@ -107,16 +167,43 @@ impl TimerService {
             complete_from_ms = complete_from_ms.max(merged.body.imported_from_ms);
         }
         let Merged { body, unanswered, problems } = merged;
-        let CancelledKeys { cancels, postponed, was_upgraded, .. } = body;
-        let completeness = Merged { body: (), unanswered, problems }.into_complete();
-        let needs_lookups = has_older_peer || was_upgraded;
-        Ok(CancelEvidence {
-            cancels,
-            postponed,
-            complete_from_ms,
-            needs_lookups,
-            completeness,
-            key_lookups: KeyLookups::new(),
-        })
+        if let Err(cause) = (Merged { body: (), unanswered, problems }).into_complete() {
+            evidence.completeness = Err(cause);
+        }
+        evidence.cancels.extend(body.cancels);
+        evidence.postponed.extend(body.postponed);
+        for request in body.missed_requests {
+            evidence.missed_requests.insert(request);
+        }
+        evidence.complete_from_ms = evidence.complete_from_ms.max(complete_from_ms);
+        evidence.needs_lookups |= has_older_peer || body.was_upgraded;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::KEY_REQUEST_RETENTION_MS;
+
+    #[test]
+    fn only_complete_records_rule_a_missed_request_out() {
+        let own = KeyRequest::new(None, b"own", None);
+        let other = KeyRequest::new(None, b"other", None);
+        let any = KeyRequest::any("a");
+        for (recorded, made_ms, complete_from_ms, expected) in [
+            (own, 100, 0, Retry::Cancelled),
+            (own, 99, 0, Retry::NotCancelled),
+            (other, 100, 100 + KEY_REQUEST_RETENTION_MS, Retry::NotCancelled),
+            (other, 100, 101 + KEY_REQUEST_RETENTION_MS, Retry::MaybeCancelled),
+            (any, 100, 0, Retry::MaybeCancelled),
+            (KeyRequest::any("c"), 100, 0, Retry::NotCancelled),
+        ] {
+            let mut evidence =
+                CancelEvidence { any_request: Some(any), complete_from_ms, ..Default::default() };
+            let selector_hash = recorded.selector_hash;
+            evidence.missed_requests.insert(MissedRequest { selector_hash, made_ms });
+            assert_eq!(evidence.check_requests(&[own], 100), expected, "{recorded:?} {made_ms}");
+        }
     }
 }

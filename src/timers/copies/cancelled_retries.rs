@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::cancelled_keys::CancelEvidence;
 use super::keyed_retries::KeyedSend;
 use super::late_send::{IfUnknown, LateCause, LateSend};
+use super::missed_requests::{requests_selecting, sent_ms};
 use super::older_peers::message_path;
 use super::retry_comparison::{Retry, accepted_at, as_sent, classify, compare, is_cancelled};
 use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
@@ -17,7 +18,9 @@ use crate::api::path;
 use crate::api::problem::Problem;
 use crate::clock::EpochMs;
 use crate::peers::{FanOut, Responses};
-use crate::store::Found;
+use crate::remoting::send::Send;
+use crate::remoting::stored;
+use crate::store::{Found, KeyRequest};
 use crate::timers::describe::{add_contents, text};
 use crate::timers::timer::Timer;
 use crate::timers::{Selector, TimerError, TimerService};
@@ -26,14 +29,14 @@ const CONCURRENT_LOOKUPS: usize = 16;
 
 impl LateSend {
     /// Takes the due time as relative to the arrival, which gives the wider bounds.
-    fn bounds(&self) -> Option<CancelBounds> {
+    fn bounds(&self) -> CancelBounds {
         let sent_due_ms = Some(self.identity.due_ms);
         let send = SendIdentity { sent_due_ms, is_absolute: false, ..self.identity.clone() };
         let bounds = |since_ms| CancelBounds::of(&send, EpochMs::MIN, Some(since_ms));
         match self.cause {
             LateCause::Absence { since_ms, .. } => bounds(since_ms),
             LateCause::Overtaken { sent_ms } => {
-                Some(CancelBounds { is_proven: false, ..bounds(sent_ms)? })
+                CancelBounds { is_proven: false, ..bounds(sent_ms) }
             }
         }
     }
@@ -42,6 +45,7 @@ impl LateSend {
 /// The bounds for a cancel that covers a send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct CancelBounds {
+    /// Zero without a unique key, which no cancel record matches.
     key_hash: u64,
     /// It was not made before this time.
     since_ms: EpochMs,
@@ -54,7 +58,7 @@ struct CancelBounds {
 impl CancelBounds {
     /// This process started at `started_ms`. This proxy may have been absent from `absent_ms` on;
     /// `None` if that time is unknown.
-    fn of(send: &SendIdentity, started_ms: EpochMs, absent_ms: Option<EpochMs>) -> Option<Self> {
+    fn of(send: &SendIdentity, started_ms: EpochMs, absent_ms: Option<EpochMs>) -> Self {
         let sent_ms = if send.accepted_ms >= started_ms {
             absent_ms.unwrap_or(started_ms).max(started_ms)
         } else {
@@ -65,7 +69,7 @@ impl CancelBounds {
         // A frozen proxy accepts a send much later than it was made.
         let due_from_ms = accepted_at(send, since_ms).earliest_copy_ms();
         let is_proven = send.accepted_ms >= started_ms || absent_ms.is_some();
-        Some(Self { key_hash: send.key_hash?, since_ms, due_from_ms, is_proven })
+        Self { key_hash: send.key_hash.unwrap_or(0), since_ms, due_from_ms, is_proven }
     }
 
     fn matches<'a>(&self, evidence: &'a CancelEvidence) -> Vec<&'a CancelledKey> {
@@ -76,6 +80,29 @@ impl CancelBounds {
     fn is_covered_by(&self, evidence: &CancelEvidence) -> bool {
         evidence.complete_from_ms <= self.since_ms.max(self.due_from_ms)
             && self.matches(evidence).len() < MAX_CANCELS_PER_KEY
+    }
+}
+
+/// An unjournaled message that is being checked.
+struct StoredSend {
+    record: Found,
+    bounds: CancelBounds,
+    /// The requests that select it.
+    requests: Vec<KeyRequest>,
+    /// From when on one of them applies to it, and may have been missed.
+    missed_from_ms: EpochMs,
+}
+
+impl StoredSend {
+    /// See [`CancelBounds::of`].
+    fn new(record: Found, started_ms: EpochMs, absent_ms: Option<EpochMs>) -> Self {
+        let send = as_sent(&Timer::from(record.clone()));
+        let bounds = CancelBounds::of(&send, started_ms, absent_ms);
+        let header = stored::decode(&record.held.hold.header).ok();
+        let requests = header.as_ref().and_then(Send::of).map_or_else(Vec::new, requests_selecting);
+        let later_bounds = sent_ms(&send).into_iter().chain(absent_ms);
+        let missed_from_ms = later_bounds.fold(bounds.since_ms, EpochMs::max);
+        Self { record, bounds, requests, missed_from_ms }
     }
 }
 
@@ -90,23 +117,18 @@ impl TimerService {
         absent_ms: Option<EpochMs>,
     ) -> Result<Vec<(Found, Retry)>, String> {
         let started_ms = self.now_ms().saturating_sub(self.uptime_ms());
-        let with_bounds = |record: Found| {
-            let send = as_sent(&Timer::from(record.clone()));
-            let bounds = CancelBounds::of(&send, started_ms, absent_ms)?;
-            Some((record, bounds))
-        };
-        let records: Vec<_> = records.into_iter().filter_map(with_bounds).collect();
-        let Some(since_ms) = records.iter().map(|(_, bounds)| bounds.since_ms).min() else {
+        let sends = records.into_iter().map(|it| StoredSend::new(it, started_ms, absent_ms));
+        let sends: Vec<_> = sends.collect();
+        let Some(since_ms) = sends.iter().map(|send| send.bounds.since_ms).min() else {
             return Ok(Vec::new());
         };
-        let hashes: Vec<_> = records.iter().map(|(_, bounds)| bounds.key_hash).collect();
+        let mut hashes: Vec<_> = sends.iter().map(|send| send.bounds.key_hash).collect();
+        hashes.extend(sends.iter().flat_map(|send| &send.requests).map(|it| it.key_hash));
         let mut peers = peers.clone();
-        let evidence = self.gather_cancels(&mut peers, &hashes, since_ms).await?;
+        let evidence = self.gather_cancels(&mut peers, hashes, since_ms).await?;
         evidence.completeness.clone()?;
-        let decisions: Vec<_> = records
-            .into_iter()
-            .map(|(record, bounds)| self.decide(peers.clone(), record, bounds, &evidence))
-            .collect();
+        let decisions: Vec<_> =
+            sends.into_iter().map(|send| self.decide(peers.clone(), send, &evidence)).collect();
         stream::iter(decisions).buffer_unordered(CONCURRENT_LOOKUPS).try_collect().await
     }
 
@@ -116,14 +138,13 @@ impl TimerService {
         peers: &FanOut,
         sends: &[LateSend],
     ) -> Result<Vec<Result<Retry, String>>, String> {
-        let bounds = sends.iter().map(LateSend::bounds).collect::<Option<Vec<_>>>();
-        let bounds = bounds.ok_or("a send has no unique key")?;
+        let bounds: Vec<_> = sends.iter().map(LateSend::bounds).collect();
         let Some(since_ms) = bounds.iter().map(|it| it.since_ms).min() else {
             return Ok(Vec::new());
         };
-        let hashes: Vec<_> = bounds.iter().map(|it| it.key_hash).collect();
+        let hashes = sends.iter().flat_map(|send| &send.requests).map(|it| it.key_hash).collect();
         let mut peers = peers.clone();
-        let evidence = self.gather_cancels(&mut peers, &hashes, since_ms).await?;
+        let evidence = self.gather_cancels(&mut peers, hashes, since_ms).await?;
         let decisions: Vec<_> = sends
             .iter()
             .zip(bounds)
@@ -139,6 +160,11 @@ impl TimerService {
         bounds: CancelBounds,
         evidence: &CancelEvidence,
     ) -> Result<Retry, String> {
+        let check = |from_ms| evidence.check_requests(&send.requests, from_ms);
+        let by_key = send.missed_from_ms().map_or(Retry::NotCancelled, check);
+        if by_key == Retry::Cancelled {
+            return Ok(by_key);
+        }
         let records = bounds.matches(evidence);
         if let Err(cause) = &evidence.completeness {
             return if records.is_empty() { Err(cause.clone()) } else { Ok(Retry::Cancelled) };
@@ -173,7 +199,7 @@ impl TimerService {
         Ok(match (is_cancelled, bounds.is_covered_by(evidence)) {
             (true, _) => Retry::Cancelled,
             (false, false) => Retry::MaybeCancelled,
-            (false, true) => Retry::NotCancelled,
+            (false, true) => by_key,
         })
     }
 
@@ -206,10 +232,10 @@ impl TimerService {
     async fn decide(
         &self,
         mut peers: FanOut,
-        record: Found,
-        bounds: CancelBounds,
+        send: StoredSend,
         evidence: &CancelEvidence,
     ) -> Result<(Found, Retry), String> {
+        let StoredSend { record, bounds, requests, missed_from_ms } = send;
         let mut unexplained = bounds.matches(evidence);
         let is_covered = bounds.is_covered_by(evidence);
         let mut retry = if is_covered { Retry::NotCancelled } else { Retry::MaybeCancelled };
@@ -219,7 +245,10 @@ impl TimerService {
                 retry = retry.max(found);
             }
         }
-        if !unexplained.is_empty() || self.may_be_postponed(&record, evidence) {
+        // It is not cancelled outright: the request may be a reschedule, and the clocks differ.
+        let may_be_selected =
+            evidence.check_requests(&requests, missed_from_ms) != Retry::NotCancelled;
+        if may_be_selected || !unexplained.is_empty() || self.may_be_postponed(&record, evidence) {
             retry = retry.max(Retry::MaybeCancelled);
         }
         if retry == Retry::NotCancelled
@@ -281,6 +310,9 @@ impl TimerService {
         peers: &mut FanOut,
         unique_key: &[u8],
     ) -> Result<Vec<Message>, String> {
+        if unique_key.is_empty() {
+            return Ok(Vec::new());
+        }
         let key = text(unique_key);
         // Cancel records do not have the topic, so those of other topics must be found too.
         let query = KeyQuery { topic: None, key: key.clone(), tag: None, body: None };
@@ -342,7 +374,7 @@ mod tests {
     #[test]
     fn the_producers_clock_bounds_a_cancel_only_if_nothing_else_does() {
         let since_ms = |started_ms, absent_ms| {
-            CancelBounds::of(&send(100_000, 600_000), started_ms, absent_ms).unwrap().since_ms
+            CancelBounds::of(&send(100_000, 600_000), started_ms, absent_ms).since_ms
         };
         assert_eq!(since_ms(5_000, None), 5_000);
         assert_eq!(since_ms(0, Some(10_000)), 10_000);
@@ -354,7 +386,7 @@ mod tests {
 
     #[test]
     fn only_complete_cancel_records_rule_a_cancel_out() {
-        let bounds = CancelBounds::of(&send(100_000, 600_000), 0, Some(90_000)).unwrap();
+        let bounds = CancelBounds::of(&send(100_000, 600_000), 0, Some(90_000));
         let due_from_ms = 90_000 + DELAY_MS - 120_000;
         assert_eq!(
             bounds,
@@ -365,11 +397,8 @@ mod tests {
                 .iter()
                 .map(|&(key_hash, due_ms)| CancelledKey { key_hash, id: "1".into(), due_ms })
                 .collect(),
-            postponed: Vec::new(),
             complete_from_ms,
-            needs_lookups: false,
-            completeness: Ok(()),
-            key_lookups: Default::default(),
+            ..CancelEvidence::default()
         };
         assert!(bounds.is_covered_by(&evidence(due_from_ms, &[])));
         assert!(!bounds.is_covered_by(&evidence(due_from_ms + 1, &[])));

@@ -4,10 +4,12 @@ use bytes::Bytes;
 
 use super::content::hash_of_send;
 use super::keyed_retries::KeyedSend;
+use super::missed_requests::{requests_selecting, sent_ms};
 use crate::api::copies::SendIdentity;
 use crate::clock::EpochMs;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
+use crate::store::KeyRequest;
 use crate::timers::describe::text;
 
 /// What happens to a send if the peers can neither confirm a cancel nor rule it out.
@@ -31,6 +33,8 @@ pub(crate) struct LateSend {
     pub(super) unique_key: Bytes,
     pub(super) identity: SendIdentity,
     pub(super) keyed: Option<KeyedSend>,
+    /// The requests that select it.
+    pub(super) requests: Vec<KeyRequest>,
     pub(super) cause: LateCause,
 }
 
@@ -56,7 +60,17 @@ impl LateSend {
         identity.set_requested_delay(send.properties());
         let identity = identity.with_due_time_as_sent(send);
         let keyed = KeyedSend::arriving(send, &identity, is_overtaken);
-        Self { unique_key: Bytes::copy_from_slice(unique_key), identity, keyed, cause }
+        let requests = requests_selecting(send);
+        Self { unique_key: Bytes::copy_from_slice(unique_key), identity, keyed, requests, cause }
+    }
+
+    /// From when on a request that this proxy has missed applies to the send, if any can.
+    pub(super) fn missed_from_ms(&self) -> Option<EpochMs> {
+        let LateCause::Absence { since_ms, if_unknown } = self.cause else { return None };
+        match sent_ms(&self.identity) {
+            Some(sent_ms) => Some(sent_ms.max(since_ms)),
+            None => (if_unknown == IfUnknown::Reject).then_some(since_ms),
+        }
     }
 
     pub(in crate::timers) fn if_unknown(&self) -> IfUnknown {

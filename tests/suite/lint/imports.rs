@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::lint::sources::{Source, assert_none, sources};
 
 /// Lowest layer first. Each module may import the ones before it.
-const STORE: [&str; 47] = [
+const STORE: [&str; 48] = [
     "error",
     "message",
     "marks",
     "key_hash",
+    "key_request",
     "lookup_names",
     "message_key",
     "completion",

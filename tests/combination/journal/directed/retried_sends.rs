@@ -1,5 +1,6 @@
 //! A send that reaches a proxy around a takeover does not arrive if its retry was cancelled.
 
+mod by_key;
 mod with_other_events;
 
 use std::time::Duration;
