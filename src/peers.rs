@@ -3,6 +3,7 @@
 //! `--peers` may be a name with many addresses, this proxy's own among them. Response headers say
 //! which process and which data directory responded.
 
+mod compat;
 mod fan_out;
 mod members;
 mod presence;

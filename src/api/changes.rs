@@ -1,6 +1,7 @@
 //! Cancels and reschedules. Every kind of request reports its outcomes as [`Results`], which are
 //! combined across proxies in one way.
 
+mod compat;
 mod lost_owners;
 
 use std::collections::HashSet;
@@ -208,11 +209,10 @@ impl Transferred {
 }
 
 impl Results {
-    /// The results from a peer of release 89519ed, which reports no ids for this kind of request.
-    fn legacy(outcome: Option<Outcome>, why: Option<String>) -> Self {
-        let result =
-            outcome.map(|outcome| MessageResult { outcome, why, ..MessageResult::default() });
-        Self { messages: result.into_iter().collect(), ..Self::default() }
+    /// One result that names no message.
+    fn without_id(outcome: Outcome, why: Option<String>) -> Self {
+        let result = MessageResult { outcome, why, ..MessageResult::default() };
+        Self { messages: vec![result], ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -366,7 +366,7 @@ impl NameResult {
 impl Merge for BulkResults {
     fn merge(&mut self, other: Self) {
         let missing =
-            NameResult { results: Results::legacy(Some(Outcome::Undecided), None), many: false };
+            NameResult { results: Results::without_id(Outcome::Undecided, None), many: false };
         for (own, other) in
             self.0.iter_mut().zip(other.0.into_iter().chain(std::iter::repeat(missing)))
         {
@@ -379,16 +379,7 @@ impl Merge for BulkResults {
         if body.starts_with(b"[") {
             return serde_json::from_slice(body);
         }
-        let parse = |line: &str| {
-            let word = line.split(' ').next().unwrap_or_default();
-            let outcome =
-                Outcome::ALL.into_iter().find(|it| it.as_str() == word).unwrap_or_default();
-            NameResult {
-                results: Results::legacy((word != "unknown").then_some(outcome), None),
-                many: word == "many",
-            }
-        };
-        Ok(Self(String::from_utf8_lossy(body).lines().map(parse).collect()))
+        Ok(compat::bulk_results(body))
     }
 }
 
@@ -467,15 +458,7 @@ impl Merge for Recalled {
     fn decode(body: &[u8]) -> serde_json::Result<Self> {
         let mut recalled: Self = serde_json::from_slice(body)?;
         recalled.has_mismatch = recalled.outcome == RecallOutcome::Mismatch;
-        if recalled.results.is_empty() {
-            let outcome = match recalled.outcome {
-                RecallOutcome::Unknown | RecallOutcome::Mismatch => None,
-                RecallOutcome::Cancelled => Some(Outcome::Cancelled),
-                RecallOutcome::Undecided => Some(Outcome::Undecided),
-                RecallOutcome::Late => Some(Outcome::MaybeDelivered),
-            };
-            recalled.results = Results::legacy(outcome, recalled.why.take());
-        }
+        compat::add_recall_result(&mut recalled);
         Ok(recalled)
     }
 }
@@ -528,7 +511,7 @@ mod tests {
 
     #[test]
     fn an_old_peers_result_covers_only_transfers_to_an_old_peer() {
-        let legacy = || Results::legacy(Some(Cancelled), None).messages;
+        let legacy = || Results::without_id(Cancelled, None).messages;
         assert_eq!(finished(vec![], &["old"], legacy()), [Cancelled]);
         assert_eq!(finished(vec![], &["old", "b"], legacy()), [Cancelled, Undecided]);
     }

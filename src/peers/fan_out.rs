@@ -1,18 +1,15 @@
 //! Executes a request locally and at every peer, concurrently.
 
 use std::collections::{BTreeSet, HashSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use hyper::StatusCode;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
 use super::Peers;
+use super::compat::LegacyPeers;
 use super::members::Member;
-use super::resolver::DNS_TIMEOUT;
 use super::responses::{LOCAL, Responses};
 use super::scope::{Extent, ScopeSnapshot};
 use crate::api::changes::{HasResults, Results};
@@ -33,8 +30,7 @@ pub(crate) struct FanOut {
     timeout: Duration,
     /// Peers that did not respond. Later rounds skip them.
     unanswered: BTreeSet<String>,
-    /// Peers that responded without a store id, as release 89519ed does.
-    legacy: HashSet<SocketAddr>,
+    legacy: LegacyPeers,
     /// Set if the request concerns messages, for which a journal's owner responds.
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last round.
@@ -49,7 +45,7 @@ impl FanOut {
             token,
             timeout,
             unanswered: BTreeSet::new(),
-            legacy: HashSet::new(),
+            legacy: LegacyPeers::default(),
             extent: None,
             scopes: Vec::new(),
         }
@@ -328,17 +324,7 @@ impl FanOut {
             && let Ok(mut retry) = Box::pin(self.gather(request, local())).await.merge()
             && !retry.is_partial()
         {
-            let mut owners = HashSet::new();
-            for results in merged.body.results() {
-                owners.extend(
-                    results
-                        .transferred
-                        .iter()
-                        .filter(|it| it.store().is_none())
-                        .map(|it| it.to.clone()),
-                );
-            }
-            let legacy_owners = Box::pin(self.legacy_among(owners)).await;
+            let legacy_owners = Box::pin(self.legacy.owners_in(&mut merged.body)).await;
             let has_all_journals = self.has_all_journals();
             for (first, second) in merged.body.results().zip(retry.body.results()) {
                 first.add_retry(std::mem::take(second), &legacy_owners);
@@ -356,15 +342,6 @@ impl FanOut {
         let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
         !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched_journal().is_none()
-    }
-
-    /// Returns the names that resolve to a peer of release 89519ed that has responded.
-    async fn legacy_among(&self, names: HashSet<String>) -> HashSet<String> {
-        let check = |name: String| async move {
-            let mut addresses = timeout(DNS_TIMEOUT, lookup_host(name.clone())).await.ok()?.ok()?;
-            addresses.any(|address| self.legacy.contains(&address)).then_some(name)
-        };
-        join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
     }
 
     /// One response per peer, with its address.
@@ -418,7 +395,7 @@ impl FanOut {
                         peers.members.insert(&store, &process, Member { address, name, journal });
                     }
                     Some(_) => {}
-                    None => drop(self.legacy.insert(address)),
+                    None => self.legacy.insert(address),
                 }
                 responses.push((address.to_string(), response));
             }
