@@ -9,13 +9,18 @@ use crate::dispatch::overrides::Overrides;
 use crate::journal::header::EntryKind;
 use crate::journal::view::LastEntry;
 
-const UNKNOWN_OWNER: &str = "another proxy";
+/// A proxy that may have owned the queue after this one.
+enum LaterOwner {
+    Listed(String),
+    Unknown,
+}
 
 /// Whether another proxy has written the entries that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Successor {
     Possible,
-    Certain,
+    /// Entries have followed a release.
+    Likely,
 }
 
 impl Successor {
@@ -26,7 +31,7 @@ impl Successor {
         if tail.last.is_some() || tail.max == known_end {
             None
         } else if tail.max > known_end && known.header.kind == EntryKind::Release {
-            Some(Self::Certain)
+            Some(Self::Likely)
         } else {
             Some(Self::Possible)
         }
@@ -37,16 +42,16 @@ impl Worker {
     /// Why this directory must not write its messages to the queue again.
     pub(super) async fn explain_successor(&self, claim: &Claim) -> Option<String> {
         let owner = match claim.successor? {
-            Successor::Certain => Ok(Some(UNKNOWN_OWNER.to_owned())),
+            Successor::Likely => Ok(Some(LaterOwner::Unknown)),
             Successor::Possible => self.later_owner().await,
         };
         let cause = match owner.transpose()? {
-            Ok(owner) if owner == UNKNOWN_OWNER => {
+            Ok(LaterOwner::Unknown) => {
                 "it is possible that another proxy has owned the queue after this \
                 one: if so, start it on its directory, and force the takeover there"
                     .to_owned()
             }
-            Ok(owner) => {
+            Ok(LaterOwner::Listed(owner)) => {
                 format!("{owner} has owned the queue after this one: start it on its directory")
             }
             Err(cause) => format!(
@@ -75,14 +80,15 @@ impl Worker {
 
     /// Without peers, the roster may be older than this directory's claim. A proxy that stands by
     /// for others is then assumed to have a standby too.
-    async fn later_owner(&self) -> Result<Option<String>, String> {
+    async fn later_owner(&self) -> Result<Option<LaterOwner>, String> {
         let peers = &self.context.parts.peers;
         if !peers.is_enabled() {
             let settings = &self.context.settings;
             let is_in_group = settings.standby_for.iter().any(|name| *name != settings.name);
-            return Ok(is_in_group.then(|| UNKNOWN_OWNER.to_owned()));
+            return Ok(is_in_group.then_some(LaterOwner::Unknown));
         }
-        Ok(self.other_listed_owner(&peers.fetch_overrides().await.into_complete()?))
+        let of_peers = peers.fetch_overrides().await.into_complete()?;
+        Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
     }
 
     fn other_listed_owner(&self, of_peers: &[Overrides]) -> Option<String> {
