@@ -28,7 +28,8 @@ pub(crate) struct BrokerFacts {
 impl BrokerFacts {
     /// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
     pub(crate) fn from_response(config: &Command, has_account: bool) -> anyhow::Result<Self> {
-        let (facts, remark) = (Self::parse(&config.body), config.remark());
+        let facts = Self::parse(&config.body);
+        let remark = config.remark();
         ensure!(
             has_account || !(facts.has_acl || is_denial(config.header.code, &remark)),
             "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \

@@ -106,7 +106,8 @@ impl MasterConnection {
     }
 
     fn expect_success(&self, response: &Command) -> anyhow::Result<()> {
-        let (code, remark) = (response.header.code, response.remark());
+        let code = response.header.code;
+        let remark = response.remark();
         let cause = first_line(&remark);
         ensure!(
             !is_denial(code, &remark),
@@ -119,7 +120,8 @@ impl MasterConnection {
     }
 
     async fn request_pull(&self, offset: u64, count: u64) -> anyhow::Result<Command> {
-        let (offset, count) = (offset.to_string(), count.to_string());
+        let offset = offset.to_string();
+        let count = count.to_string();
         let own = [
             ("topic", &*self.topic),
             ("queueId", "0"),
@@ -169,11 +171,13 @@ impl BrokerQueue for MasterConnection {
     fn pull(&self, offset: u64, count: u64) -> BrokerFuture<'_, Pulled> {
         Box::pin(async move {
             let mut response = self.request_pull(offset, count).await?;
-            let (mut bodies, code) = (Vec::new(), response.header.code);
+            let mut bodies = Vec::new();
+            let code = response.header.code;
             if !response::EMPTY_PULLS.contains(&code) {
                 self.expect_success(&response)?;
             }
-            let (mut min, max) = (number(&response, "minOffset")?, number(&response, "maxOffset")?);
+            let mut min = number(&response, "minOffset")?;
+            let max = number(&response, "maxOffset")?;
             while let Some(bytes) = split_first(&mut response.body) {
                 let message =
                     BrokerMessage::read(&bytes).context("the broker sent a corrupt message")?;

@@ -79,7 +79,8 @@ impl EntryCodec {
         key: &JournalKey,
         rng: &mut impl Rng,
     ) -> Option<Bytes> {
-        let (mut out, salt) = (Vec::with_capacity(records.len() + 1_024), rng.random());
+        let mut out = Vec::with_capacity(records.len() + 1_024);
+        let salt = rng.random();
         out.put_slice(MAGIC);
         out.put_u16(VERSION);
         out.put_u64(offset);
@@ -111,7 +112,8 @@ impl EntryCodec {
     }
 
     fn try_open(&self, at: u64, body: &Bytes, mut fields: &[u8], keys: &Keyring) -> Option<Entry> {
-        let (version, expected) = (fields.try_get_u16().ok()?, fields.try_get_u64().ok()?);
+        let version = fields.try_get_u16().ok()?;
+        let expected = fields.try_get_u64().ok()?;
         let unreadable =
             |why| if expected == at { Entry::Unreadable(why) } else { Entry::Misplaced };
         if expected != at && expected != ANY_OFFSET {
@@ -119,7 +121,8 @@ impl EntryCodec {
         } else if version != VERSION {
             return (version > VERSION).then(|| unreadable(Unreadable::Version(version)));
         }
-        let (key_id, salt) = (fields.try_get_u32().ok()?, fields.first_chunk()?);
+        let key_id = fields.try_get_u32().ok()?;
+        let salt = fields.first_chunk()?;
         let Some(key) = keys.get(key_id) else { return Some(unreadable(Unreadable::Key(key_id))) };
         let associated = [body.get(..PREFIX_LEN)?, &self.context].concat();
         let mut payload = body.slice(PREFIX_LEN..);
@@ -151,7 +154,8 @@ pub(super) fn is_framed(body: &[u8]) -> bool {
 
 /// Identifies an entry without its key: the salt and the tag.
 pub(super) fn digest(body: &[u8]) -> u64 {
-    let (start, end) = (body.len().min(PREFIX_LEN), body.len().saturating_sub(TAG_LEN));
+    let start = body.len().min(PREFIX_LEN);
+    let end = body.len().saturating_sub(TAG_LEN);
     xxh3_64(&[&body[..start], &body[end..]].concat())
 }
 

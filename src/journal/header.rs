@@ -170,7 +170,8 @@ impl EntryHeader {
         let lease_ms = rest.try_get_u32().ok().filter(|ms| *ms <= MAX_LEASE_MS)?;
         let kind =
             *[Data, Release, Retire, HandbackRequest].get(rest.try_get_u8().ok()? as usize)?;
-        let (part, flags) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()?);
+        let part = rest.try_get_u32().ok()?;
+        let flags = rest.try_get_u8().ok()?;
         let name_len = usize::from(rest.try_get_u8().ok()?);
         let writer = parse_name(std::str::from_utf8(rest.get(..name_len)?).ok()?).ok()?;
         rest.advance(name_len);

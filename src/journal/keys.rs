@@ -55,7 +55,8 @@ impl Keyring {
         old_secrets_file: Option<&Path>,
     ) -> Result<Self, Invalid> {
         let read = |file: &Path| {
-            let (watched, file) = (file.to_owned(), file.to_owned());
+            let watched = file.to_owned();
+            let file = file.to_owned();
             let paths = move || vec![watched.clone()];
             Reloadable::read("--journal-old-secrets", paths, move || read_secrets(&file))
         };

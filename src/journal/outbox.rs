@@ -213,7 +213,8 @@ impl Outbox {
         let is_new = |it: &&StoredRecord<'_>| !is_loaded_copy(it);
         let Some(first) = records.iter().find(is_new) else { return };
         let len = records.iter().map(|it| it.hold.body.len() + it.hold.header.len() + 256).sum();
-        let (mut encoded, mut keys) = (Vec::with_capacity(len), Vec::with_capacity(records.len()));
+        let mut encoded = Vec::with_capacity(len);
+        let mut keys = Vec::with_capacity(records.len());
         for StoredRecord { id, hold, .. } in records.iter().filter(is_new) {
             let key = MessageKey::of(*id, hold);
             put_hold(&mut encoded, key, hold);
@@ -297,7 +298,8 @@ impl Outbox {
     fn push(&mut self, records: Vec<u8>, keys: Vec<MessageKey>, kind: ChangeKind) {
         self.last_number += 1;
         self.buffered_bytes += records.len();
-        let (number, since) = (self.last_number, since_boot());
+        let number = self.last_number;
+        let since = since_boot();
         self.changes.push_back(Change { number, records, keys, since, kind });
     }
 
@@ -381,7 +383,9 @@ impl Outbox {
         if mode == self.mode {
             return;
         }
-        (self.mode, self.lease, self.code) = (mode, None, 0);
+        self.mode = mode;
+        self.lease = None;
+        self.code = 0;
         (self.coverage, self.replicated) = Default::default();
         self.load_limit_ms = None;
         self.mode_changes += 1;
@@ -423,7 +427,8 @@ impl Outbox {
         if end < self.buffered_from {
             return None;
         }
-        let (mut batch, mut changes) = (Batch::default(), self.changes.iter().peekable());
+        let mut batch = Batch::default();
+        let mut changes = self.changes.iter().peekable();
         batch.records.reserve(self.buffered_bytes.min(max_bytes));
         while let Some(change) = changes.next_if(|change| {
             batch.records.is_empty() || batch.records.len() + change.records.len() <= max_bytes
@@ -459,7 +464,9 @@ impl Outbox {
         if ack.coverage.start != self.replicated.start {
             self.replicated = Coverage::default();
         }
-        (self.coverage, self.lease, self.is_stalled) = (ack.coverage, ack.lease, false);
+        self.coverage = ack.coverage;
+        self.lease = ack.lease;
+        self.is_stalled = false;
         self.code = ack.code.unwrap_or(self.code);
         if ack.code == Some(0) {
             self.replicated = ack.coverage;

@@ -283,7 +283,8 @@ impl Replicator for Queues {
     }
 
     fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String> {
-        let (queue, wait) = (self.of_lane(&message.hold.lane.broker), self.wait);
+        let queue = self.of_lane(&message.hold.lane.broker);
+        let wait = self.wait;
         let outbox = queue.outbox.lock();
         let needs_queue = matches!(outbox.mode(), Mode::Journaled | Mode::Removing(_));
         let is_forced = *outbox.mode() == Mode::Forced;

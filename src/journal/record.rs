@@ -52,7 +52,8 @@ pub(super) fn put_hold(out: &mut Vec<u8>, key: MessageKey, hold: &Hold) {
 
 pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &HistoryRecord) {
     let none = HistoryDetails::default();
-    let (ending, details) = (record.ending, record.details.as_ref().unwrap_or(&none));
+    let ending = record.ending;
+    let details = record.details.as_ref().unwrap_or(&none);
     put_record(out, TOMBSTONE, |out| {
         [key.id.0, key.hash, ending.id.0].into_iter().for_each(|it| out.put_u64(it));
         [ending.at_ms, details.due_ms, details.accepted_ms].iter().for_each(|it| out.put_i64(*it));
@@ -117,7 +118,8 @@ pub(super) fn decode_all(mut rest: Bytes) -> Option<Vec<(Record, Bytes)>> {
 }
 
 pub(super) fn take_record(rest: &mut Bytes) -> Option<Record> {
-    let (kind, mut data) = (rest.try_get_u8().ok()?, take_field(rest)?);
+    let kind = rest.try_get_u8().ok()?;
+    let mut data = take_field(rest)?;
     match kind {
         HOLD => take_hold(&mut data),
         TOMBSTONE => take_tombstone(&mut data),
@@ -128,8 +130,10 @@ pub(super) fn take_record(rest: &mut Bytes) -> Option<Record> {
 
 fn take_hold(rest: &mut Bytes) -> Option<Record> {
     let id = take_id(rest)?;
-    let (due_ms, accepted_ms) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
-    let (queue, ordered) = (rest.try_get_i32().ok()?, rest.try_get_u8().ok()? != 0);
+    let due_ms = rest.try_get_i64().ok()?;
+    let accepted_ms = rest.try_get_i64().ok()?;
+    let queue = rest.try_get_i32().ok()?;
+    let ordered = rest.try_get_u8().ok()? != 0;
     let hold = Hold {
         due_ms,
         accepted_ms,
@@ -145,8 +149,10 @@ fn take_hold(rest: &mut Bytes) -> Option<Record> {
 
 fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
     let key = MessageKey { id: take_id(rest)?, hash: rest.try_get_u64().ok()? };
-    let (id, at_ms) = (take_id(rest)?, rest.try_get_i64().ok()?);
-    let (due_ms, accepted_ms) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
+    let id = take_id(rest)?;
+    let at_ms = rest.try_get_i64().ok()?;
+    let due_ms = rest.try_get_i64().ok()?;
+    let accepted_ms = rest.try_get_i64().ok()?;
     let completion = Completion::from_code(rest.try_get_u8().ok()?)?;
     let details = HistoryDetails {
         due_ms,

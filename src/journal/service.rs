@@ -64,7 +64,8 @@ impl Journal {
 
     /// Delays the outcome of a hold until its record is in the journal, or `--journal-wait` is over.
     pub(crate) fn confirm_hold(&self, broker: &str, callback: HoldCallback) -> HoldCallback {
-        let (queue, context) = (self.queues.of_lane(broker), Arc::clone(&self.context));
+        let queue = self.queues.of_lane(broker);
+        let context = Arc::clone(&self.context);
         Box::new(move |outcome| {
             let Outcome::Held(id) = outcome else { return callback(outcome) };
             let deadline = since_boot() + context.settings.wait;
@@ -203,7 +204,8 @@ impl Journal {
         let others = self.queues.all().into_iter().filter(|queue| queue.broker != broker);
         all_copies.extend(others.filter_map(|queue| queue.copies.load_full()));
         for copies in all_copies {
-            let (topic, marks) = (Bytes::copy_from_slice(topic), marks.to_vec());
+            let topic = Bytes::copy_from_slice(topic);
+            let marks = marks.to_vec();
             let found = copies.run(move |copies| copies.has_transaction(&topic, &marks)).await;
             if found.map_err(|err| err.to_string())? {
                 return Ok(true);
@@ -221,7 +223,8 @@ impl Journal {
         loop {
             // In this order: the worker drops the copies only when the store has them, or after
             // it has cleared the time.
-            let (mode, copies) = (queue.mode(), queue.copies.load_full());
+            let mode = queue.mode();
+            let copies = queue.copies.load_full();
             let is_current = queue.report.lock().caught_up_at >= Some(since);
             let is_unchanged = copies.is_some() == queue.copies.load().is_some();
             match mode {

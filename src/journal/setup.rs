@@ -63,7 +63,8 @@ impl JournalSetup {
         let journals: BTreeSet<_> = states.iter().map(|state| state.journal.as_str()).collect();
         let retire: Vec<_> =
             journals.iter().map(|name| format!("`journal --retire {name}`")).collect();
-        let (dir, retire) = (settings.config.data_dir.display(), retire.join(" and "));
+        let dir = settings.config.data_dir.display();
+        let retire = retire.join(" and ");
         ensure!(
             settings.journal.is_enabled,
             "the messages in {dir} are journaled, so without --journal a standby could deliver them \

@@ -102,7 +102,8 @@ impl Journal {
     }
 
     pub(super) fn update_metrics(&self) {
-        let (metrics, relevant) = (&self.context.parts.metrics.journal, self.relevant_queues());
+        let metrics = &self.context.parts.metrics.journal;
+        let relevant = self.relevant_queues();
         let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
         metrics.orphans.set(count(self.describe_orphans().len() as u64));

@@ -110,7 +110,8 @@ impl Supervisor {
         });
         let mut next_metrics = Duration::ZERO;
         loop {
-            let (now, queues) = (since_boot(), self.journal.queues.all());
+            let now = since_boot();
+            let queues = self.journal.queues.all();
             for queue in &queues {
                 queue.outbox.lock().expire_waiters(now);
             }
@@ -162,8 +163,10 @@ impl Supervisor {
 async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
     loop {
         let abandoned = journal.abandoned_queues(&unloaded);
-        let (queues, mut messages) = (journal.queues.all(), 0);
-        let (mut protected, mut replay_bytes) = (HashMap::new(), Vec::new());
+        let queues = journal.queues.all();
+        let mut messages = 0;
+        let mut protected = HashMap::new();
+        let mut replay_bytes = Vec::new();
         let mut renamed = HashSet::new();
         for queue in &queues {
             let coverage = queue.outbox.lock().protected();

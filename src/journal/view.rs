@@ -98,7 +98,8 @@ impl QueueView {
             records => records.unwrap_or_default(),
         };
         self.last = Some(LastEntry { offset: self.next - 1, digest, key_id, header });
-        (self.unreadable, self.silent_since) = (None, now);
+        self.unreadable = None;
+        self.silent_since = now;
         Observed { follows_gap, records }
     }
 

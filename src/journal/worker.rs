@@ -275,7 +275,8 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<()> {
         while !self.is_done() {
-            let (started, (_, max)) = (self.context.now(), connection.bounds().await?);
+            let started = self.context.now();
+            let (_, max) = connection.bounds().await?;
             if connection.has_topic(max).await? {
                 break;
             }

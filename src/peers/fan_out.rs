@@ -374,10 +374,12 @@ impl FanOut {
             .map(|(peer, request)| peers.send(peer, request, self.timeout));
         let sent = join_all(sent).await;
 
-        let (mut responses, mut processes) = (Vec::new(), HashSet::new());
+        let mut responses = Vec::new();
+        let mut processes = HashSet::new();
         let mut stores = HashSet::new();
         for (peer, response) in candidates.into_iter().zip(sent) {
-            let (address, name) = (peer.client.address, peer.client.name);
+            let address = peer.client.address;
+            let name = peer.client.name;
             let Some(response) = response else {
                 self.unanswered.extend(peer.is_configured.then(|| address.to_string()));
                 continue;

@@ -42,7 +42,8 @@ impl TimerService {
         let deadline = Instant::now() + BULK_TIMEOUT;
         let mut names =
             Names { topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
-        let (mut distinct, mut positions) = (HashMap::with_capacity(lines.len()), Vec::new());
+        let mut distinct = HashMap::with_capacity(lines.len());
+        let mut positions = Vec::new();
         for line in lines {
             // Deduplicate by the parsed id, because an id has several text forms.
             let id = self.parse_id(line, is_forwarded);

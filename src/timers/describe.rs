@@ -18,7 +18,8 @@ const COMPRESSED: i32 = 1;
 
 impl Timer {
     pub(crate) fn describe(&self, now_ms: EpochMs) -> Message {
-        let (hold, details) = (self.record.as_ref().map(|it| &it.held.hold), self.details());
+        let hold = self.record.as_ref().map(|it| &it.held.hold);
+        let details = self.details();
         // The record may predate a reschedule.
         let due_ms = details.map(|it| it.due_ms).or(hold.map(|it| it.due_ms));
         let state = match self.state {

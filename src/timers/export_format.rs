@@ -236,11 +236,13 @@ mod tests {
             std::fs::write(dir.path().join("secret"), secret).unwrap();
             ProxyAccount::read("timer-proxy", &dir.path().join("secret")).unwrap()
         };
-        let (own, other) = (account("12345678"), account("87654321"));
+        let own = account("12345678");
+        let other = account("87654321");
         let mut held = held(b"x");
         let header = stored::decode(&held.hold.header).unwrap();
         held.hold.header = Signer::Proxy(crate::acl::Grant::for_operator()).encode(&header);
-        let (mut line, mut backup) = (Vec::new(), Vec::new());
+        let mut line = Vec::new();
+        let mut backup = Vec::new();
         write(&held, Some(&own), LineFormat::Exact, &mut line).unwrap();
         write_backup(&held, Some(&own), &mut backup).unwrap();
         let mut restored = read(&line, Some(&own), NOW).unwrap();
@@ -337,7 +339,8 @@ mod tests {
     #[test]
     fn a_large_body_takes_no_more_space_than_in_base64() {
         for byte in [0, b'"', b'\n', 0xff] {
-            let (mut held, mut line) = (held(b""), Vec::new());
+            let mut held = held(b"");
+            let mut line = Vec::new();
             held.hold.body = vec![byte; MAX_ESCAPED_BYTES + 1].into();
             write(&held, None, LineFormat::Exact, &mut line).unwrap();
             assert!(line.len() < held.hold.body.len() * 4 / 3 + 1_000, "{byte}: {}", line.len());

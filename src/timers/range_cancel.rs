@@ -90,8 +90,8 @@ impl TimerService {
             return Ok(Changed::new(MatchedBy::Filter, Results::default()));
         }
         // A hash, so that the token survives a restart if the range still has the same messages.
-        let (ids, mut hash) =
-            (timers.iter().map(|it| it.local_id).collect::<Vec<_>>(), Xxh3::new());
+        let ids = timers.iter().map(|it| it.local_id).collect::<Vec<_>>();
+        let mut hash = Xxh3::new();
         ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
         let set = PreviewedSet {
             token: format!("{:016x}", hash.digest()),
@@ -102,7 +102,8 @@ impl TimerService {
         if set.is_confirmed_by(query) {
             return self.save_and_cancel(timers, set).await;
         }
-        let (count, confirm) = (timers.len(), set.token.clone());
+        let count = timers.len();
+        let confirm = set.token.clone();
         self.previews.add(set);
         let samples =
             timers.iter().take(MAX_PREVIEW_SAMPLES).map(|it| it.describe(self.now_ms())).collect();
@@ -152,8 +153,10 @@ impl TimerService {
     /// Reads one body at a time. Returns the file's path within the data directory.
     async fn save(&self, timers: &[Timer], token: &str) -> io::Result<String> {
         let name = format!("{}-{token}.jsonl", stamp(self.now_ms()).replace(':', "-"));
-        let (path, account) = (self.settings.backup_dir.join(&name), self.settings.account.clone());
-        let (store, runtime) = (self.store.clone(), Handle::current());
+        let path = self.settings.backup_dir.join(&name);
+        let account = self.settings.account.clone();
+        let store = self.store.clone();
+        let runtime = Handle::current();
         let ids: Vec<_> = timers.iter().map(|it| it.local_id).collect();
         // If the request is abandoned, nothing is cancelled, and no backup must be left.
         let request = Arc::new(());
@@ -175,11 +178,13 @@ pub(crate) fn write_backup(
     account: Option<&ProxyAccount>,
     messages: impl Iterator<Item = io::Result<Option<Held>>>,
 ) -> io::Result<()> {
-    let (disk, dir) = (Disk::default(), path.parent().unwrap_or(path));
+    let disk = Disk::default();
+    let dir = path.parent().unwrap_or(path);
     std::fs::create_dir_all(dir)?;
     disk.sync_dir(dir.parent().unwrap_or(dir))?;
     let write = || {
-        let (mut file, mut line) = (BufWriter::new(disk.create(&temporary(path))?), Vec::new());
+        let mut file = BufWriter::new(disk.create(&temporary(path))?);
+        let mut line = Vec::new();
         for held in messages {
             // A message without a record has completed meanwhile.
             let Some(mut held) = held? else { continue };

@@ -229,7 +229,8 @@ impl TimerService {
             if let Some(timer) = ended.get_mut(&newest.held.id)
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
-                (timer.record, timer.state) = (Some(newest), TimerState::Changing);
+                timer.record = Some(newest);
+                timer.state = TimerState::Changing;
             }
         }
         ended.retain(|_, timer| timer.state == TimerState::Ended);
@@ -321,7 +322,8 @@ impl TimerService {
         let query = HistoryQuery::ids(transferred.keys().copied());
         for entry in self.store.query_history(query, usize::MAX).await? {
             if let Some(timer) = transferred.get_mut(&entry.ending.id) {
-                (timer.state, timer.history) = (TimerState::of(&entry), Some(entry.into()));
+                timer.state = TimerState::of(&entry);
+                timer.history = Some(entry.into());
             }
         }
         Ok(())

@@ -155,7 +155,8 @@ impl Evacuator {
         Handoff { intent, messages, .. }: &mut Handoff,
     ) -> Result<(), TransferError> {
         let ids: HashSet<_> = intent.ids.iter().collect();
-        let (filter, mut after) = (Filter { topic: None, due_ms: intent.due_ms.clone() }, None);
+        let filter = Filter { topic: None, due_ms: intent.due_ms.clone() };
+        let mut after = None;
         loop {
             let scan = Scan::for_export(&filter, after, MAX_MESSAGES);
             let mut page = self.timers.store.scan(scan).await?.check_completions()?;
@@ -400,8 +401,9 @@ impl Evacuator {
     }
 
     fn mark_in_doubt(&mut self, handoff: Handoff, cause: &anyhow::Error) -> TransferError {
-        let (to, count, cause) =
-            (handoff.to.name.clone(), handoff.intent.ids.len(), format!("{cause:#}"));
+        let to = handoff.to.name.clone();
+        let count = handoff.intent.ids.len();
+        let cause = format!("{cause:#}");
         let ids = handoff.intent.ids.iter().copied().map(TimerId).collect();
         let doubt = InDoubtHandoff {
             ids,
@@ -462,7 +464,8 @@ impl Evacuator {
 
     async fn finish(&mut self, limit: Duration) -> Result<(), TransferError> {
         let Some(to) = self.final_target.take() else { return Ok(()) };
-        let (started, mut after) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut after = None;
         while let Some(next) = self.page(&to, (after, MAX_MESSAGES)).await?
             && started.elapsed() < limit
         {

@@ -108,7 +108,8 @@ impl HandoffFiles {
 
     /// Call before messages change their owner.
     pub(super) async fn record_activity(&self) -> io::Result<()> {
-        let (_permit, now_ms) = (self.activity_writer.acquire().await, self.timers.now_ms());
+        let _permit = self.activity_writer.acquire().await;
+        let now_ms = self.timers.now_ms();
         if self.timers.transfers_until_ms.load(Ordering::Acquire) < now_ms + ACTIVITY_STEP_MS {
             let until_ms = now_ms + 2 * ACTIVITY_STEP_MS;
             self.write(ACTIVITY, Activity { until_ms }).await?;

@@ -256,8 +256,8 @@ impl Importer {
         let entry = |(_, it): &ImportLine| {
             Some([it.id.clone(), text(&it.hold.lane.topic), it.origins.last()?.mark.clone()])
         };
-        let (unsettled, position) =
-            (lines.iter().filter_map(entry).collect(), self.timers.store.log_end().0);
+        let unsettled = lines.iter().filter_map(entry).collect();
+        let position = self.timers.store.log_end().0;
         self.files
             .write_receipt(store, HandoffReceipt { unsettled, position, ..receipt.clone() })
             .await?;
@@ -409,8 +409,11 @@ fn parse(
     source: ImportSource,
     timers: &TimerService,
 ) -> (Vec<ImportResult>, Vec<ImportLine>) {
-    let (mut results, mut lines, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
-    let (account, now_ms) = (timers.settings.account.as_deref(), timers.now_ms());
+    let mut results = Vec::new();
+    let mut lines = Vec::new();
+    let mut seen = HashSet::new();
+    let account = timers.settings.account.as_deref();
+    let now_ms = timers.now_ms();
     for (number, line) in
         (1..).zip(body.split(|byte| *byte == b'\n')).filter(|(_, it)| !it.trim_ascii().is_empty())
     {

@@ -145,7 +145,8 @@ impl TimerService {
         topic: &str,
         key: &str,
     ) -> Result<Option<Vec<Message>>, String> {
-        let (topic, key) = (Some(topic.to_owned()), key.to_owned());
+        let topic = Some(topic.to_owned());
+        let key = key.to_owned();
         let query = KeyQuery { topic: topic.clone(), key: key.clone(), tag: None, body: None };
         let request = Request::get(path::TIMERS).query(&query);
         let selector = Selector::Key { topic, key, tag: None };

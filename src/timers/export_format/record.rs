@@ -78,7 +78,8 @@ impl ExportEntry {
 
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
         if line.messages.is_some() || line.complete.is_some() {
-            let (messages, complete) = (line.messages.take(), line.complete.take());
+            let messages = line.messages.take();
+            let complete = line.complete.take();
             if line != Line::default() {
                 return Err("`messages` and `complete` belong on a line of their own".to_owned());
             }
@@ -116,7 +117,8 @@ impl ExportRecord {
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {
         let topic = required(line.topic.take(), "topic")?;
         let due_ms = line.due_ms.take().map(|due_ms| check_due(due_ms, now_ms)).transpose()?;
-        let (queue, properties) = (line.queue.take(), line.properties.take());
+        let queue = line.queue.take();
+        let properties = line.properties.take();
         let body = take_body(&mut line)?;
         // An old backup has no fields besides those taken above.
         let mut record = if line == Line::default() {
@@ -186,7 +188,8 @@ impl ExportRecord {
     ) -> Result<(), String> {
         let mut text = Vec::new();
         for (name, value) in properties {
-            let (name, value) = (name.as_ref(), value.as_ref());
+            let name = name.as_ref();
+            let value = value.as_ref();
             if name.iter().chain(value).any(|byte| [NAME_END, PROPERTY_END].contains(byte)) {
                 let name = String::from_utf8_lossy(name);
                 return Err(format!("properties: {name:?} must not contain the bytes 1 and 2"));
