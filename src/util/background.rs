@@ -1,16 +1,22 @@
 //! Low-priority threads for long-running work, so that it does not delay messages.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
+
+use crate::clock::since_boot;
 
 /// Nice values range up to 19, the lowest priority.
 const LOW_PRIORITY_NICE: i32 = 10;
 /// For work that takes minutes.
 const LOWEST_PRIORITY_NICE: i32 = 15;
+/// On a busy machine each yield lasts a whole scheduling round, so a thread works this long first.
+const MIN_WORK_BETWEEN_YIELDS: Duration = Duration::from_micros(200);
 
 /// Lowers this thread's priority below the threads that accept, relay and deliver messages.
 pub(crate) fn lower_thread_priority() {
@@ -54,7 +60,13 @@ fn set_nice(nice: i32) {
 /// Call this regularly during long work. Otherwise a waking thread can wait for milliseconds, even
 /// if this one has a lower priority.
 pub(crate) fn yield_cpu() {
-    thread::yield_now();
+    thread_local! {
+        static RESUMED_AT: Cell<Duration> = Cell::new(since_boot());
+    }
+    if since_boot().saturating_sub(RESUMED_AT.get()) >= MIN_WORK_BETWEEN_YIELDS {
+        thread::yield_now();
+        RESUMED_AT.set(since_boot());
+    }
 }
 
 /// A pool of low-priority threads. They are reused, because starting and stopping a thread disturbs

@@ -11,7 +11,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("sync", &[]),
     ("clock disk metrics shutdown", &["sync"]),
     ("config", &["clock"]),
-    ("util", &["config", "disk", "sync"]),
+    ("util", &["clock", "config", "disk", "sync"]),
     ("net", &["clock", "config", "metrics", "sync", "util"]),
     ("api", &["config", "net", "sync"]),
     ("remoting", &[]),
