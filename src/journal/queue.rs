@@ -14,6 +14,7 @@ use super::broker_facts::BrokerFacts;
 use super::connection::topic_of;
 use super::copies::Copies;
 use super::former_names::FormerNames;
+use super::header::EntryHeader;
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
 use super::unchecked_sends::UncheckedSends;
@@ -110,11 +111,26 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
+    pub(super) last_invalid_offset: u64,
     pub(super) overrides_version: u64,
     /// The store's messages, of which the unprotected ones are selected.
     pub(super) totals: BrokerTotals,
     /// `replay_bytes` before `totals` was counted.
     pub(super) sampled_replay_bytes: u64,
+}
+
+impl Report {
+    /// Call it with the last valid header.
+    pub(super) fn follow(&mut self, header: &EntryHeader) {
+        self.replay_bytes = header.replay_bytes();
+        if self.owner.as_ref() != Some(&header.writer) {
+            self.owner = Some(header.writer.clone());
+        }
+        if header.base.offset > self.last_invalid_offset {
+            // No recovery reads them any more.
+            self.invalid_entries = 0;
+        }
+    }
 }
 
 impl Queue {

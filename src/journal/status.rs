@@ -183,7 +183,8 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
         }),
         (report.invalid_entries > 0).then(|| {
             format!(
-                "{} foreign, forged or unreadable entries were skipped: check who writes to {}",
+                "{} foreign, forged or unreadable entries were skipped: check who writes to {}. \
+                 A compaction clears this warning",
                 report.invalid_entries,
                 queue.topic()
             )

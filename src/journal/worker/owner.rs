@@ -240,13 +240,10 @@ impl Worker {
             it.role = if is_loaded { Role::Owner } else { Role::Loading };
             it.has_been_owned |= is_loaded;
             it.overrides_version = session.overrides_version.unwrap_or_default();
-            it.replay_bytes = header.replay_bytes();
+            it.follow(header);
             it.compacted_ms = Some(header.base.wall_ms);
             it.is_compacting = session.rewriter.is_compacting();
             it.has_expired_base &= !is_compacted;
-            if it.owner.as_ref() != Some(&header.writer) {
-                it.owner = Some(header.writer.clone());
-            }
             it.problem.is_some()
         });
         if is_compacted && header.generation == previous.generation {

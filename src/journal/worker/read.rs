@@ -155,6 +155,7 @@ impl Worker {
     pub(super) fn count_invalid(&self) {
         self.metrics.invalid_entries.inc();
         let count = self.report(|it| {
+            it.last_invalid_offset = it.last_invalid_offset.max(self.view.next);
             it.invalid_entries += 1;
             it.invalid_entries
         });

@@ -228,10 +228,12 @@ impl Worker {
             return Err(err.context("cannot write to journal/copies"));
         }
         self.reclaim_space(standby);
-        let owner = self.view.header().map(|it| (it.writer.clone(), it.replay_bytes()));
-        self.report(|it| {
-            (it.replay_bytes, it.owner) =
-                (owner.as_ref().map_or(0, |it| it.1), owner.map(|it| it.0))
+        self.report(|it| match self.view.header() {
+            Some(header) => it.follow(header),
+            None => {
+                it.replay_bytes = 0;
+                it.owner = None;
+            }
         });
         Ok(Some(page.is_last))
     }

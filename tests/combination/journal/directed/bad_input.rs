@@ -375,3 +375,18 @@ fn plaintext_entries_never_gain_the_signature_of_an_account() {
     test.producer.messages[unauthenticated].promise = Promise::Cancelled;
     test.finish();
 }
+
+#[test]
+fn a_compaction_clears_the_warning_of_skipped_entries() {
+    let test = Test::pair();
+    test.broker.append(JOURNAL_A, |_| b"from another program".to_vec());
+    for side in [A, B] {
+        test.group.await_problem(side, A, "entries were skipped");
+    }
+    assert_eq!(test.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+    for side in [A, B] {
+        let is_clear = |problems: String| !problems.contains("entries were skipped");
+        test.group
+            .await_journal(side, A, |it| it.is_object() && is_clear(it["problems"].to_string()));
+    }
+}
