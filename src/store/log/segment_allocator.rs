@@ -27,7 +27,7 @@ const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 enum AllocatorTask {
     Prepare(SegmentSeq),
-    Seal(SegmentSeq, Box<SegmentContents>),
+    Seal(SegmentSeq, Arc<SegmentContents>),
     Remove(Arc<Segment>),
 }
 
@@ -99,8 +99,8 @@ impl SegmentAllocator {
     }
 
     /// Writes the index of a full segment.
-    pub(crate) fn seal(&self, seq: SegmentSeq, contents: SegmentContents) {
-        self.send(AllocatorTask::Seal(seq, Box::new(contents)));
+    pub(crate) fn seal(&self, seq: SegmentSeq, contents: Arc<SegmentContents>) {
+        self.send(AllocatorTask::Seal(seq, contents));
     }
 
     /// Recycles or removes a reclaimed segment, and removes its index.
@@ -132,7 +132,10 @@ impl AllocatorThread {
                     let segment = self.allocate(seq);
                     drop(self.spares.send(segment));
                 }
-                Ok(AllocatorTask::Seal(seq, contents)) => self.seal(seq, *contents),
+                Ok(AllocatorTask::Seal(seq, contents)) => {
+                    // Lookups use the original until the file exists.
+                    self.seal(seq, SegmentContents::clone(&contents));
+                }
                 Ok(AllocatorTask::Remove(segment)) => self.reclaimed.push_back(segment),
                 // The last segment is removed only at shutdown.
                 Err(RecvTimeoutError::Timeout) => match self.reclaimed.len() {

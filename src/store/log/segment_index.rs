@@ -378,7 +378,10 @@ mod tests {
         assert!(!sealed.matches(&copy));
         sealed.truncate_to(&snapshot);
         assert!(sealed.matches(&copy) && copy.holds.len() == 3);
-        segments.open_next(SegmentSeq(3), SegmentContents::default());
+        let sealed = segments.open_next(SegmentSeq(3), SegmentContents::default());
+        assert!(std::sync::Arc::ptr_eq(&segments.unindexed(SegmentSeq(2)).unwrap(), &sealed));
+        drop(sealed);
+        assert!(segments.unindexed(SegmentSeq(2)).is_none());
         assert!(segments.copy_open(&snapshot).is_none());
     }
 

@@ -1,7 +1,7 @@
 //! The timerlog's segment files and the open segment's index, shared with reader threads.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::segment::{Segment, SegmentSeq};
 use super::segment_index::{LogSnapshot, SegmentContents};
@@ -15,6 +15,8 @@ pub(crate) struct Segments {
     files: RwLock<BTreeMap<SegmentSeq, Arc<Segment>>>,
     /// The open segment and its contents. It has no index file yet.
     open: Mutex<(SegmentSeq, SegmentContents)>,
+    /// The contents of sealed segments, until their index files are written.
+    unindexed: Mutex<BTreeMap<SegmentSeq, Weak<SegmentContents>>>,
     /// What recovery has skipped, with its segment unless that is missing.
     losses: Mutex<Vec<(Option<SegmentSeq>, Loss)>>,
 }
@@ -88,10 +90,28 @@ impl Segments {
         Some(copy)
     }
 
-    /// Makes `seq` the open segment and returns the contents of the previous one.
-    pub(crate) fn open_next(&self, seq: SegmentSeq, contents: SegmentContents) -> SegmentContents {
+    /// Makes `seq` the open segment and returns the contents of the previous one. Readers get them
+    /// from [`Self::unindexed`] until they are dropped.
+    pub(crate) fn open_next(
+        &self,
+        seq: SegmentSeq,
+        contents: SegmentContents,
+    ) -> Arc<SegmentContents> {
         let mut open = self.open.lock();
-        std::mem::replace(&mut *open, (seq, contents)).1
+        let (sealed_seq, sealed) = std::mem::replace(&mut *open, (seq, contents));
+        let sealed = Arc::new(sealed);
+        let mut unindexed = self.unindexed.lock();
+        unindexed.retain(|_, contents| contents.strong_count() > 0);
+        // Before the first call, no segment is open.
+        if !sealed.holds.is_empty() {
+            unindexed.insert(sealed_seq, Arc::downgrade(&sealed));
+        }
+        sealed
+    }
+
+    /// The contents of a sealed segment whose index file is still being written.
+    pub(crate) fn unindexed(&self, seq: SegmentSeq) -> Option<Arc<SegmentContents>> {
+        self.unindexed.lock().get(&seq)?.upgrade()
     }
 
     /// Sequence numbers of all segments, oldest first.

@@ -2,6 +2,7 @@
 //! because most stores are never queried.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -98,25 +99,36 @@ fn contains(sorted: &[u32], offset: u64) -> bool {
 
 /// Caches the indexes of the sealed segments that have been searched.
 #[derive(Debug, Default)]
-pub(crate) struct SealedIndexCache(Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>);
+pub(crate) struct SealedIndexCache {
+    indexes: Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>,
+    /// Concurrent lookups need the same index, and each build may read a whole segment.
+    building: Mutex<()>,
+}
 
 impl SealedIndexCache {
-    pub(crate) fn get(&self, seq: SegmentSeq) -> Option<Arc<SealedKeyIndex>> {
-        self.0.lock().get(&seq).cloned()
+    fn get(&self, seq: SegmentSeq) -> Option<Arc<SealedKeyIndex>> {
+        self.indexes.lock().get(&seq).cloned()
     }
 
-    /// Caches a segment's index and evicts those of removed segments.
-    pub(crate) fn insert(
+    /// After a build, evicts the indexes of removed segments.
+    pub(crate) fn get_or_build(
         &self,
         seq: SegmentSeq,
-        index: SealedKeyIndex,
+        build: impl FnOnce() -> io::Result<SealedKeyIndex>,
         exists: impl Fn(SegmentSeq) -> bool,
-    ) -> Arc<SealedKeyIndex> {
-        let index = Arc::new(index);
-        let mut cache = self.0.lock();
-        cache.retain(|seq, _| exists(*seq));
-        cache.insert(seq, Arc::clone(&index));
-        index
+    ) -> io::Result<Arc<SealedKeyIndex>> {
+        if let Some(index) = self.get(seq) {
+            return Ok(index);
+        }
+        let _building = self.building.lock();
+        if let Some(index) = self.get(seq) {
+            return Ok(index);
+        }
+        let index = Arc::new(build()?);
+        let mut indexes = self.indexes.lock();
+        indexes.retain(|seq, _| exists(*seq));
+        indexes.insert(seq, Arc::clone(&index));
+        Ok(index)
     }
 }
 

@@ -134,11 +134,15 @@ impl Finder {
 
     /// Returns the key hashes of a sealed segment.
     fn sealed_index(&self, segment: &Segment) -> io::Result<Arc<SealedKeyIndex>> {
-        if let Some(index) = self.sealed_indexes.get(segment.seq) {
-            return Ok(index);
-        }
-        let contents = contents_of(&self.files.log_dir, segment, None, &self.files.format)?;
-        let exists = |seq| self.files.segments.get(seq).is_some();
-        Ok(self.sealed_indexes.insert(segment.seq, SealedKeyIndex::of(&contents), exists))
+        let files = &self.files;
+        let build = || {
+            let contents = match files.segments.unindexed(segment.seq) {
+                Some(contents) => contents,
+                None => Arc::new(contents_of(&files.log_dir, segment, None, &files.format)?),
+            };
+            Ok(SealedKeyIndex::of(&contents))
+        };
+        let exists = |seq| files.segments.get(seq).is_some();
+        self.sealed_indexes.get_or_build(segment.seq, build, exists)
     }
 }
