@@ -8,6 +8,7 @@
 //! 0x01 s                           a delivery was attempted and its result is unknown
 //! 0x01 d {epoch ms}                the latest due time that it has had; not indexed
 //! 0x01 b {hash of a name}          a forced redirect took it from this broker; not indexed
+//! 0x01 e {hash of a name}          exported for this broker, imported for another; not indexed
 //! 0x01 r                           imported from a backup, which may have undone a cancel
 //! 0x01 m {id}.{accepted}.{hash}    origin
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
@@ -38,6 +39,7 @@ pub(crate) enum Mark<'a> {
     /// Set by a reschedule to an earlier time. An older export has a due time up to this one.
     LatestDue(EpochMs),
     FormerBroker(u64),
+    ExportedBroker(u64),
     Origin(Origin),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
@@ -77,6 +79,7 @@ impl<'a> Mark<'a> {
             "r" if value.is_empty() => Some(Self::Restored),
             "d" => number(value).map(|ms| Self::LatestDue(ms.cast_signed())),
             "b" => number(value).map(Self::FormerBroker),
+            "e" => number(value).map(Self::ExportedBroker),
             "m" => {
                 let mut parts = value.split('.').map(number);
                 Some(Self::Origin(Origin {
@@ -100,7 +103,7 @@ impl<'a> Mark<'a> {
 
     /// Whether lookups can find a message by this word of its keys.
     pub(super) fn is_indexed(word: &[u8]) -> bool {
-        !matches!(word, [1, b'j' | b'd' | b'b', ..])
+        !matches!(word, [1, b'j' | b'd' | b'b' | b'e', ..])
     }
 
     pub(super) fn into_original_id(self) -> Option<TimerId> {
@@ -130,6 +133,7 @@ impl fmt::Display for Mark<'_> {
             Self::Restored => write!(f, "{prefix}r"),
             Self::LatestDue(due_ms) => write!(f, "{prefix}d{due_ms:x}"),
             Self::FormerBroker(hash) => write!(f, "{prefix}b{hash:x}"),
+            Self::ExportedBroker(hash) => write!(f, "{prefix}e{hash:x}"),
             Self::Origin(Origin { id, accepted_ms, key_hash, .. }) => {
                 write!(f, "{prefix}m{:x}.{accepted_ms:x}.{key_hash:x}", id.0)
             }
@@ -236,10 +240,17 @@ impl Hold {
         Mark::all(&self.keys).filter(|mark| matches!(mark, Mark::FormerBroker(_))).count()
     }
 
-    /// Whether the message is held for this broker, or was before it was reassigned.
+    /// Holds an imported message for another broker. Its recall handle stays valid.
+    pub(crate) fn replace_broker(&mut self, broker: &str) {
+        self.add_mark(&Mark::ExportedBroker(xxh3_64(self.lane.broker_name().as_bytes())));
+        broker.clone_into(&mut self.lane.broker);
+    }
+
+    /// Whether the message is held for this broker, or was before it was reassigned or imported.
     pub(crate) fn has_had_broker(&self, name: &str) -> bool {
-        let former = Mark::FormerBroker(xxh3_64(name.as_bytes()));
-        self.lane.broker_name() == name || Mark::all(&self.keys).any(|mark| mark == former)
+        let hash = xxh3_64(name.as_bytes());
+        let former = [Mark::FormerBroker(hash), Mark::ExportedBroker(hash)];
+        self.lane.broker_name() == name || Mark::all(&self.keys).any(|mark| former.contains(&mark))
     }
 
     pub(crate) fn is_maybe_sent(&self) -> bool {

@@ -209,7 +209,7 @@ impl Importer {
         };
         for (_, ImportedMessage { hold, .. }) in lines {
             if let Some(to) = destinations.replacement(&hold.lane.broker) {
-                hold.lane.broker.clone_from(to);
+                hold.replace_broker(to);
             }
         }
         destinations

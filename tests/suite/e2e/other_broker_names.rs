@@ -2,7 +2,9 @@
 
 use super::address_server::run;
 use super::harness::{Proxy, TestClock, hold_all, namesrv_for};
+use super::recall::{ext_field, recall};
 use super::timer_api::order;
+use crate::support::client::RawClient;
 use crate::support::peer::ScriptedPeer;
 
 /// A proxy with two messages for `broker-a`, and one in front of `new-1` and `new-2`.
@@ -115,4 +117,21 @@ async fn send_from_chooses_another_broker_and_says_so() {
     let (output, succeeded) = run(&["send", "--from", &file, "--namesrv", &namesrv]).await;
     assert!(output.contains("sent to queue 0 of new-1") && succeeded, "{output}");
     test.finish([2, 0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recall_handle_stays_valid_under_another_broker_name() {
+    let test = Migration::start().await;
+    let sent = test.source.client().await.call(order(3, "close", 60_000), 1).await;
+    let (_, lines) = test.source.get("/api/v1/export").await;
+    assert!(admin(&test.target, &["redirect", "broker-a", "new-2"]).await.1);
+    assert_eq!(test.target.http("POST", "/api/v1/import", &lines).await.0, 200);
+    test.target.pending(3).await;
+
+    let handle = ext_field(&sent, "recallHandle");
+    let mut client = RawClient::connect(test.target.port_of("new-2", 0)).await;
+    let recalled = recall(&mut client, "Orders", &handle).await;
+    assert_eq!(recalled.header.code, 0, "{recalled:?}");
+    drop(client);
+    test.finish([0, 2]).await;
 }

@@ -10,7 +10,7 @@ use super::validation::{NO_KEY_REMARK, acl_broker};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 
-fn ext_field(response: &Command, key: &str) -> String {
+pub(super) fn ext_field(response: &Command, key: &str) -> String {
     let value = response.header.ext.get(key).unwrap_or_else(|| panic!("no {key}: {response:?}"));
     String::from_utf8(value.to_vec()).unwrap()
 }
@@ -21,7 +21,7 @@ fn delayed(key: &str, delay_ms: i64) -> Command {
     send_v2("Orders", 0, &properties, "hello")
 }
 
-async fn recall(client: &mut RawClient, topic: &str, handle: &str) -> Command {
+pub(super) async fn recall(client: &mut RawClient, topic: &str, handle: &str) -> Command {
     let ext = [("topic", topic), ("recallHandle", handle)];
     client.call(Command::request(370, &ext, bytes::Bytes::new()), 5).await
 }
