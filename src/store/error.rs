@@ -95,7 +95,12 @@ pub enum HoldError {
     #[error("{0}")]
     NoSpace(String),
     /// Free disk space is below `--min-free`.
-    #[error("low disk space: {} MiB free, --min-free is {}", free >> 20, units::Bytes(*min_free))]
+    #[error(
+        "low disk space: {} MiB free, --min-free is {}{}",
+        free >> 20,
+        units::Bytes(*min_free),
+        if free < min_free { "" } else { ", and resuming needs up to 64 MiB more than that" }
+    )]
     LowSpace {
         /// Free space in bytes.
         free: u64,

@@ -17,6 +17,8 @@ use crate::sync::{Mutex, MutexGuard};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Hysteresis: holds resume once free space exceeds the threshold by 1/16 of it.
 const HYSTERESIS_DIVISOR: u64 = 16;
+/// With a large threshold, freeing what has filled the disk must still be enough.
+const MAX_HYSTERESIS_BYTES: u64 = 64 << 20;
 
 /// The last known free space of the data directory's file system.
 pub(super) struct FreeSpace {
@@ -56,7 +58,8 @@ impl FreeSpace {
             Ok(free) => {
                 last.free = free;
                 self.gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
-                let resume_at = self.min_free.saturating_add(self.min_free / HYSTERESIS_DIVISOR);
+                let margin = (self.min_free / HYSTERESIS_DIVISOR).min(MAX_HYSTERESIS_BYTES);
+                let resume_at = self.min_free.saturating_add(margin);
                 last.low = free < if last.low { resume_at } else { self.min_free };
             }
             // Keep accepting holds. If the disk is really full, segment allocation rejects them.
@@ -102,6 +105,18 @@ mod tests {
                 free => Ok(free),
             }
         }
+    }
+
+    #[test]
+    fn a_large_threshold_has_a_small_margin() {
+        let min_free = 100 << 30;
+        let fake = Arc::new(FakeFreeSpace(AtomicU64::new(min_free - 1)));
+        let space = FreeSpace::new(Disk::new(fake.clone()), "/".into(), min_free, Gauge::default());
+        space.check(Duration::ZERO);
+        assert!(space.rejection().is_some());
+        fake.0.store(min_free + (64 << 20), Ordering::Relaxed);
+        space.check(CHECK_INTERVAL);
+        assert_eq!(space.rejection(), None);
     }
 
     #[test]
