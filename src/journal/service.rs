@@ -147,9 +147,7 @@ impl Journal {
                 return Ok(());
             }
             // The few records that concern every queue must not make one broker block the others.
-            let must_wait = own.iter().any(|it| {
-                it.as_cancel().is_some() || it.is_transaction() || it.key_request_ms().is_some()
-            });
+            let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction());
             if must_wait {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;

@@ -137,12 +137,11 @@ impl CancelRecord {
         self
     }
 
-    /// `broker` is the broker field of the journal queue that gets the record.
-    pub(crate) fn of_key_request(request: KeyRequest, made_ms: EpochMs, broker: &str) -> Self {
+    /// It belongs in every queue, because any broker may be removed.
+    pub(crate) fn of_key_request(request: KeyRequest, made_ms: EpochMs) -> Self {
         let until_ms = made_ms.saturating_add(KEY_REQUEST_RETENTION_MS);
         Self {
             key: MessageKey { hash: request.selector_hash, ..NO_KEY },
-            lane_hash: lane_hash(broker),
             unique_key_hash: NonZeroU64::new(request.key_hash),
             ..Self::without_key(until_ms, CancelCause::KeyRequest)
         }

@@ -28,10 +28,15 @@ impl KeyRequest {
         Self { key_hash, selector_hash }
     }
 
-    /// Stands for any request that the proxy with this journal has missed.
-    pub(crate) fn any(journal: &str) -> Self {
+    /// Stands for every request.
+    pub(crate) fn any() -> Self {
         // No key has a space.
-        Self::new(Some(journal.as_bytes()), b"any key", None)
+        Self::new(None, b"any key", None)
+    }
+
+    /// The form in which it is recorded for the proxy with this journal.
+    pub(crate) fn missed_by(self, journal: &str) -> Self {
+        Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }
 
     /// The requests that select a message. Its keys are separated by spaces.

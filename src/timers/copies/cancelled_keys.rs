@@ -25,8 +25,8 @@ pub(super) struct CancelEvidence {
     pub(super) cancels: Vec<CancelledKey>,
     pub(super) postponed: Vec<SendIdentity>,
     pub(super) missed_requests: MissedRequests,
-    /// Stands for all requests that this proxy has missed, if there were too many.
-    pub(super) any_request: Option<KeyRequest>,
+    /// The name of this proxy's journal; empty without one.
+    pub(super) journal: String,
     /// A cancel may be missing if it was made, and was due, before this time.
     pub(super) complete_from_ms: EpochMs,
     /// An earlier release may have made a cancel, without a record. Each key must be looked up.
@@ -43,7 +43,7 @@ impl Default for CancelEvidence {
             cancels: Vec::new(),
             postponed: Vec::new(),
             missed_requests: MissedRequests::default(),
-            any_request: None,
+            journal: String::new(),
             complete_from_ms: EpochMs::MIN,
             needs_lookups: false,
             completeness: Ok(()),
@@ -55,11 +55,11 @@ impl Default for CancelEvidence {
 impl CancelEvidence {
     /// Whether this proxy has missed one of these requests from `since_ms` on.
     pub(super) fn check_requests(&self, requests: &[KeyRequest], since_ms: EpochMs) -> Retry {
-        if self.missed_requests.has_any_since(requests, since_ms) {
+        let is_missed =
+            |it: &KeyRequest| self.missed_requests.has_since(it.missed_by(&self.journal), since_ms);
+        if requests.iter().any(is_missed) {
             Retry::Cancelled
-        } else if self.missed_requests.has_any_since(self.any_request.as_slice(), since_ms)
-            || !are_retained(since_ms, self.complete_from_ms)
-        {
+        } else if is_missed(&KeyRequest::any()) || !are_retained(since_ms, self.complete_from_ms) {
             Retry::MaybeCancelled
         } else {
             Retry::NotCancelled
@@ -128,11 +128,11 @@ impl TimerService {
         mut hashes: Vec<u64>,
         since_ms: EpochMs,
     ) -> Result<CancelEvidence, String> {
-        let any_request = peers.own_journal().as_deref().map(KeyRequest::any);
-        hashes.extend(any_request.map(|request| request.key_hash));
+        let journal = peers.own_journal().unwrap_or_default();
+        hashes.push(KeyRequest::any().key_hash);
         hashes.sort_unstable();
         hashes.dedup();
-        let mut evidence = CancelEvidence { any_request, ..CancelEvidence::default() };
+        let mut evidence = CancelEvidence { journal, ..CancelEvidence::default() };
         for hashes in hashes.chunks(MAX_KEY_HASHES) {
             self.add_evidence(peers, hashes, since_ms, &mut evidence).await?;
         }
@@ -188,22 +188,28 @@ mod tests {
 
     #[test]
     fn only_complete_records_rule_a_missed_request_out() {
-        let own = KeyRequest::new(None, b"own", None);
-        let other = KeyRequest::new(None, b"other", None);
-        let any = KeyRequest::any("a");
+        let request = KeyRequest::new(None, b"own", None);
+        let own = request.missed_by("a");
+        let other = KeyRequest::new(None, b"other", None).missed_by("a");
+        let any = KeyRequest::any().missed_by("a");
         for (recorded, made_ms, complete_from_ms, expected) in [
             (own, 100, 0, Retry::Cancelled),
             (own, 99, 0, Retry::NotCancelled),
             (other, 100, 100 + KEY_REQUEST_RETENTION_MS, Retry::NotCancelled),
             (other, 100, 101 + KEY_REQUEST_RETENTION_MS, Retry::MaybeCancelled),
             (any, 100, 0, Retry::MaybeCancelled),
-            (KeyRequest::any("c"), 100, 0, Retry::NotCancelled),
+            (request.missed_by("c"), 100, 0, Retry::NotCancelled),
+            (KeyRequest::any().missed_by("c"), 100, 0, Retry::NotCancelled),
         ] {
             let mut evidence =
-                CancelEvidence { any_request: Some(any), complete_from_ms, ..Default::default() };
+                CancelEvidence { journal: "a".into(), complete_from_ms, ..Default::default() };
             let selector_hash = recorded.selector_hash;
             evidence.missed_requests.insert(MissedRequest { selector_hash, made_ms });
-            assert_eq!(evidence.check_requests(&[own], 100), expected, "{recorded:?} {made_ms}");
+            assert_eq!(
+                evidence.check_requests(&[request], 100),
+                expected,
+                "{recorded:?} {made_ms}"
+            );
         }
     }
 }

@@ -27,9 +27,8 @@ impl MissedRequests {
         self.0.into_iter().map(request).collect()
     }
 
-    pub(super) fn has_any_since(&self, requests: &[KeyRequest], since_ms: EpochMs) -> bool {
-        let mut times = requests.iter().filter_map(|request| self.0.get(&request.selector_hash));
-        times.any(|made_ms| *made_ms >= since_ms)
+    pub(super) fn has_since(&self, request: KeyRequest, since_ms: EpochMs) -> bool {
+        self.0.get(&request.selector_hash).is_some_and(|made_ms| *made_ms >= since_ms)
     }
 }
 
