@@ -35,6 +35,8 @@ pub(crate) struct FanOut {
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last round.
     scopes: Vec<JournalScope>,
+    /// The journals whose owners have responded in place of a silent proxy, in any round.
+    silent_journals: BTreeSet<String>,
 }
 
 impl FanOut {
@@ -48,6 +50,7 @@ impl FanOut {
             legacy: LegacyPeers::default(),
             extent: None,
             scopes: Vec::new(),
+            silent_journals: BTreeSet::new(),
         }
     }
 
@@ -101,6 +104,7 @@ impl FanOut {
             peers.add_presence(scope);
         }
         self.scopes.extend(scope);
+        self.silent_journals.extend(self.silent_in_last_round());
     }
 
     /// The name of this proxy's journal.
@@ -108,8 +112,11 @@ impl FanOut {
         Some(self.local.as_ref()?.journal_scope()?.name)
     }
 
-    /// The journals whose owners have responded in the last round, in place of a silent proxy.
     pub(crate) fn silent_journals(&self) -> BTreeSet<String> {
+        self.silent_journals.clone()
+    }
+
+    fn silent_in_last_round(&self) -> BTreeSet<String> {
         let scopes = self.scopes.iter().filter(|_| self.has_peers());
         let owned = scopes.flat_map(|scope| scope.owned.iter().chain(scope.shared.keys()));
         owned.filter(|name| !self.has_responded(name)).cloned().collect()
@@ -123,7 +130,7 @@ impl FanOut {
         let own_scope = self.own_scope();
         self.send(|_| Request::get(path::LIVE)).await;
         self.add_own_scope(own_scope);
-        let silent = self.silent_journals();
+        let silent = self.silent_in_last_round();
         let is_present = |name| self.scopes.iter().any(|scope| scope.present.contains(name));
         match journals.iter().find(|name| !silent.contains(*name) || is_present(*name)) {
             Some(name) => Err(format!("{name} may have returned")),
