@@ -109,6 +109,8 @@ pub(super) struct Report {
     pub(super) replay_bytes: u64,
     /// A standby has read every entry that was stored before this time.
     pub(super) caught_up_at: Option<Duration>,
+    /// Entries are missing, so the owner may have more messages than this standby has copies.
+    pub(super) lacks_copies: bool,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,

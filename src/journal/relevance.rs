@@ -100,7 +100,10 @@ impl Journal {
             return true;
         }
         match mode {
-            Mode::Local => !(is_unused || (report.caught_up_at.is_some() && copies == Some(0))),
+            Mode::Local => {
+                let has_read_all = report.caught_up_at.is_some() && !report.lacks_copies;
+                !(is_unused || (has_read_all && copies == Some(0)))
+            }
             Mode::Journaled | Mode::Forced => !report.is_outage || copies.is_some(),
             Mode::Removing(_) => true,
             Mode::Retired => false,

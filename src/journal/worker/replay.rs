@@ -228,6 +228,7 @@ impl Worker {
             return Err(err.context("cannot write to journal/copies"));
         }
         self.reclaim_space(standby);
+        self.report(|it| it.lacks_copies = !standby.is_complete());
         self.report(|it| match self.view.header() {
             Some(header) => it.follow(header),
             None => {

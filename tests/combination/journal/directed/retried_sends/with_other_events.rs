@@ -121,3 +121,16 @@ fn a_message_that_the_application_has_built_again_counts_as_a_retry() {
     assert!(saved.contains("first-attempt") && !saved.contains("replacement"), "{saved}");
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
 }
+
+#[test]
+fn a_proxy_is_not_ready_while_its_standby_has_the_only_copies() {
+    let mut test = Test::pair();
+    test.return_without_handback();
+    let ready = || {
+        let request = crate::raw_http::encode("GET", "/ready", "", "");
+        crate::raw_http::exchange(&test.group.members[A].endpoint.admin, &request, TIMEOUT).unwrap()
+    };
+    let response = crate::raw_http::Response::parse(&ready()).unwrap();
+    assert_eq!(response.status, 503, "{response:?}");
+    assert!(response.json()["missing"].to_string().contains("journal"), "{response:?}");
+}
