@@ -95,6 +95,17 @@ impl Test {
         self.group.process(A).signal(Signal::STOP);
     }
 
+    /// Leaves `b` with only what a compaction pass has kept of its journal.
+    fn compact_and_replace_b(&mut self) {
+        assert_eq!(self.group.api(B, "POST", "journal/compact?name=b", "").status, 200);
+        let is_compacted =
+            || self.group.process(B).log().contains("journal compacted").then_some(());
+        poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
+        self.group.lose(B);
+        self.group.start(B);
+        self.group.await_owner(B, B);
+    }
+
     fn await_cancelled_attempts(&self, count: usize) {
         let cancelled = || self.group.process(A).log().matches("whose retry was cancelled").count();
         poll_until(TIMEOUT, || "the cancels".into(), || (cancelled() == count).then_some(()));
@@ -307,12 +318,7 @@ fn a_send_is_set_aside_if_only_a_cancel_record_is_left_of_its_retry() {
     test.write_first_attempt(kept, |_| {});
     test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, retry), "never");
-    assert_eq!(test.group.api(B, "POST", "journal/compact?name=b", "").status, 200);
-    let is_compacted = || test.group.process(B).log().contains("journal compacted").then_some(());
-    poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
-    test.group.lose(B);
-    test.group.start(B);
-    test.group.await_owner(B, B);
+    test.compact_and_replace_b();
     test.group.await_owner(B, A);
 
     test.group.process(A).signal(Signal::CONT);

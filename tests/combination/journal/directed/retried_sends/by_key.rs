@@ -87,12 +87,7 @@ fn a_recorded_request_survives_a_compaction_and_the_loss_of_its_disk() {
     test.crash_with_unjournaled(vec![selected, other]);
     test.group.await_owner(B, B);
     test.await_complete_change("DELETE", cancelled, "", "");
-    assert_eq!(test.group.api(B, "POST", "journal/compact?name=b", "").status, 200);
-    let is_compacted = || test.group.process(B).log().contains("journal compacted").then_some(());
-    poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
-    test.group.lose(B);
-    test.group.start(B);
-    test.group.await_owner(B, B);
+    test.compact_and_replace_b();
 
     test.group.start(A);
     let saved = test.await_checked(2);
