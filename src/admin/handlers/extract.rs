@@ -112,7 +112,7 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
         Some("") => has_param(uri, "key"),
         // An id, or the bulk cancel.
         Some(rest) => rest.starts_with('/'),
-        // After a change by key, a peer repeats its check of the scopes at the last of these.
+        // `FanOut::check_still_silent` requests /live after a change by key.
         None => [path::RECALL, path::COPIES, path::LIVE].contains(&uri.path()),
     };
     if is_by_name { Extent::Names } else { Extent::AllMessages }

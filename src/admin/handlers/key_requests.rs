@@ -19,7 +19,7 @@ pub(super) async fn record_for_silent_proxies<T>(
         return;
     }
     let record = async {
-        let journal = api.status.journal.as_ref().ok_or("only a proxy with --journal can")?;
+        let journal = api.status.journal.as_ref().ok_or("this proxy has no --journal")?;
         journal.record_key_requests(&silent, requests).await?;
         // A proxy that has returned meanwhile may have searched for the records too early.
         peers.check_still_silent(&silent).await
