@@ -41,6 +41,7 @@ pub(crate) mod path {
     pub(crate) const RESOLVE_HANDOFF: &str = "/api/v1/handoff/resolve";
     pub(crate) const JOURNAL: &str = "/api/v1/journal";
     pub(crate) const RETIRE_JOURNAL: &str = "/api/v1/journal/retire";
+    pub(crate) const ACKNOWLEDGE_LOSS: &str = "/api/v1/journal/acknowledge";
     pub(crate) const COMPACT_JOURNAL: &str = "/api/v1/journal/compact";
     pub(crate) const DROP_QUEUE: &str = "/api/v1/journal/drop";
     pub(crate) const FORCE_TAKEOVER: &str = "/api/v1/journal/takeover";

@@ -221,6 +221,9 @@ fn journal_routes() -> Vec<Route> {
         Route::new(Post, path::DROP_QUEUE, journal::drop_queue, "give up one queue's messages")
             .query::<QueueQuery>()
             .returns::<Journals>(),
+        Route::new(Post, path::ACKNOWLEDGE_LOSS, journal::acknowledge_loss, "acknowledge a loss")
+            .query::<JournalQuery>()
+            .returns::<Journals>(),
         Route::new(Post, path::COMPACT_JOURNAL, journal::compact, "start a compaction pass")
             .query::<JournalQuery>()
             .returns::<Journals>(),

@@ -96,7 +96,7 @@ pub(crate) struct JournalQueue {
     /// When the last complete compaction pass started.
     pub(crate) compacted: Option<String>,
     pub(crate) compacting: bool,
-    /// Entries were missing when this proxy took over.
+    /// Entries were missing at a takeover, and no operator has acknowledged that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) incomplete: bool,
     /// The queue may have messages that this proxy has not recovered and sees no owner of.

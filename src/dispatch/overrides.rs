@@ -3,6 +3,7 @@
 //! Persisted by [`super::override_store`] and enforced by [`super::dispatcher`].
 
 mod locations;
+mod losses;
 mod redirects;
 mod replication;
 mod roster;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub(crate) use self::locations::QueueMove;
+use self::losses::QueueLoss;
 pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
@@ -49,6 +51,9 @@ pub(crate) struct Overrides {
     /// The journal queues of this proxy's group, by journal and broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) roster: BTreeMap<String, BTreeMap<String, RosterEntry>>,
+    /// The journal queues that have lost entries, by journal and broker.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) losses: BTreeMap<String, BTreeMap<String, QueueLoss>>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not

@@ -1,4 +1,4 @@
-//! The operator's commands: retire, drop a queue, compact and force a takeover.
+//! The operator's commands: retire, drop a queue, compact, force a takeover, acknowledge a loss.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,6 +140,21 @@ impl Journal {
         }
     }
 
+    /// Ends the report that a journal's messages may be missing.
+    pub(crate) async fn acknowledge_loss(&self, name: &str) -> Result<(), String> {
+        let overrides = &self.context.parts.overrides;
+        if !overrides.snapshot().has_open_loss(name) {
+            return Err(format!("no loss is reported for a journal named {name:?}"));
+        }
+        let journal = name.to_owned();
+        overrides
+            .change(move |all| all.acknowledge_losses(&journal))
+            .await
+            .map_err(explain_save)?;
+        self.flush_overrides().await;
+        Ok(())
+    }
+
     /// Starts a compaction pass in each owned queue of a journal.
     pub(crate) fn compact(&self, name: &str) -> Result<(), String> {
         let queues = self.named(name)?;
@@ -184,5 +199,5 @@ impl Journal {
 }
 
 fn explain_save(err: std::io::Error) -> String {
-    format!("cannot write the roster to steering.json: {err}. Repeat the command")
+    format!("cannot write steering.json: {err}. Repeat the command")
 }

@@ -100,8 +100,6 @@ pub(super) struct Report {
     pub(super) reassignment_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
-    /// Entries had expired or were skipped when this proxy took the queue over.
-    pub(super) is_incomplete: bool,
     /// The broker has deleted entries that a recovery would need.
     pub(super) has_expired_base: bool,
     pub(super) is_compacting: bool,

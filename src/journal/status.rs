@@ -48,6 +48,7 @@ impl Journal {
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
         let former_names = self.context.former_name_warnings(&self.queues, queue);
         let missing = Vec::from_iter(self.is_missing(queue).then(|| explain_missing(queue)));
+        let loss = Vec::from_iter(self.explain_loss(queue));
         JournalQueue {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
@@ -67,11 +68,21 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: report.is_incomplete || !former_names.is_empty(),
+            incomplete: !loss.is_empty() || !former_names.is_empty(),
             unrecovered: self.is_unrecovered(queue),
-            problems: [problems(queue, &report, lag), missing, former_names].concat(),
+            problems: [problems(queue, &report, lag), loss, missing, former_names].concat(),
             proxy: None,
         }
+    }
+
+    fn explain_loss(&self, queue: &Queue) -> Option<String> {
+        let Queue { journal, broker, .. } = queue;
+        let found = stamp(self.context.parts.overrides.snapshot().open_loss_ms(journal, broker)?);
+        Some(format!(
+            "entries had expired, or were lost or unreadable, at {found}, so messages may be \
+             missing; if the former owner's data directory exists, start a proxy on it. \
+             `journal --acknowledge-loss {journal}` clears this report"
+        ))
     }
 
     /// The problems of all queues, and what else needs attention.
@@ -113,7 +124,9 @@ impl Journal {
                 if is_relevant { self.describe_queue(&queue) } else { JournalQueue::default() };
             let gauges = metrics.of(&queue.journal, &queue.broker);
             gauges.owned.set(state.role.is_owner().into());
-            gauges.standby.set((state.role == Role::Standby && state.problems.is_empty()).into());
+            // An earlier loss does not keep a standby from taking over.
+            let is_able = state.problems.len() == usize::from(self.explain_loss(&queue).is_some());
+            gauges.standby.set((state.role == Role::Standby && is_able).into());
             gauges.lag_seconds.set(state.lag_ms.unwrap_or(0) as f64 / 1_000.0);
             gauges.unprotected.set(count(state.unprotected));
             gauges.copies.set(count(state.copies));
@@ -175,11 +188,6 @@ fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String
                 "the broker responds with code {code}: its slave is down or slow, or its disk is. \
                  New messages would not survive the loss of both the master and this proxy"
             )
-        }),
-        report.is_incomplete.then(|| {
-            "entries had expired, or were lost or unreadable, at a takeover, so messages may be missing; if \
-             the former owner's data directory exists, start a proxy on it"
-                .to_owned()
         }),
         (report.invalid_entries > 0).then(|| {
             format!(

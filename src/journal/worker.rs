@@ -404,6 +404,16 @@ impl Worker {
         update(&mut self.queue.report.lock())
     }
 
+    /// Reports that messages may be missing, until an operator acknowledges it.
+    async fn record_loss(&self) -> anyhow::Result<()> {
+        let overrides = &self.context.parts.overrides;
+        let queue = Arc::clone(&self.queue);
+        let now_ms = overrides.now_ms();
+        let saved =
+            overrides.change(move |all| all.record_loss(&queue.journal, &queue.broker, now_ms));
+        saved.await.context("cannot write steering.json")
+    }
+
     fn set_role(&self, role: Role) {
         self.report(|it| it.role = role);
     }

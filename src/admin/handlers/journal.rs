@@ -42,6 +42,11 @@ pub(crate) async fn force_takeover(State(api): Api, call: ApiCall) -> CommandRep
     respond(&api, journal(&api)?.force_takeover(&name))
 }
 
+pub(crate) async fn acknowledge_loss(State(api): Api, call: ApiCall) -> CommandReply {
+    let JournalQuery { name } = call.query()?;
+    respond(&api, journal(&api)?.acknowledge_loss(&name).await)
+}
+
 fn journal(api: &AdminServices) -> Result<&Journal, Problem> {
     let disabled = || Problem::new(StatusCode::CONFLICT, "this proxy runs without --journal");
     api.status.journal.as_deref().ok_or_else(disabled)

@@ -65,15 +65,17 @@ impl Overrides {
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
         self.merge_moves(other);
         self.merge_roster(other);
+        self.merge_losses(other);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
-    /// Only where the journal queues are: the renames, the moves and the roster.
+    /// Only what concerns the journal queues: the renames, moves and losses, and the roster.
     pub(crate) fn locations(&self) -> Self {
         Self {
             renamed: self.renamed.clone(),
             moves: self.moves.clone(),
             roster: self.roster.clone(),
+            losses: self.losses.clone(),
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
         }
@@ -91,7 +93,8 @@ impl Overrides {
         let Versions { paused, rates, redirects, renamed, .. } = &self.versions;
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
-        paused.len() + rates.len() + redirects.len() + renamed.len() + moves + queues
+        let losses: usize = self.losses.values().map(BTreeMap::len).sum();
+        paused.len() + rates.len() + redirects.len() + renamed.len() + moves + queues + losses
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {

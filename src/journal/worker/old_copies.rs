@@ -78,6 +78,7 @@ impl Worker {
         let Some(copies) = standby.old_copies.as_ref().map(|it| Arc::clone(&it.copies)) else {
             return Ok(());
         };
+        self.record_loss().await?;
         let mut cursor = vec![MESSAGES];
         loop {
             let (page, next) = copies.next_page(cursor).await?;
@@ -93,7 +94,6 @@ impl Worker {
             self.set_aside(messages.collect(), true).await?;
         }
         standby.old_copies = None;
-        self.report(|it| it.is_incomplete = true);
         Ok(())
     }
 }

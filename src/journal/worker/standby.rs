@@ -304,6 +304,9 @@ impl Worker {
         }
         let appended = self.append(connection, (header, &[]), &key, true).await?;
         let Some(last) = appended.and(self.view.last.clone()) else { return Ok(None) };
+        if !is_complete {
+            self.record_loss().await?;
+        }
         let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
         let mut claim = Claim::new(OwnerState {
             proxy: self.context.settings.name.clone(),
@@ -328,7 +331,6 @@ impl Worker {
             it.is_unused = false;
             it.has_name_conflict = false;
             it.skew_ms = None;
-            it.is_incomplete |= !is_complete;
         });
         self.log_claim(standby, previous.as_ref(), is_complete);
         claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));

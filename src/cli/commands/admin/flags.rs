@@ -278,6 +278,9 @@ pub(crate) enum AdminSubcommand {
         /// messages of former broker names that are not recovered.
         #[arg(long, value_name = "NAME", group = "action")]
         force_takeover: Option<String>,
+        /// Stop reporting that this name's messages may be missing, at every proxy.
+        #[arg(long, value_name = "NAME", group = "action")]
+        acknowledge_loss: Option<String>,
         /// Stop waiting for this name's queue on --broker, whose messages no proxy has. Its other
         /// queues are not affected, and nothing is deleted.
         #[arg(long, value_name = "NAME", group = "action", requires = "broker")]

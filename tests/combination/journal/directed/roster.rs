@@ -373,3 +373,26 @@ fn an_evacuation_protects_the_messages_of_a_lost_journal() {
     let is_recovered = || (test.pending(B) == 1).then_some(());
     poll_until(TIMEOUT, || test.status(B), is_recovered);
 }
+
+#[test]
+fn a_loss_is_reported_on_a_new_disk_until_it_is_acknowledged() {
+    let mut test = Test::quick();
+    test.start_owner();
+    test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.hold();
+    test.group.lose(A);
+    test.broker.expire(JOURNAL_A, offset);
+    test.start_owner();
+    let is_compacted = || test.group.process(A).log().contains("journal compacted").then_some(());
+    poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
+    test.replace_machine();
+    test.group.await_problem(A, A, "journal --acknowledge-loss a");
+    assert!(!test.status(A).contains(NOTHING_LOST));
+
+    for expected in [200, 409] {
+        assert_eq!(test.group.api(A, "POST", "journal/acknowledge?name=a", "").status, expected);
+    }
+    test.replace_machine();
+    test.await_queue(A, "broker-a", |it| it["role"] == "owner" && has_no_problems(it));
+}

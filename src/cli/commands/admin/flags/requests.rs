@@ -81,11 +81,14 @@ impl AdminSubcommand {
             Self::Journal { drop: Some(name), broker: Some(broker), common, .. } => {
                 common.send::<Journals>(post(path::DROP_QUEUE).query(&QueueQuery { name, broker }))
             }
-            Self::Journal { retire, compact, force_takeover, common, .. } => common.journal([
-                (path::RETIRE_JOURNAL, retire),
-                (path::COMPACT_JOURNAL, compact),
-                (path::FORCE_TAKEOVER, force_takeover),
-            ]),
+            Self::Journal { retire, compact, force_takeover, acknowledge_loss, common, .. } => {
+                common.journal([
+                    (path::RETIRE_JOURNAL, retire),
+                    (path::COMPACT_JOURNAL, compact),
+                    (path::FORCE_TAKEOVER, force_takeover),
+                    (path::ACKNOWLEDGE_LOSS, acknowledge_loss),
+                ])
+            }
             Self::Peers { remove, common: reach } => reach.peers(remove),
             Self::Handoff { owner, common: reach } => reach.handoff(owner),
         }
@@ -107,7 +110,7 @@ impl CommonArgs {
         (proxy, command)
     }
 
-    fn journal(self, actions: [(&str, Option<String>); 3]) -> Prepared {
+    fn journal(self, actions: [(&str, Option<String>); 4]) -> Prepared {
         let action =
             |(path, name): (_, Option<_>)| Some(post(path).query(&JournalQuery { name: name? }));
         let request = actions.into_iter().find_map(action);

@@ -1,0 +1,76 @@
+//! The journal queues that have lost entries. They are saved and replicated with the overrides, so
+//! the report outlasts restarts and disks until an operator acknowledges it.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Overrides;
+use crate::clock::EpochMs;
+
+/// The latest loss of entries in one journal queue.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+pub(crate) struct QueueLoss {
+    /// Increases with each loss.
+    found_ms: i64,
+    acknowledged: bool,
+}
+
+impl Overrides {
+    /// When the queue's loss was found, unless it has been acknowledged.
+    pub(crate) fn open_loss_ms(&self, journal: &str, broker: &str) -> Option<EpochMs> {
+        let loss = self.losses.get(journal)?.get(broker)?;
+        (!loss.acknowledged).then_some(loss.found_ms)
+    }
+
+    pub(crate) fn has_open_loss(&self, journal: &str) -> bool {
+        self.losses.get(journal).is_some_and(|queues| queues.values().any(|it| !it.acknowledged))
+    }
+
+    pub(crate) fn record_loss(&mut self, journal: &str, broker: &str, now_ms: EpochMs) {
+        let loss = self.loss_mut(journal, broker);
+        let found_ms = now_ms.max(loss.found_ms.saturating_add(1));
+        *loss = QueueLoss { found_ms, acknowledged: false };
+    }
+
+    pub(crate) fn acknowledge_losses(&mut self, journal: &str) {
+        for loss in self.losses.get_mut(journal).into_iter().flat_map(|it| it.values_mut()) {
+            loss.acknowledged = true;
+        }
+    }
+
+    pub(super) fn merge_losses(&mut self, other: &Self) {
+        for (journal, queues) in &other.losses {
+            for (broker, loss) in queues {
+                let own = self.loss_mut(journal, broker);
+                *own = QueueLoss::max(*own, *loss);
+            }
+        }
+    }
+
+    fn loss_mut(&mut self, journal: &str, broker: &str) -> &mut QueueLoss {
+        self.losses.entry(journal.to_owned()).or_default().entry(broker.to_owned()).or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_acknowledgment_covers_no_later_loss() {
+        let mut owner = Overrides::default();
+        owner.record_loss("a", "x", 100);
+        owner.record_loss("a", "y", 100);
+        let mut peer = owner.clone();
+        peer.acknowledge_losses("a");
+        assert!(!peer.has_open_loss("a"));
+        owner.record_loss("a", "y", 50);
+        peer.merge(&owner);
+        owner.merge(&peer.locations());
+        assert_eq!(owner, peer);
+        assert_eq!(owner.open_loss_ms("a", "x"), None);
+        assert_eq!(owner.open_loss_ms("a", "y"), Some(101));
+    }
+}
