@@ -12,7 +12,7 @@ use super::status::Status;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RemovePeerQuery {
-    /// The peer's address or store id, as listed.
+    /// The peer's address or store id, as listed, or its `--name`.
     pub(crate) address: String,
     /// Only between proxies: the process that is leaving.
     pub(crate) process: Option<String>,

@@ -28,7 +28,7 @@ impl Journal {
     /// Which journals a response of this proxy covers.
     pub(super) fn scope(&self, extent: Extent) -> ScopeSnapshot {
         let name = self.context.settings.name.clone();
-        let mut scope = JournalScope { name, ..JournalScope::default() };
+        let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
         let mut journals = BTreeMap::<String, SharedJournal>::new();
         // Before the queues, because a load may tell of further ones.
         let mut searchable = match extent {

@@ -171,15 +171,24 @@ impl FanOut {
 
     /// A standby has only the journaled messages of the proxy that it responds for.
     pub(crate) fn explain_unjournaled(&self) -> Option<String> {
-        let is_needed = self.extent.is_some() && !self.unanswered.is_empty();
-        let members = self.peers.as_ref().filter(|_| is_needed)?.members.all();
-        let (store, member) = members.iter().find(|(store, member)| {
+        let members = &self.peers.as_ref().filter(|_| self.extent.is_some())?.members;
+        let silent = self.silent_in_last_round();
+        if self.unanswered.is_empty() && silent.is_empty() {
+            return None;
+        }
+        let known = members.all().into_iter().find(|(store, member)| {
             self.unanswered.iter().any(|peer| member.is_called(store, peer))
-        })?;
+        });
+        let (proxy, id) = match known {
+            Some((store, member)) => (member.address.to_string(), store),
+            None => {
+                let name = (&silent - &members.removed_names()).pop_first()?;
+                (format!("the proxy {name}"), name)
+            }
+        };
         Some(format!(
-            "{} has not responded, and may have accepted a match without journaling it; start \
-             that proxy, or run `peers --remove {store}` if its disk is gone for good",
-            member.address
+            "{proxy} has not responded, and may have accepted a match without journaling it; start \
+             that proxy, or run `peers --remove {id}` if its disk is gone for good"
         ))
     }
 
@@ -398,16 +407,21 @@ impl FanOut {
                 let scope = response.header(header::JOURNAL);
                 let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
                 let journal = scope.as_ref().map(|it| it.name.clone());
+                let checks_requests = scope.as_ref().is_some_and(|it| it.checks_requests);
                 self.scopes.extend(scope);
                 match response.header(header::STORE) {
                     Some(store) if stores.insert(store.clone()) => {
-                        peers.members.insert(&store, &process, Member { address, name, journal });
+                        let member = Member { address, name, journal, checks_requests };
+                        peers.members.insert(&store, &process, member);
                     }
                     Some(_) => {}
                     None => self.legacy.insert(address),
                 }
                 responses.push((address.to_string(), response));
             }
+        }
+        for name in self.scopes.iter().flat_map(|scope| &scope.removed) {
+            peers.members.add_removed_name(name);
         }
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {

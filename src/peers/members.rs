@@ -28,6 +28,9 @@ pub(crate) struct Member {
     /// Its `--name`, if it has a journal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<String>,
+    /// See [`JournalScope::checks_requests`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) checks_requests: bool,
 }
 
 impl Member {
@@ -46,11 +49,25 @@ struct State {
     /// The last peers with a journal that left. `--peers` may still list their addresses.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     departed: VecDeque<Member>,
+    /// The `--name` of the last proxies whose disks are known to have no messages any more.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    removed_names: VecDeque<String>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
     #[serde(skip)]
     is_unsaved: bool,
+}
+
+impl State {
+    fn add_removed_name(&mut self, name: &String) {
+        let is_member = self.peers.values().any(|it| it.journal.as_ref() == Some(name));
+        if !is_member && !self.removed_names.contains(name) {
+            self.removed_names.push_back(name.clone());
+            self.removed_names.drain(..self.removed_names.len().saturating_sub(MAX_DEPARTED));
+            self.is_unsaved = true;
+        }
+    }
 }
 
 pub(crate) struct PeerMembers {
@@ -87,6 +104,15 @@ impl PeerMembers {
         &represented - &others
     }
 
+    pub(super) fn removed_names(&self) -> BTreeSet<String> {
+        self.lock().removed_names.iter().cloned().collect()
+    }
+
+    /// Has no effect while a known peer has that name.
+    pub(super) fn add_removed_name(&self, name: &String) {
+        self.lock().add_removed_name(name);
+    }
+
     pub(super) fn count(&self) -> usize {
         self.lock().peers.len()
     }
@@ -102,18 +128,24 @@ impl PeerMembers {
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
             state.departed.retain(|it| it.address != member.address);
+            state.removed_names.retain(|name| member.journal.as_ref() != Some(name));
             state.peers.insert(store.to_owned(), member);
             state.is_unsaved = true;
         }
     }
 
-    /// Removes the peers with this address or store id. Returns whether there was one.
-    pub(crate) fn remove(&self, name: &str, leaving_process: Option<String>) -> bool {
+    /// Removes the peers with this address, store id or name. Returns whether there was one.
+    pub(super) fn remove(&self, name: &str, leaving_process: Option<String>) -> bool {
         let state = &mut *self.lock();
         let before = state.peers.len();
-        let removed =
-            state.peers.extract_if(.., |store, it| store == name || it.address.to_string() == name);
+        let is_named = |store: &String, it: &mut Member| {
+            store == name || it.address.to_string() == name || it.journal.as_deref() == Some(name)
+        };
+        let removed: Vec<_> = state.peers.extract_if(.., is_named).collect();
         for (store, member) in removed {
+            if let Some(name) = &member.journal {
+                state.add_removed_name(name);
+            }
             state.removed_stores.push_back(store);
             if leaving_process.is_some() && member.journal.is_some() {
                 state.departed.push_back(member);
@@ -136,7 +168,8 @@ impl PeerMembers {
         let Some(snapshot) = snapshot else { return Ok(()) };
         self.file.save(snapshot.clone()).await?;
         let mut state = self.lock();
-        state.is_unsaved = state.peers != snapshot.peers;
+        state.is_unsaved =
+            state.peers != snapshot.peers || state.removed_names != snapshot.removed_names;
         Ok(())
     }
 
@@ -161,7 +194,8 @@ mod tests {
             ("5", 5, "former:5", Some("b")),
         ] {
             let address = SocketAddr::from(([127, 0, 0, 1], port));
-            let member = Member { address, name: name.into(), journal: journal.map(Into::into) };
+            let journal = journal.map(Into::into);
+            let member = Member { address, name: name.into(), journal, checks_requests: true };
             members.insert(store, &store.to_owned(), member);
         }
         let owned = ["b", "c", "d"].map(String::from).into();

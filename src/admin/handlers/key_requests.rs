@@ -21,6 +21,12 @@ pub(super) async fn record_for_silent_proxies<T>(
     let record = async {
         let journal = api.status.journal.as_ref().ok_or("this proxy has no --journal")?;
         journal.record_key_requests(&silent, requests).await?;
+        let mut older = api.peers.members.all().into_values().filter(|it| !it.checks_requests);
+        if older.any(|member| member.journal.is_some_and(|name| silent.contains(&name))) {
+            return Err(
+                "it ran an earlier release; start it, or remove it if it is gone".to_owned()
+            );
+        }
         // A proxy that has returned meanwhile may have searched for the records too early.
         peers.check_still_silent(&silent).await
     };

@@ -50,7 +50,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
 pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
     // Remove the peer first, so that the request is not forwarded to it.
-    let is_removed = api.peers.members.remove(&address, process);
+    let is_removed = api.peers.remove(&address, process);
     let local = async {
         api.peers.members.save().await.map_err(save_error)?;
         let unknown = || {

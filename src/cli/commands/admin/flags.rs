@@ -301,8 +301,8 @@ pub(crate) enum AdminSubcommand {
     },
     /// List the peer proxies and whether they are reachable.
     Peers {
-        /// Remove a permanently lost peer, by address or store id, so that cancels no longer wait
-        /// for it. Also remove it from --peers.
+        /// Remove a permanently lost peer, by address, store id or name, so that cancels no longer
+        /// wait for it. Also remove it from --peers.
         #[arg(long, value_name = "ADDRESS")]
         remove: Option<String>,
         #[command(flatten)]

@@ -125,3 +125,18 @@ fn a_cancel_by_due_time_is_incomplete_while_a_proxy_is_down() {
     assert_eq!(cancelled["complete"], false, "{cancelled}");
     assert!(cancelled["problems"].to_string().contains("without journaling"), "{cancelled}");
 }
+
+#[test]
+fn a_change_by_key_is_incomplete_while_an_earlier_release_is_down() {
+    let mut test = Test::new(crate::scenario::Setup::default());
+    let released = crate::cluster::from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    test.group.members[A].settings.binary = released;
+    test.group.start_pair();
+    let message = test.hold();
+    test.crash_with_unjournaled(Vec::new());
+    let path = format!("timers?topic={TOPIC}&key={}", test.own_key(message));
+    let cancel = || test.group.api(B, "DELETE", &path, "");
+    let is_explained = || cancel().body.contains("it ran an earlier release").then_some(());
+    poll_until(TIMEOUT, || cancel().body, is_explained);
+    assert_eq!(cancel().json()["complete"], false);
+}
