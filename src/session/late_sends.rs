@@ -81,9 +81,11 @@ impl RequestContext {
                 timers.recent_changes.may_include(pending.key_hashes(), time.covered_from);
             announced.push(pending);
             let overtaken = is_overtaken.then_some(LateCause::Overtaken { sent_ms: time.sent_ms });
-            let absence = time
-                .absence
-                .map(|(since_ms, if_unknown)| LateCause::Absence { since_ms, if_unknown });
+            let absence = time.absence.map(|(since_ms, if_unknown)| LateCause::Absence {
+                since_ms,
+                sent_ms: time.sent_ms,
+                if_unknown,
+            });
             for cause in absence.into_iter().chain(overtaken) {
                 sends.push(LateSend::new(send, &command.body, messages.arrival, due_ms, cause));
             }

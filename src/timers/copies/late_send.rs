@@ -23,7 +23,8 @@ pub(crate) enum IfUnknown {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum LateCause {
     /// It may have been on its way while a standby responded in place of this proxy.
-    Absence { since_ms: EpochMs, if_unknown: IfUnknown },
+    /// `sent_ms` is corrected for the offset of the producer's clock.
+    Absence { since_ms: EpochMs, sent_ms: EpochMs, if_unknown: IfUnknown },
     /// This proxy has had a request with one of its keys since it was sent.
     Overtaken { sent_ms: EpochMs },
 }
@@ -66,11 +67,14 @@ impl LateSend {
 
     /// From when on a request that this proxy has missed applies to the send, if any can.
     pub(super) fn missed_from_ms(&self) -> Option<EpochMs> {
-        let LateCause::Absence { since_ms, if_unknown } = self.cause else { return None };
-        match sent_ms(&self.identity) {
-            Some(sent_ms) => Some(sent_ms.max(since_ms)),
-            None => (if_unknown == IfUnknown::Reject).then_some(since_ms),
-        }
+        let LateCause::Absence { since_ms, sent_ms: corrected_ms, if_unknown } = self.cause else {
+            return None;
+        };
+        let earliest_ms = match if_unknown {
+            IfUnknown::Accept => corrected_ms,
+            IfUnknown::Reject => sent_ms(&self.identity).unwrap_or(since_ms).min(corrected_ms),
+        };
+        Some(earliest_ms.max(since_ms))
     }
 
     pub(in crate::timers) fn if_unknown(&self) -> IfUnknown {
