@@ -146,8 +146,9 @@ impl Journal {
             if own.is_empty() {
                 return Ok(());
             }
-            // The few records that concern every queue must not make one broker block the others.
-            let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction());
+            // Records that concern every queue must not make an unavailable one block the others.
+            let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
+                || queue.outbox.lock().is_writable();
             if must_wait {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;
