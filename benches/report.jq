@@ -52,11 +52,11 @@ def journal:
     "Delayed sends accepted per second on a stock 4.9.7 `SYNC_MASTER` with one slave. Here \"proxy\" has `--journal`, and \"stock levels\" sends delay level 18 directly to the master. Only code 0 counts.", "",
     (map(select(.case | endswith(" in flight")) | .case |= rtrimstr(" in flight")) | table("In flight"; "accepted_per_s")),
     (.[] | select(.case | startswith("standby")) | .figures
-        | "At \(.accepted_per_s.median | short) holds per second, a standby lags by \(.lag_p99_ms.median | short) ms at p99 and by \(.lag_most_ms.median | short) ms at most.", ""),
+        | "At \(.accepted_per_s.median | short) holds and \(.cancelled_per_s.median | short) cancels per second, a standby lags by \(.lag_p99_ms.median | short) ms at p99 and by \(.lag_most_ms.median | short) ms at most.", ""),
     "Takeover by a standby. Times start at `kill -9` of the owner and include the wait for its lease to expire. Memory is the standby's peak.", "",
-    "| Takeover | First delivery, s | All loaded, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|",
+    "| Takeover | First delivery, s | First cancel, s | Slowest later cancel, s | All loaded, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|---|---|",
     (.[] | select(.case | contains(" takeover"))
-        | [.figures | .first_delivery_s, .loaded_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
+        | [.figures | .first_delivery_s, .first_cancel_s, .slowest_cancel_s, .loaded_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
         | "| \(.case | sub(" takeover"; "")) | \($cells | join(" | ")) |"),
     "";
 

@@ -128,7 +128,7 @@ fn a_cancel_by_due_time_is_incomplete_while_a_proxy_is_down() {
 
 #[test]
 fn a_change_by_key_is_incomplete_while_an_earlier_release_is_down() {
-    let mut test = Test::new(crate::scenario::Setup::default());
+    let mut test = Test::new(Setup::default());
     let released = crate::cluster::from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     test.group.members[A].settings.binary = released;
     test.group.start_pair();
