@@ -143,7 +143,7 @@ impl Journal {
     /// Ends the report that a journal's messages may be missing.
     pub(crate) async fn acknowledge_loss(&self, name: &str) -> Result<(), String> {
         let overrides = &self.context.parts.overrides;
-        if !overrides.snapshot().has_open_loss(name) {
+        if overrides.snapshot().brokers_with_loss(name).is_empty() {
             return Err(format!("no loss is reported for a journal named {name:?}"));
         }
         let journal = name.to_owned();

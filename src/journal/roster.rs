@@ -64,6 +64,12 @@ impl Journal {
         for listed in valid_queues(&overrides).filter(|it| followed.contains(it.journal)) {
             self.queues.get(listed.journal, listed.broker);
         }
+        for name in &followed {
+            let brokers = overrides.brokers_with_loss(name).into_iter();
+            for broker in brokers.filter(|it| LaneKey::split_broker(it).1.is_none()) {
+                self.queues.get(name, broker);
+            }
+        }
     }
 
     /// Lists each queue that has messages here. Never returns.

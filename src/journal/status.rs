@@ -20,7 +20,7 @@ const NOT_READ: &str = "no broker has a master, so the journal has not been read
 
 impl Journal {
     pub(crate) fn describe(&self) -> Vec<JournalQueue> {
-        let queues = self.relevant_queues();
+        let queues = self.reported_queues();
         let mut rows: Vec<_> = queues.iter().map(|queue| self.describe_queue(queue)).collect();
         if !queues.iter().any(|queue| queue.is_own()) {
             let name = &self.context.settings.name;
@@ -35,6 +35,16 @@ impl Journal {
         }
         rows.extend(self.describe_orphans());
         rows
+    }
+
+    /// A queue with a loss is reported even if its broker is gone.
+    fn reported_queues(&self) -> Vec<Arc<Queue>> {
+        let relevant = self.relevant_queues();
+        let mut queues = self.queues.all();
+        queues.retain(|queue| {
+            relevant.iter().any(|it| Arc::ptr_eq(it, queue)) || self.explain_loss(queue).is_some()
+        });
+        queues
     }
 
     fn describe_queue(&self, queue: &Queue) -> JournalQueue {
@@ -114,7 +124,7 @@ impl Journal {
 
     pub(super) fn update_metrics(&self) {
         let metrics = &self.context.parts.metrics.journal;
-        let relevant = self.relevant_queues();
+        let relevant = self.reported_queues();
         let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
         metrics.orphans.set(count(self.describe_orphans().len() as u64));

@@ -24,8 +24,10 @@ impl Overrides {
         (!loss.acknowledged).then_some(loss.found_ms)
     }
 
-    pub(crate) fn has_open_loss(&self, journal: &str) -> bool {
-        self.losses.get(journal).is_some_and(|queues| queues.values().any(|it| !it.acknowledged))
+    /// The brokers on which a journal has a loss that has not been acknowledged.
+    pub(crate) fn brokers_with_loss(&self, journal: &str) -> Vec<&String> {
+        let queues = self.losses.get(journal).into_iter().flatten();
+        queues.filter(|(_, loss)| !loss.acknowledged).map(|(broker, _)| broker).collect()
     }
 
     pub(crate) fn record_loss(&mut self, journal: &str, broker: &str, now_ms: EpochMs) {
@@ -65,7 +67,7 @@ mod tests {
         owner.record_loss("a", "y", 100);
         let mut peer = owner.clone();
         peer.acknowledge_losses("a");
-        assert!(!peer.has_open_loss("a"));
+        assert!(peer.brokers_with_loss("a").is_empty());
         owner.record_loss("a", "y", 50);
         peer.merge(&owner);
         owner.merge(&peer.locations());

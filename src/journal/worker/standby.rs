@@ -11,6 +11,7 @@ use super::unread_brokers::Wait;
 use super::{Claim, POLL_INTERVAL, Standby, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
+use crate::dispatch::overrides::Listing;
 use crate::journal::coverage::Coverage;
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -295,7 +296,12 @@ impl Worker {
         header.is_last_part = true;
         header.is_refilling = false;
         header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
-        if previous.as_ref().is_none_or(|previous| previous.kind == EntryKind::Retire) {
+        let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
+        if starts_anew {
+            // First, because the new base hides the loss from the next claim.
+            if has_gap || !(is_complete || self.has_ended()) {
+                self.record_loss().await?;
+            }
             self.start_generation(&mut header, &key);
         }
         if !is_complete {
@@ -304,7 +310,7 @@ impl Worker {
         }
         let appended = self.append(connection, (header, &[]), &key, true).await?;
         let Some(last) = appended.and(self.view.last.clone()) else { return Ok(None) };
-        if !is_complete {
+        if !is_complete && !starts_anew {
             self.record_loss().await?;
         }
         let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
@@ -335,6 +341,12 @@ impl Worker {
         self.log_claim(standby, previous.as_ref(), is_complete);
         claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));
         Ok(Some(Box::new(claim)))
+    }
+
+    /// Whether the queue was empty or retired when it was last used.
+    fn has_ended(&self) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
     }
 
     fn log_claim(&self, standby: &Standby, previous: Option<&EntryHeader>, is_complete: bool) {
