@@ -125,18 +125,6 @@ impl Peers {
         self.members.all().contains_key(&format!("{store:x}"))
     }
 
-    /// Removes a peer, also one that is known only by its journal. Returns whether there was one.
-    pub(crate) fn remove(&self, name: &String, leaving_process: Option<String>) -> bool {
-        let is_member = self.members.remove(name, leaving_process);
-        let is_taken_over = self.journal_scope().is_some_and(|scope| {
-            scope.name != *name && (scope.owned.contains(name) || scope.shared.contains_key(name))
-        });
-        if is_taken_over {
-            self.members.add_removed_name(name);
-        }
-        is_member || is_taken_over
-    }
-
     pub(crate) fn set_journal(&self, scope: ScopeSource, lease: Duration) {
         self.journal.get_or_init(|| (scope, lease));
     }

@@ -153,7 +153,7 @@ pub(crate) struct JournalScope {
     /// The other proxies that may have unjournaled messages. They must respond themselves.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) present: BTreeSet<String>,
-    /// The proxies that have shut down empty, or that an operator has removed.
+    /// The proxies with listed queues that have shut down empty, or that an operator has removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) removed: BTreeSet<String>,
     /// It applies the changes by key that it has missed. Release 0cd96f6 does not.

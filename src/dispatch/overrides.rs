@@ -4,6 +4,7 @@
 
 mod locations;
 mod losses;
+mod proxies;
 mod redirects;
 mod replication;
 mod roster;
@@ -17,6 +18,8 @@ use utoipa::ToSchema;
 
 pub(crate) use self::locations::QueueMove;
 use self::losses::QueueLoss;
+pub(crate) use self::proxies::Membership;
+use self::proxies::ProxyEntry;
 pub(crate) use self::redirects::{default_target, redirect_command, suggest_redirect};
 pub(crate) use self::replication::Override;
 use self::replication::Versions;
@@ -54,6 +57,9 @@ pub(crate) struct Overrides {
     /// The journal queues that have lost entries, by journal and broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) losses: BTreeMap<String, BTreeMap<String, QueueLoss>>,
+    /// The proxies of this proxy's group, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) proxies: BTreeMap<String, ProxyEntry>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not

@@ -15,7 +15,8 @@ use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
 use crate::config::journal::parse_name;
-use crate::dispatch::overrides::{ListedQueue, Listing, Overrides};
+use crate::dispatch::overrides::{ListedQueue, Listing, Membership, Overrides};
+use crate::shutdown::Stage;
 use crate::store::LaneKey;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,25 +73,37 @@ impl Journal {
         }
     }
 
-    /// Lists each queue that has messages here. Never returns.
+    /// Lists this proxy, and each queue that has messages here. Never returns.
     pub(super) async fn maintain_roster(self: Arc<Self>) {
         let overrides = &self.context.parts.overrides;
+        // Each process does, because it may have been removed while it was down.
+        let mut has_joined = false;
         loop {
             sleep(POLL_INTERVAL).await;
-            if self.unlisted_queues(&overrides.snapshot()).is_empty() {
+            let known = overrides.snapshot();
+            has_joined &= known.membership(&self.context.settings.name) == Some(Membership::Member);
+            let joins = !has_joined && self.context.parts.stopping.stage() == Stage::Running;
+            if !joins && self.unlisted_queues(&known).is_empty() {
                 continue;
             }
             let journal = Arc::clone(&self);
             let now_ms = overrides.now_ms();
             // Decided again under the lock, so that it cannot undo a retire.
             let list = move |all: &mut Overrides| {
-                let listing = Listing::Owned(&journal.context.settings.name);
+                let name = &journal.context.settings.name;
+                if joins {
+                    all.set_membership(name, Membership::Member, now_ms);
+                }
+                let listing = Listing::Owned(name);
                 for queue in journal.unlisted_queues(all) {
                     all.set_listing(&queue.journal, &queue.broker, listing, now_ms);
                 }
             };
             match overrides.change(list).await {
-                Ok(()) => self.wake_all(),
+                Ok(()) => {
+                    has_joined |= joins;
+                    self.wake_all();
+                }
                 Err(err) => {
                     tracing::debug!(%err, "cannot update the journal's roster");
                     sleep(RETRY_INTERVAL).await;

@@ -96,9 +96,10 @@ impl Journal {
         ScopeSnapshot { scope, loads }
     }
 
-    /// Names the proxies that have the messages of the other journals.
+    /// Names the proxies that have the messages of the other journals, and those that have none.
     fn add_holders(&self, queues: &[Arc<Queue>], scope: &mut JournalScope) {
         let overrides = self.context.parts.overrides.snapshot();
+        scope.removed = overrides.removed_proxies().cloned().collect();
         let is_elsewhere =
             |it: &&Arc<Queue>| !it.is_own() && it.mode() == Mode::Local && !self.is_unused(it);
         for queue in queues.iter().filter(is_elsewhere) {

@@ -182,7 +182,11 @@ impl FanOut {
         let (proxy, id) = match known {
             Some((store, member)) => (member.address.to_string(), store),
             None => {
-                let name = (&silent - &members.removed_names()).pop_first()?;
+                // A proxy that has been down may not know that a removed one has returned.
+                let scopes = || self.scopes.iter().filter(|scope| scope.checks_requests);
+                let name = silent
+                    .into_iter()
+                    .find(|name| scopes().any(|it| !it.removed.contains(name)))?;
                 (format!("the proxy {name}"), name)
             }
         };
@@ -419,9 +423,6 @@ impl FanOut {
                 }
                 responses.push((address.to_string(), response));
             }
-        }
-        for name in self.scopes.iter().flat_map(|scope| &scope.removed) {
-            peers.members.add_removed_name(name);
         }
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {

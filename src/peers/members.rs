@@ -49,25 +49,11 @@ struct State {
     /// The last peers with a journal that left. `--peers` may still list their addresses.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     departed: VecDeque<Member>,
-    /// The `--name` of the last proxies whose disks are known to have no messages any more.
-    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    removed_names: VecDeque<String>,
     /// Processes that have left. Their last responses must not add them again.
     #[serde(skip)]
     stopped_processes: VecDeque<String>,
     #[serde(skip)]
     is_unsaved: bool,
-}
-
-impl State {
-    fn add_removed_name(&mut self, name: &String) {
-        let is_member = self.peers.values().any(|it| it.journal.as_ref() == Some(name));
-        if !is_member && !self.removed_names.contains(name) {
-            self.removed_names.push_back(name.clone());
-            self.removed_names.drain(..self.removed_names.len().saturating_sub(MAX_DEPARTED));
-            self.is_unsaved = true;
-        }
-    }
 }
 
 pub(crate) struct PeerMembers {
@@ -104,15 +90,6 @@ impl PeerMembers {
         &represented - &others
     }
 
-    pub(super) fn removed_names(&self) -> BTreeSet<String> {
-        self.lock().removed_names.iter().cloned().collect()
-    }
-
-    /// Has no effect while a known peer has that name.
-    pub(super) fn add_removed_name(&self, name: &String) {
-        self.lock().add_removed_name(name);
-    }
-
     pub(super) fn count(&self) -> usize {
         self.lock().peers.len()
     }
@@ -128,24 +105,20 @@ impl PeerMembers {
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
             state.departed.retain(|it| it.address != member.address);
-            state.removed_names.retain(|name| member.journal.as_ref() != Some(name));
             state.peers.insert(store.to_owned(), member);
             state.is_unsaved = true;
         }
     }
 
-    /// Removes the peers with this address, store id or name. Returns whether there was one.
-    pub(super) fn remove(&self, name: &str, leaving_process: Option<String>) -> bool {
+    /// Removes the peers with this address, store id or name, and returns them.
+    pub(crate) fn remove(&self, name: &str, leaving_process: Option<String>) -> Vec<Member> {
         let state = &mut *self.lock();
-        let before = state.peers.len();
         let is_named = |store: &String, it: &mut Member| {
             store == name || it.address.to_string() == name || it.journal.as_deref() == Some(name)
         };
-        let removed: Vec<_> = state.peers.extract_if(.., is_named).collect();
-        for (store, member) in removed {
-            if let Some(name) = &member.journal {
-                state.add_removed_name(name);
-            }
+        let mut removed = Vec::new();
+        for (store, member) in state.peers.extract_if(.., is_named) {
+            removed.push(member.clone());
             state.removed_stores.push_back(store);
             if leaving_process.is_some() && member.journal.is_some() {
                 state.departed.push_back(member);
@@ -156,9 +129,8 @@ impl PeerMembers {
         for list in [&mut state.removed_stores, &mut state.stopped_processes] {
             list.drain(..list.len().saturating_sub(MAX_MEMBERS));
         }
-        let is_removed = state.peers.len() < before;
-        state.is_unsaved |= is_removed;
-        is_removed
+        state.is_unsaved |= !removed.is_empty();
+        removed
     }
 
     /// Writes the file if anything has changed.
@@ -168,8 +140,7 @@ impl PeerMembers {
         let Some(snapshot) = snapshot else { return Ok(()) };
         self.file.save(snapshot.clone()).await?;
         let mut state = self.lock();
-        state.is_unsaved =
-            state.peers != snapshot.peers || state.removed_names != snapshot.removed_names;
+        state.is_unsaved = state.peers != snapshot.peers;
         Ok(())
     }
 

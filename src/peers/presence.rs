@@ -56,9 +56,6 @@ impl Peers {
     pub(crate) fn add_presence(&self, scope: &mut JournalScope) {
         let now = since_boot();
         scope.present = self.announcements.names(now);
-        scope.removed = self.members.removed_names();
-        // A proxy that returns may have learned of its own removal.
-        scope.removed.remove(&scope.name);
         let taken_over = || scope.owned.iter().filter(|journal| **journal != scope.name);
         if now < self.started_at + self.max_presence() {
             // The previous process may have accepted an announcement.

@@ -21,10 +21,9 @@ pub(super) async fn record_for_silent_proxies<T>(
     let record = async {
         let journal = api.status.journal.as_ref().ok_or("this proxy has no --journal")?;
         journal.record_key_requests(&silent, requests).await?;
-        let mut older = api.peers.members.all().into_values().filter(|it| !it.checks_requests);
-        if older.any(|member| member.journal.is_some_and(|name| silent.contains(&name))) {
+        if !silent.iter().all(|name| will_check_requests(api, name)) {
             return Err(
-                "it ran an earlier release; start it, or remove it if it is gone".to_owned()
+                "it ran an earlier release; start it, or run `peers --remove NAME`".to_owned()
             );
         }
         // A proxy that has returned meanwhile may have searched for the records too early.
@@ -36,6 +35,16 @@ pub(super) async fn record_for_silent_proxies<T>(
             "{names} may have unjournaled matches, and the request cannot be saved for its \
              return: {cause}"
         ));
+    }
+}
+
+/// Also true for a proxy that will not return with its disk.
+fn will_check_requests(api: &AdminServices, name: &String) -> bool {
+    let mut members = api.peers.members.all().into_values();
+    // What it last responded is more recent after a downgrade.
+    match members.find(|member| member.journal.as_ref() == Some(name)) {
+        Some(member) => member.checks_requests,
+        None => api.status.overrides.snapshot().membership(name).is_some(),
     }
 }
 

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use super::extract::ApiCall;
-use super::{Api, Reply};
+use super::{AdminServices, Api, Reply};
 use crate::api::client::Request;
 use crate::api::peers::{
     Peer, PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, ProxyHealth, RemovePeerQuery,
@@ -16,6 +16,7 @@ use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
 use crate::config::journal::parse_name;
+use crate::dispatch::overrides::Membership;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
     call.query::<NoQuery>()?;
@@ -50,8 +51,19 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
 pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
     // Remove the peer first, so that the request is not forwarded to it.
-    let is_removed = api.peers.remove(&address, process);
+    let removed = api.peers.members.remove(&address, process);
+    // This proxy may know it only by its journal.
+    let is_listed = api.status.overrides.snapshot().roster.contains_key(&address);
+    let is_removed = is_listed || !removed.is_empty();
+    let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();
+    names.extend(is_listed.then(|| address.clone()));
     let local = async {
+        for name in names {
+            set_membership(&api, name, Membership::Removed).await?;
+        }
+        if let Some(journal) = &api.status.journal {
+            journal.flush_overrides().await;
+        }
         api.peers.members.save().await.map_err(save_error)?;
         let unknown = || {
             Problem::new(
@@ -73,11 +85,22 @@ pub(crate) async fn presence(
     }
     let PresenceQuery { name, valid_ms } = call.query()?;
     let name = parse_name(&name).map_err(|err| Problem::of("name", err.to_string()))?;
+    if api.status.overrides.snapshot().membership(&name) == Some(Membership::Removed) {
+        set_membership(&api, name.clone(), Membership::Member).await?;
+    }
     let validity = api.peers.accept_presence(name, Duration::from_millis(valid_ms));
     let validity = validity.ok_or_else(|| {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many proxies have announced themselves")
     })?;
     Ok(Json(PresenceAccepted { valid_ms: u64::try_from(validity.as_millis()).unwrap_or(valid_ms) }))
+}
+
+async fn set_membership(api: &AdminServices, name: String, to: Membership) -> Result<(), Problem> {
+    let overrides = &api.status.overrides;
+    let now_ms = overrides.now_ms();
+    overrides.change(move |all| all.set_membership(&name, to, now_ms)).await.map_err(|err| {
+        Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write steering.json: {err}"))
+    })
 }
 
 fn save_error(err: std::io::Error) -> Problem {

@@ -65,16 +65,18 @@ impl Overrides {
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
         self.merge_moves(other);
         self.merge_roster(other);
+        self.merge_proxies(other);
         self.merge_losses(other);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
-    /// Only what concerns the journal queues: the renames, moves and losses, and the roster.
+    /// Only what concerns the journal queues and their proxies.
     pub(crate) fn locations(&self) -> Self {
         Self {
             renamed: self.renamed.clone(),
             moves: self.moves.clone(),
             roster: self.roster.clone(),
+            proxies: self.proxies.clone(),
             losses: self.losses.clone(),
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
@@ -94,7 +96,8 @@ impl Overrides {
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
-        paused.len() + rates.len() + redirects.len() + renamed.len() + moves + queues + losses
+        let of_journals = moves + queues + losses + self.proxies.len();
+        paused.len() + rates.len() + redirects.len() + renamed.len() + of_journals
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
@@ -107,6 +110,7 @@ impl Overrides {
         self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
         self.versions.renamed.retain(|name, at| *at > oldest_ms || self.renamed.contains_key(name));
         self.forget_queues_that_left_before(oldest_ms);
+        self.forget_unlisted_proxies(oldest_ms);
     }
 }
 

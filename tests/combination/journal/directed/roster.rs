@@ -295,6 +295,7 @@ fn a_journal_with_two_owners_is_retired_at_each() {
         let has_taken_over = || journals().as_array()?.iter().any(is_owner).then_some(());
         poll_until(TIMEOUT, || journals().to_string(), has_taken_over);
     }
+    assert_eq!(test.group.api(A, "DELETE", "peers?address=c", "").status, 200);
     test.await_not_found(A);
 
     let retire = |at| test.group.api(at, "POST", "journal/retire?name=c", "");
@@ -407,7 +408,7 @@ fn a_proxy_that_is_known_only_by_its_journal_may_have_unjournaled_messages() {
     poll_until(TIMEOUT, cancel, || cancel().contains("`peers --remove b`").then_some(()));
     assert_eq!(test.cancel_unknown(A), 503);
     assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
-    test.group.crash(A);
+    test.group.lose(A);
     test.start_owner();
     test.await_not_found(A);
 }
