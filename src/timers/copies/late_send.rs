@@ -71,8 +71,9 @@ impl LateSend {
             return None;
         };
         let earliest_ms = match if_unknown {
-            IfUnknown::Accept => corrected_ms,
-            IfUnknown::Reject => sent_ms(&self.identity).unwrap_or(since_ms).min(corrected_ms),
+            // The correction takes the delay of a backlog for an offset of the clock.
+            IfUnknown::Accept => sent_ms(&self.identity).unwrap_or(corrected_ms).min(corrected_ms),
+            IfUnknown::Reject => since_ms,
         };
         Some(earliest_ms.max(since_ms))
     }
