@@ -19,7 +19,7 @@ use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome};
+use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Replicated};
 use crate::sync::Mutex;
 
 /// How long a shutdown waits for the queues to be released.
@@ -144,7 +144,7 @@ impl Journal {
             let own: Vec<_> =
                 cancels.iter().copied().filter(CancelRecord::has_broker(broker)).collect();
             if own.is_empty() {
-                return Ok(());
+                return Ok(false);
             }
             // Records that concern every queue must not make an unavailable one block the others.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
@@ -156,10 +156,16 @@ impl Journal {
             let (sender, appended) = oneshot::channel();
             queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
             queue.wakeup.notify_one();
-            let is_late = timeout(IMPORT_TIMEOUT, appended).await.is_err();
-            if is_late && must_wait { Err(queue.unavailable()) } else { Ok(()) }
+            let result = timeout(IMPORT_TIMEOUT, appended).await;
+            let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)));
+            if must_wait && !is_done { Err(queue.unavailable()) } else { Ok(is_done) }
         };
-        join_all(brokers.iter().map(add)).await.into_iter().collect()
+        let results: Result<Vec<_>, _> =
+            join_all(brokers.iter().map(add)).await.into_iter().collect();
+        if !results?.contains(&true) && cancels.iter().any(|it| it.key_request_ms().is_some()) {
+            return Err("no journal queue is writable".to_owned());
+        }
+        Ok(())
     }
 
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and
