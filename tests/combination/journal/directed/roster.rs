@@ -246,6 +246,7 @@ fn a_standby_adopts_the_journal_of_a_proxy_that_was_removed() {
     test.start_owner();
     assert_ne!(test.producer.try_reschedule(A, message, 600_000), "unknown");
     test.group.await_journal(A, B, |it| it["role"] == "owner" && it["messages"] == 1);
+    assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
     test.await_not_found(A);
     test.deliver(A, message);
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=b", "").status, 200);
