@@ -44,6 +44,7 @@ impl Claim {
 impl Worker {
     /// `previous`: the last header of the former owner.
     pub(super) fn start_load(&self, replay: Replay, previous: Option<&EntryHeader>) -> Load {
+        self.report(|it| it.load_problem = None);
         let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), replay.copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
