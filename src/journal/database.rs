@@ -87,8 +87,13 @@ impl Table for Database {
     }
 
     fn keep(&self) -> anyhow::Result<()> {
+        let open = self.open.as_ref().context("the database is closed")?;
+        open.dir.is_kept.store(true, Ordering::Release);
+        self.flush()
+    }
+
+    fn flush(&self) -> anyhow::Result<()> {
         let OpenDatabase { db, dir } = self.open.as_ref().context("the database is closed")?;
-        dir.is_kept.store(true, Ordering::Release);
         check_room(&Disk::default(), &dir.path)?;
         Ok(db.flush()?)
     }

@@ -140,6 +140,8 @@ pub(super) trait Table: Send + Sync {
     fn get(&self, key: &[u8]) -> anyhow::Result<Option<Vec<u8>>>;
     fn scan(&self, from: &[u8], visit: TableVisitor<'_>) -> anyhow::Result<()>;
     fn batch(&self) -> Box<dyn TableBatch + '_>;
+    /// Makes the batches so far durable.
+    fn flush(&self) -> anyhow::Result<()>;
     /// Makes the batches so far durable, and keeps the table when it is dropped.
     fn keep(&self) -> anyhow::Result<()>;
     /// Frees the space of deleted values, if it far exceeds `live_bytes`. May take long.

@@ -70,6 +70,10 @@ impl Copies {
         Ok(Some(SavedCopies { copies, position: checkpoint.position, overrides }))
     }
 
+    pub(in crate::journal) fn flush(&self) -> anyhow::Result<()> {
+        self.table.flush()
+    }
+
     /// Makes the changes so far durable, and keeps the table for the next process.
     pub(in crate::journal) fn keep(&self) -> anyhow::Result<()> {
         self.table.keep()

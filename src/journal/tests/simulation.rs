@@ -54,8 +54,8 @@ fn random_faults_keep_the_guarantees() {
 #[test]
 fn seeds_that_have_found_faults_keep_the_guarantees() {
     // A copy of a running directory, an expired queue with a later owner and without one, a queue
-    // that expires during a removal, and a lost handback.
-    for seed in [101_034, 102_212, 100_442, 102_437, 107_179] {
+    // that expires during a removal, a lost handback, a crash after a removal, and a paused load.
+    for seed in [101_034, 102_212, 100_442, 102_437, 107_179, 201_722, 202_085] {
         assert_eq!(run(seed, Losses::of_seed(seed), None).violation, None, "{seed}");
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct Replay {
     expired_before: Option<u64>,
     /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
     pub(super) gap: Option<(u64, Option<Unreadable>)>,
+    /// It has reached the end of the queue before.
+    has_caught_up: bool,
 }
 
 impl Replay {
@@ -104,6 +106,7 @@ impl Worker {
             base_offset,
             expired_before: None,
             gap: None,
+            has_caught_up: false,
         });
         self.view = QueueView::at(last.offset + 1, Some(last), since_boot());
         // Only a new replay looks for other broker names.
@@ -156,6 +159,7 @@ impl Worker {
             expired_before: Some(tail.min)
                 .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
             gap: None,
+            has_caught_up: false,
         });
         Ok(())
     }
@@ -226,6 +230,12 @@ impl Worker {
         {
             self.drop_replay(standby);
             return Err(err.context("cannot write to journal/copies"));
+        }
+        if page.is_last && !std::mem::replace(&mut replay.has_caught_up, true) && copies.len() > 0 {
+            // The store may have just removed these messages, and their entries may expire.
+            if let Err(err) = copies.run(Copies::flush).await {
+                tracing::warn!(%err, "cannot save journal/copies");
+            }
         }
         self.reclaim_space(standby);
         self.report(|it| it.lacks_copies = !standby.is_complete());

@@ -179,6 +179,10 @@ impl Table for MemoryTable {
     }
 
     fn keep(&self) -> anyhow::Result<()> {
+        self.flush()
+    }
+
+    fn flush(&self) -> anyhow::Result<()> {
         self.directory.lock().tables.insert(self.queue.clone(), self.entries.lock().clone());
         Ok(())
     }
