@@ -298,7 +298,12 @@ impl World {
                 let key = (queue.journal.clone(), queue.broker.clone());
                 let last_entry_ms =
                     |it: &Machine| Some(it.directory.lock().states.get(&key)?.last.header.wall_ms);
-                if problem.contains("force the takeover there")
+                // The owner had removed its messages, and has only copies.
+                let has_no_owner = self.allows_set_aside
+                    && queue.is_own()
+                    && problem.contains("cannot take over: the broker has lost entries")
+                    && last_entry_ms(machine).is_none();
+                if (has_no_owner || problem.contains("force the takeover there"))
                     && last_entry_ms(machine)
                         == self.machines.iter().filter_map(last_entry_ms).max()
                 {
