@@ -9,3 +9,4 @@ pub mod log_limit;
 pub(crate) mod random;
 pub(crate) mod reload;
 pub(crate) mod text;
+pub(crate) mod text_file;
