@@ -3,6 +3,7 @@
 //! Responses tolerate unknown fields, and fields added since release 89519ed have defaults, so that
 //! proxies of different releases can be peers.
 
+pub(crate) mod access;
 pub(crate) mod activity;
 pub(crate) mod cancelled_keys;
 pub(crate) mod changes;

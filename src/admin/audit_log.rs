@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::api::status::AuditEntry as Entry;
+use crate::api::access::AuditEntry as Entry;
 use crate::clock::Clock;
 use crate::config::times::stamp;
 use crate::sync::{Mutex, MutexGuard};

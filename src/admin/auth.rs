@@ -21,9 +21,9 @@ use tokio::time::timeout;
 
 use super::audit_log::AuditLogger;
 use super::tokens::{Permission, Tokens};
+use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
-use crate::api::status::AuditEntry;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -1,6 +1,7 @@
 //! The HTTP handlers. Each parses its request, calls a service here and at the peers, and combines
 //! the responses.
 
+pub(super) mod access;
 pub(super) mod changes;
 mod errors;
 pub(super) mod extract;

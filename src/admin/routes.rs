@@ -12,9 +12,11 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, changes, journal, messages, overrides, peers, status, transactions, transfer,
+    AdminServices, access, changes, journal, messages, overrides, peers, status, transactions,
+    transfer,
 };
 use super::route::{Route, openapi};
+use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::activity::Activity;
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
@@ -30,10 +32,7 @@ use crate::api::overrides::{
 use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, RemovePeerQuery};
 use crate::api::problem::Problem;
-use crate::api::status::{
-    Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Observations, Status,
-    Topics,
-};
+use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
@@ -156,12 +155,12 @@ fn status_routes() -> Vec<Route> {
             .returns_merged::<Forecast>(),
         Route::new(Get, path::ACTIVITY, status::activity, "rates and lateness of the last hour")
             .returns_merged::<Activity>(),
-        Route::new(Get, path::ACCESS, status::access, "the caller's name and permission")
+        Route::new(Get, path::ACCESS, access::access, "the caller's name and permission")
             .returns::<Access>(),
         Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
         Route::new(Get, path::OBSERVED, status::observed, "sends recorded by --mode observe")
             .returns_merged::<Observations>(),
-        Route::new(Get, path::CHANGES, status::audit_log, "the audit log")
+        Route::new(Get, path::CHANGES, access::audit_log, "the audit log")
             .query::<AuditQuery>()
             .returns_merged::<AuditLog>(),
         Route::new(Get, path::PEERS, peers::list, "list the peers").returns::<PeerList>(),

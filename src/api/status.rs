@@ -1,4 +1,4 @@
-//! The state of proxies, topics and brokers, the forecast and the audit log.
+//! The state of proxies, topics and brokers, and the forecast.
 
 mod summary;
 
@@ -22,14 +22,6 @@ pub(crate) struct ForecastQuery {
     pub(crate) count: Option<usize>,
     /// When the first bar starts. Default: now.
     pub(crate) at: Option<String>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct AuditQuery {
-    /// Entries from each proxy: 1 to 1000, default 50.
-    pub(crate) limit: Option<usize>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -366,40 +358,6 @@ impl Merge for Observations {
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AuditLog {
-    pub(crate) changes: Vec<AuditEntry>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct AuditEntry {
-    pub(crate) at: String,
-    /// The name of the token, or `loopback` for a local request without a token.
-    pub(crate) who: String,
-    pub(crate) request: String,
-    /// The start of the request's body.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) body: String,
-    pub(crate) status: u16,
-    /// The request was marked as coming from another proxy.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) forwarded: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) proxy: Option<String>,
-}
-
-impl Merge for AuditLog {
-    fn merge(&mut self, other: Self) {
-        self.changes.extend(other.changes);
-    }
-
-    fn label(&mut self, proxy: &str) {
-        self.changes.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
-    }
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
 pub(crate) struct Config {
     /// The effective value of each flag.
     pub(crate) config: BTreeMap<String, String>,
@@ -407,15 +365,6 @@ pub(crate) struct Config {
     /// in `config`. Null for a broker whose table is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) broker_delay_levels: Option<BTreeMap<String, Option<String>>>,
-}
-
-/// What the caller may do.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Access {
-    /// The name of the token, or `loopback` for a local request without a token.
-    pub(crate) who: String,
-    pub(crate) read_only: bool,
 }
 
 fn add(sum: &mut u64, more: u64) {

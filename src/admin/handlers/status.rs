@@ -2,21 +2,18 @@
 
 use std::collections::HashSet;
 
+use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::{Extension, Json};
 
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
-use crate::admin::auth::Principal;
 use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
-use crate::admin::tokens::Permission;
 use crate::api::NoQuery;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
-    Access, AuditLog, AuditQuery, Brokers, Config, Forecast, ForecastQuery, Late, LateQuery,
-    Observations, Status, Topic, Topics,
+    Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
 };
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
@@ -95,15 +92,6 @@ pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activi
     call.run_on_all(async { Ok(local) }).await
 }
 
-pub(crate) async fn access(
-    Principal(who): Principal,
-    Extension(permission): Extension<Permission>,
-    call: ApiCall,
-) -> Result<Json<Access>, Problem> {
-    call.query::<NoQuery>()?;
-    Ok(Json(Access { who: who.to_string(), read_only: permission == Permission::Read }))
-}
-
 pub(crate) async fn late(
     State(api): Api,
     call: ApiCall,
@@ -139,15 +127,4 @@ pub(crate) async fn observed(State(api): Api, mut call: ApiCall) -> Reply<Observ
         )
     };
     call.run_on_all(async { api.status.observations().ok_or_else(not_observing) }).await
-}
-
-pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<AuditLog> {
-    let limit = bounded("limit", call.query::<AuditQuery>()?.limit.unwrap_or(50), 1..=1_000)?;
-    let failed = |err| {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read audit.jsonl: {err}"))
-    };
-    call.run_on_all(async {
-        Ok(AuditLog { changes: api.audit.recent(limit).await.map_err(failed)? })
-    })
-    .await
 }

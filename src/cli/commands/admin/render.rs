@@ -1,6 +1,7 @@
 //! Formats admin API responses for a terminal.
 
 mod journal;
+mod status;
 
 use std::fmt::Display;
 
@@ -12,7 +13,7 @@ use crate::api::changes::{Changed, Outcome};
 use crate::api::messages::{MatchedBy, Message, Messages};
 use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
-use crate::api::status::{Brokers, Forecast, Live, Observations, Status, Topics};
+use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::config::times::stamp;
 use crate::timers::MAX_MESSAGES;
@@ -231,44 +232,6 @@ impl Render for Changed {
             Exit::Done
         } else {
             Exit::TooLate
-        }
-    }
-}
-
-impl Render for Status {
-    fn render(&self, text: &mut Text) {
-        text.line(&self.says);
-        for (name, count) in [
-            ("pending", self.pending),
-            ("overdue", self.overdue),
-            ("late", self.late),
-            ("paused", self.paused),
-            ("parked", self.parked),
-            ("in doubt", self.in_doubt),
-            ("corrupt", self.damaged),
-        ] {
-            text.optional(name, nonzero(count));
-        }
-        text.optional("oldest", self.oldest_ms.map(stamp));
-        text.optional("rejecting delayed sends", self.refuses.as_ref());
-        for (name, values) in [("closed", &self.closed), ("missing", &self.missing)] {
-            text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
-        }
-        text.field("name servers", Vec::from_iter(self.name_servers.clone()).join(";"));
-        self.warnings.iter().for_each(|warning| text.field("warning", warning));
-        if !self.journals.is_empty() {
-            journal::render_queues(&self.journals, text);
-        }
-        if !self.causes.is_empty() {
-            text.table(["MESSAGES", "TOPIC", "BROKER", "CAUSE", "PROXY"], &self.causes, |it| {
-                [
-                    cell(it.messages),
-                    it.topic.clone(),
-                    it.broker.clone(),
-                    cell(&it.why),
-                    it.proxy.clone(),
-                ]
-            });
         }
     }
 }
