@@ -27,6 +27,7 @@ use crate::config::acl::AclSettings;
 use crate::remoting::code::response::NO_PERMISSION;
 use crate::remoting::command::Command;
 use crate::util::reload::{self, Reloadable, read_text};
+use crate::util::text_file::unquote;
 
 /// Size limit of `--secret-key-file`.
 const MAX_SECRET_FILE_BYTES: u64 = 4_096;
@@ -212,10 +213,19 @@ pub(crate) fn derive_key(secret: &str, purpose: &str) -> String {
 fn read_secret(file: &Path) -> Result<Secret, Invalid> {
     let with_flag = |Invalid(why)| Invalid(format!("--secret-key-file {why}"));
     let text = read_text(file, MAX_SECRET_FILE_BYTES).map_err(with_flag)?;
-    let secret = text.trim_start_matches('\u{feff}').trim();
+    let secret = text.trim();
     if secret.is_empty() || secret.contains(char::is_whitespace) {
         let why = format!("{}: the file must contain only the secret key", file.display());
         return Err(with_flag(Invalid(why)));
+    }
+    // A secret may contain any character, and journal keys are derived from it.
+    let has_name = secret.to_ascii_lowercase().replace('_', "").starts_with("secretkey");
+    if has_name || unquote(secret) != secret || !secret.bytes().all(|it| it.is_ascii_graphic()) {
+        tracing::warn!(
+            "--secret-key-file {}: quotes, a name, and invisible or non-ASCII characters count as \
+             part of the secret key; remove them unless the broker's secret has them too",
+            file.display()
+        );
     }
     reload::warn_if_world_readable(file);
     Ok(Secret::new(secret))

@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
+use crate::util::text_file;
+
 /// Nesting limit for lists and mappings. ACL files need four levels.
 const MAX_DEPTH: usize = 16;
 /// Limits the memory that anchors and aliases expand to.
@@ -106,21 +108,10 @@ fn is_date(text: &str) -> bool {
 
 /// Decodes a file as brokers do: UTF-16 if it has that byte order mark, otherwise UTF-8.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => {
-            return str::from_utf8(bytes).map(str::to_owned).map_err(|err| {
-                let before = bytes.iter().take(err.valid_up_to());
-                let line = 1 + before.filter(|byte| **byte == b'\n').count();
-                format!("line {line}: invalid UTF-8; save the file as UTF-8")
-            });
-        }
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    let text = text.ok().filter(|_| rest.is_empty());
-    text.ok_or_else(|| "invalid UTF-16; save the file as UTF-8".to_owned())
+    if matches!(bytes, [0, ..] | [_, 0, ..]) {
+        return Err("brokers cannot read this encoding; save the file as UTF-8".to_owned());
+    }
+    text_file::decode(bytes).map(String::from).map_err(|err| err.to_string())
 }
 
 /// The number of the first line that is indented with a tab.

@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::text_file::decode_lines;
 use crate::config::Invalid;
 use crate::sync::Mutex;
 
@@ -23,14 +24,14 @@ const MAX_HASHED_BYTES: u64 = 8 << 20;
 /// Reads a text file, which must be smaller than `max_bytes`.
 pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Invalid> {
     let invalid = |why: &dyn fmt::Display| Invalid(format!("{}: {why}", path.display()));
-    let mut text = String::new();
-    let read = File::open(path).and_then(|open| open.take(max_bytes).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|open| open.take(max_bytes).read_to_end(&mut bytes));
     match read {
         Err(err) => Err(invalid(&err)),
         Ok(len) if len as u64 == max_bytes => {
             Err(invalid(&format_args!("file must be smaller than {} KiB", max_bytes >> 10)))
         }
-        Ok(_) => Ok(text),
+        Ok(_) => decode_lines(&bytes).map_err(|err| invalid(&err)),
     }
 }
 

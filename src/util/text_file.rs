@@ -13,6 +13,23 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
     }
 }
 
+/// Like [`decode`], but every line ends with LF, and none starts with the byte order mark of a
+/// file that was appended.
+pub(crate) fn decode_lines(bytes: &[u8]) -> io::Result<String> {
+    let text = decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
+    if let Some(line) = text.lines().position(|line| line.contains('\0')) {
+        let line = line + 1;
+        return Err(invalid(&format!("line {line} has a NUL character, so it may be UTF-16")));
+    }
+    Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect())
+}
+
+/// Removes one pair of enclosing quotes.
+pub(crate) fn unquote(text: &str) -> &str {
+    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(text)
+}
+
 fn utf8(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|err| {
         let line = bytes[..err.valid_up_to()].split(|byte| *byte == b'\n').count();
@@ -31,4 +48,48 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Cow<'_, str>> {
 
 fn invalid(cause: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{cause}; save the file as UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    #[test]
+    fn reads_utf8_and_utf16_with_or_without_a_byte_order_mark() {
+        for text in ["", "a", "key-订单-🚀\r\n"] {
+            for saved in [text.to_owned(), format!("\u{feff}{text}")] {
+                assert_eq!(decode(saved.as_bytes()).unwrap(), text);
+                assert_eq!(decode(&utf16(&saved, u16::to_le_bytes)).unwrap(), text);
+                assert_eq!(decode(&utf16(&saved, u16::to_be_bytes)).unwrap(), text);
+            }
+        }
+    }
+
+    #[test]
+    fn normalizes_line_ends_and_joined_files() {
+        assert_eq!(decode_lines("a\r\n\u{feff}b\rc\n\nd".as_bytes()).unwrap(), "a\nb\nc\n\nd");
+    }
+
+    #[test]
+    fn errors_name_the_cause_and_the_remedy() {
+        for (bytes, cause) in [
+            (&b"a\n\xB6\xA9\xB5\xA5"[..], "line 2 is not UTF-8"),
+            (b"\xFF\xFE\0\0a\0\0\0", "UTF-32"),
+            (b"\xFF\xFEa\0b", "not valid UTF-16"),
+            (b"\xFF\xFE\x00\xD8a\0", "not valid UTF-16"),
+            (b"one\nt\0w\0o\0", "line 2 has a NUL"),
+        ] {
+            let error = decode_lines(bytes).unwrap_err().to_string();
+            assert!(error.contains(cause) && error.ends_with("as UTF-8"), "{error}");
+        }
+    }
+
+    #[test]
+    fn removes_only_matching_quotes() {
+        assert_eq!(["\"a\"", "'a'", "\"a'", "\""].map(unquote), ["a", "a", "\"a'", "\""]);
+    }
 }

@@ -21,6 +21,7 @@ use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::peers::{Extent, FanOut, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
+use crate::util::text_file;
 
 /// How long a route waits for a peer that is alive.
 #[derive(Clone, Copy)]
@@ -130,7 +131,8 @@ fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
 
 /// An empty body is the same as `{}`.
 pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Problem> {
-    let mut json = serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { body });
+    let text = text_file::decode(body).map_err(|err| Problem::of("the body", err))?;
+    let mut json = serde_json::Deserializer::from_str(if text.is_empty() { "{}" } else { &text });
     let parsed = serde_path_to_error::deserialize(&mut json).map_err(|err| err.to_string());
     let parsed =
         parsed.and_then(|parsed| json.end().map(|()| parsed).map_err(|err| err.to_string()));

@@ -19,6 +19,7 @@ use crate::config::Invalid;
 use crate::config::tls::Identity;
 use crate::util::reload::warn_if_world_readable;
 use crate::util::text::plural;
+use crate::util::text_file;
 
 /// About five times the size of a system CA bundle.
 const MAX_PEM_FILE_BYTES: u64 = 1 << 20;
@@ -37,8 +38,16 @@ fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
             path,
             format_args!("file is larger than {} KiB", MAX_PEM_FILE_BYTES >> 10),
         )),
-        Ok(_) => Ok(bytes.strip_prefix(b"\xef\xbb\xbf").map(<[u8]>::to_vec).unwrap_or(bytes)),
+        Ok(_) => Ok(normalize(&bytes).into_bytes()),
     }
+}
+
+/// Undoes what editors, indented copies and `cat` do to PEM text.
+fn normalize(bytes: &[u8]) -> String {
+    // The text around the sections may have any encoding.
+    let text = text_file::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes));
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
+    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
@@ -50,7 +59,10 @@ fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Invali
             "no certificate found; expected PEM with -----BEGIN CERTIFICATE-----",
         )),
         Ok(found) => Ok(found),
-        Err(err) => Err(file_error(path, err)),
+        Err(_) => Err(file_error(
+            path,
+            "a PEM section is incomplete or not Base64; copy it again with its BEGIN and END lines",
+        )),
     }
 }
 
@@ -172,6 +184,10 @@ mod tests {
             as_saved(&|text| text.replace('\n', "\r\n")),
             as_saved(&|text| format!("Bag Attributes\n    friendlyName: x\n{text}\n\n")),
             as_saved(&|text| text.trim_end().to_owned()),
+            as_saved(&|text| text.lines().flat_map(|line| ["  ", line, " \n"]).collect()),
+            // UTF-16.
+            as_saved(&|text| text.chars().flat_map(|it| [it, '\0']).collect()),
+            as_saved(&|_| format!("{}\u{feff}{cert}", key.trim_end())),
         ] {
             let identity = write(dir.path(), texts.each_ref().map(String::as_str));
             load_identity(&identity, &provider()).unwrap();
