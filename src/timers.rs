@@ -17,6 +17,7 @@ mod resolve;
 mod results;
 mod select;
 mod timer;
+mod topic_scope;
 mod transactions;
 mod unstored;
 
@@ -39,6 +40,7 @@ use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
 pub(crate) use self::select::{Selector, check_count, is_truncated};
 pub(crate) use self::timer::{Timer, TimerState};
+pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::TransactionSearch;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;

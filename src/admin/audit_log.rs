@@ -23,10 +23,27 @@ const FLUSH_DELAY: Duration = Duration::from_millis(50);
 /// How much of the end of each file a query reads.
 const TAIL_BYTES: u64 = 256 << 10;
 
+/// Each kind has its own files and buffer, so that frequent requests do not displace rare ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AuditKind {
+    Operators,
+    Applications,
+}
+
+impl AuditKind {
+    pub(super) fn file_name(self) -> &'static str {
+        match self {
+            Self::Operators => "audit.jsonl",
+            Self::Applications => "audit-applications.jsonl",
+        }
+    }
+}
+
 /// A cloneable handle to the audit log.
 #[derive(Clone)]
 pub(crate) struct AuditLogger {
-    files: Arc<AuditFiles>,
+    operators: Arc<AuditFiles>,
+    applications: Arc<AuditFiles>,
     clock: Arc<dyn Clock>,
 }
 
@@ -39,27 +56,44 @@ struct AuditFiles {
 
 impl std::fmt::Debug for AuditLogger {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AuditLogger").field("path", &self.files.path).finish_non_exhaustive()
+        f.debug_struct("AuditLogger").field("path", &self.operators.path).finish_non_exhaustive()
     }
 }
 
 impl AuditLogger {
     pub(crate) fn in_dir(data_dir: &Path, clock: Arc<dyn Clock>) -> Self {
-        let path = Mutex::new(data_dir.join("audit.jsonl"));
-        Self { files: Arc::new(AuditFiles { path, buffer: Mutex::default() }), clock }
+        let files = |kind: AuditKind| {
+            let path = Mutex::new(data_dir.join(kind.file_name()));
+            Arc::new(AuditFiles { path, buffer: Mutex::default() })
+        };
+        Self {
+            operators: files(AuditKind::Operators),
+            applications: files(AuditKind::Applications),
+            clock,
+        }
     }
 
-    /// Buffers an entry and schedules a flush. The entry also goes to the process log, which has
-    /// the only copy if the write fails.
-    pub(crate) fn record(&self, mut entry: Entry) {
+    fn files(&self, kind: AuditKind) -> &Arc<AuditFiles> {
+        match kind {
+            AuditKind::Operators => &self.operators,
+            AuditKind::Applications => &self.applications,
+        }
+    }
+
+    /// Buffers an entry and schedules a flush. An operator's entry also goes to the process log,
+    /// which has the only copy if the write fails.
+    pub(crate) fn record(&self, kind: AuditKind, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
         let Entry { who, request, body, status, forwarded, .. } = &entry;
-        // Fields are escaped, so a request cannot inject log lines.
-        tracing::info!(principal = who, request, body, status, forwarded, "admin request");
-        let mut buffer = lock(&self.files.buffer);
+        if kind == AuditKind::Operators {
+            // Fields are escaped, so a request cannot inject log lines.
+            tracing::info!(principal = who, request, body, status, forwarded, "admin request");
+        }
+        let mut buffer = lock(&self.files(kind).buffer);
         if buffer.len() > MAX_BUFFER_BYTES {
+            let file = kind.file_name();
             tracing::error!(
-                "dropped an entry of audit.jsonl because writes are stalled; check the disk"
+                "dropped an entry of {file} because writes are stalled; check the disk"
             );
             return;
         }
@@ -68,7 +102,7 @@ impl AuditLogger {
         buffer.extend(serde_json::to_vec(&entry).unwrap_or_default());
         buffer.push(b'\n');
         if is_first {
-            let files = Arc::clone(&self.files);
+            let files = Arc::clone(self.files(kind));
             tokio::spawn(async move {
                 sleep(FLUSH_DELAY).await;
                 tokio::task::spawn_blocking(move || files.write(&lock(&files.path)));
@@ -77,8 +111,8 @@ impl AuditLogger {
     }
 
     /// Returns the most recent entries, newest first.
-    pub(crate) async fn recent(&self, count: usize) -> io::Result<Vec<Entry>> {
-        let files = Arc::clone(&self.files);
+    pub(crate) async fn recent(&self, kind: AuditKind, count: usize) -> io::Result<Vec<Entry>> {
+        let files = Arc::clone(self.files(kind));
         let read = move || {
             let path = lock(&files.path);
             files.write(&path);
@@ -104,7 +138,7 @@ impl AuditFiles {
     fn write(&self, path: &Path) {
         let lines = std::mem::take(&mut *lock(&self.buffer));
         if let Err(err) = append(path, &lines) {
-            tracing::error!(%err, "cannot write the audit log audit.jsonl");
+            tracing::error!(%err, "cannot write the audit log {}", path.display());
         }
     }
 }
@@ -146,6 +180,7 @@ fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use super::AuditKind::{Applications, Operators};
     use super::*;
     use crate::clock::ManualClock;
 
@@ -166,7 +201,7 @@ mod tests {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(async {
             let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
-            audit.record(entry(7));
+            audit.record(Operators, entry(7));
         });
         drop(runtime);
         let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).unwrap();
@@ -174,14 +209,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn applications_do_not_rotate_the_entries_of_operators_away() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
+        audit.record(Operators, entry(0));
+        for _ in 0..3 {
+            audit.record(Applications, Entry { body: "x".repeat(5 << 20), ..entry(1) });
+            audit.recent(Applications, 0).await.unwrap();
+        }
+        assert!(dir.path().join("audit-applications.1.jsonl").exists());
+        assert_eq!(audit.recent(Operators, 5).await.unwrap(), [entry(0)]);
+    }
+
+    #[tokio::test]
     async fn returns_newest_entries_first_across_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let audit = AuditLogger::in_dir(dir.path(), Arc::new(ManualClock::new(0)));
-        assert_eq!(audit.recent(5).await.unwrap(), []);
+        assert_eq!(audit.recent(Operators, 5).await.unwrap(), []);
         let file = dir.path().join("audit.jsonl");
         for number in 0..4 {
             if number == 2 {
-                assert_eq!(audit.recent(2).await.unwrap(), [entry(1), entry(0)]);
+                assert_eq!(audit.recent(Operators, 2).await.unwrap(), [entry(1), entry(0)]);
                 // Fill the file, so that the next write rotates it.
                 let full =
                     [std::fs::read(&file).unwrap(), vec![b'\n'; MAX_FILE_BYTES as usize]].concat();
@@ -191,9 +239,9 @@ mod tests {
                 )
                 .unwrap();
             }
-            audit.record(entry(number));
+            audit.record(Operators, entry(number));
         }
-        assert_eq!(audit.recent(2).await.unwrap(), [entry(3), entry(2)]);
+        assert_eq!(audit.recent(Operators, 2).await.unwrap(), [entry(3), entry(2)]);
         assert!(std::fs::metadata(&file).unwrap().len() < 1_000);
         assert!(std::fs::metadata(rotated_path(&file)).unwrap().len() == MAX_FILE_BYTES);
     }

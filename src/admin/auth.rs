@@ -3,6 +3,10 @@
 //! With a token file, every request needs a token. Without one, the API is available only on a
 //! loopback address, where every client has full access. `Host` and `Origin` are checked there, to
 //! keep out web pages in a local browser (DNS rebinding and cross-site request forgery).
+//!
+//! A proxy forwards an application token as `TOKEN topics=A,B`. A peer that would search fewer
+//! topics, or that knows no application tokens, rejects that, so the result is incomplete instead
+//! of wrong. The suffix can only reduce what a token allows.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -14,18 +18,37 @@ use axum::extract::{FromRequestParts, Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, StatusCode};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::timeout;
 
-use super::audit_log::AuditLogger;
-use super::tokens::{Permission, Tokens};
+use super::audit_log::{AuditKind, AuditLogger};
+use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
+use crate::util::text_file;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+const TOPICS_SUFFIX: &str = " topics=";
+
+/// Who may call a route, and how its requests are logged.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RoutePolicy {
+    pub(super) limits: BodyLimits,
+    pub(super) allows_applications: bool,
+    /// For callers other than applications.
+    pub(super) audit_kind: AuditKind,
+}
+
+impl RoutePolicy {
+    pub(super) const DEFAULT: Self = Self {
+        limits: BodyLimits::DEFAULT,
+        allows_applications: false,
+        audit_kind: AuditKind::Operators,
+    };
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimits {
@@ -55,16 +78,21 @@ impl AccessPolicy {
         Self { loopback: admin.ip().is_loopback(), tokens }
     }
 
-    /// Returns the principal's name and permission if that is the required one or more.
+    /// Returns the principal's name and permission if the request is allowed.
     fn check(
         &self,
-        required: Permission,
+        route: RoutePolicy,
+        method: &Method,
         headers: &HeaderMap,
     ) -> Result<(Arc<str>, Permission), Problem> {
         match &self.tokens {
-            Some(tokens) => check_token(tokens, headers, required),
-            None if self.loopback => check_host_and_origin(headers, required)
-                .map(|()| ("loopback".into(), Permission::Write)),
+            Some(tokens) => {
+                let (principal, permission) = authenticate(tokens, headers)?;
+                check_permission(&principal, &permission, route, method)?;
+                Ok((principal, permission))
+            }
+            None if self.loopback => check_host_and_origin(headers, method)
+                .map(|()| ("loopback".into(), Permission::Full)),
             None => {
                 let why = "the admin API requires authentication unless --admin is a loopback address; \
                      start the proxy with --admin-token-file";
@@ -95,19 +123,24 @@ impl<S: Sync> FromRequestParts<S> for Principal {
 
 /// Middleware that authorizes a request and records it in the audit log unless it is read-only.
 pub(super) async fn authorize(
-    State((auth, limits)): State<(AuthState, BodyLimits)>,
+    State((auth, route)): State<(AuthState, RoutePolicy)>,
     request: Request,
     next: Next,
 ) -> Response {
-    let required = Permission::of(request.method());
-    let (principal, permission) = match auth.access.check(required, request.headers()) {
-        Ok(granted) => granted,
-        Err(problem) => return problem.into_response(),
-    };
+    let limits = route.limits;
+    let (principal, permission) =
+        match auth.access.check(route, request.method(), request.headers()) {
+            Ok(granted) => granted,
+            Err(problem) => return problem.into_response(),
+        };
     let (mut parts, body) = request.into_parts();
     parts.extensions.insert(Principal(Arc::clone(&principal)));
+    let audit_kind = match permission {
+        Permission::Application(_) => AuditKind::Applications,
+        Permission::Read | Permission::Full => route.audit_kind,
+    };
     parts.extensions.insert(permission);
-    let Some(audited) = limits.audited_bytes.filter(|_| required != Permission::Read) else {
+    let Some(audited) = limits.audited_bytes.filter(|_| is_change(&parts.method)) else {
         return next.run(Request::from_parts(parts, body)).await;
     };
     let max_bytes = limits.max_bytes;
@@ -119,55 +152,93 @@ pub(super) async fn authorize(
         return Problem::of("the body", why).into_response();
     };
     let request = format!("{} {}", parts.method, parts.uri);
-    let audited = String::from_utf8_lossy(&body[..body.len().min(audited)]).into_owned();
+    let start = &body[..body.len().min(audited)];
+    let audited =
+        text_file::decode(start).unwrap_or_else(|_| String::from_utf8_lossy(start)).into_owned();
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
         let response = next.run(Request::from_parts(parts, Body::from(body))).await;
-        let (who, status) = (principal.to_string(), response.status().as_u16());
-        auth.audit.record(AuditEntry {
-            who,
+        let entry = AuditEntry {
+            who: principal.to_string(),
             request,
             body: audited,
-            status,
+            status: response.status().as_u16(),
             forwarded,
             ..AuditEntry::default()
-        });
+        };
+        auth.audit.record(audit_kind, entry);
         response
     });
     run_and_log.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
-    header_str(headers, &AUTHORIZATION)?.strip_prefix("Bearer ")
+fn is_change(method: &Method) -> bool {
+    !matches!(*method, Method::GET | Method::HEAD)
 }
 
-fn check_token(
-    tokens: &Tokens,
-    headers: &HeaderMap,
-    required: Permission,
-) -> Result<(Arc<str>, Permission), Problem> {
-    let given = bearer_token(headers);
-    match given.and_then(|given| tokens.authenticate(given.trim())) {
-        Some((principal, permission)) if permission >= required => Ok((principal, permission)),
-        Some((principal, _)) => {
-            let why = format!(
-                "the token {principal} is read-only; changes require a token with \"full\" permission"
-            );
-            Err(Problem::new(StatusCode::FORBIDDEN, why))
-        }
-        None => {
-            let why = match given {
-                Some(_) => "invalid token: it is not in the proxy's --admin-token-file",
-                None => {
-                    "a token is required: send Authorization: Bearer TOKEN, or use --token-file"
-                }
-            };
-            Err(Problem::new(StatusCode::UNAUTHORIZED, why))
-        }
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = header_str(headers, &AUTHORIZATION)?.split_once([' ', '\t'])?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
+/// The caller's token in the form that peers get.
+pub(super) fn token_for_peers(request: &Parts) -> Option<String> {
+    let (token, _) = split_topics(bearer_token(&request.headers)?);
+    Some(match request.extensions.get() {
+        Some(Permission::Application(topics)) => [token, TOPICS_SUFFIX, &topics.join(",")].concat(),
+        _ => token.to_owned(),
+    })
+}
+
+fn split_topics(given: &str) -> (&str, Option<&str>) {
+    given.split_once(TOPICS_SUFFIX).map_or((given, None), |(token, topics)| (token, Some(topics)))
+}
+
+fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permission), Problem> {
+    let unauthorized = |why| Problem::new(StatusCode::UNAUTHORIZED, why);
+    let (token, topics) = bearer_token(headers).map(split_topics).ok_or_else(|| {
+        unauthorized("a token is required: send Authorization: Bearer TOKEN, or use --token-file")
+    })?;
+    let (principal, granted) = tokens.authenticate(token).ok_or_else(|| {
+        unauthorized("invalid token: it is not in the proxy's --admin-token-file")
+    })?;
+    let topics = topics.map(parse_topics).transpose();
+    let topics = topics.map_err(|why| Problem::of("Authorization", why))?;
+    let is_granted = match (&granted, &topics) {
+        (Permission::Application(own), Some(topics)) => topics.iter().all(|it| own.contains(it)),
+        (Permission::Application(_), None) => !headers.contains_key(header::PEER),
+        (Permission::Read, Some(_)) => false,
+        (Permission::Read, None) | (Permission::Full, _) => true,
+    };
+    if !is_granted {
+        let why = format!(
+            "the token {principal} allows less here than at the proxy that forwarded the request; \
+             give all peers the same --admin-token-file"
+        );
+        return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
+    Ok((principal, topics.map_or(granted, Permission::Application)))
 }
 
-fn check_host_and_origin(headers: &HeaderMap, required: Permission) -> Result<(), Problem> {
+fn check_permission(
+    principal: &str,
+    permission: &Permission,
+    route: RoutePolicy,
+    method: &Method,
+) -> Result<(), Problem> {
+    let why = match permission {
+        Permission::Read if is_change(method) => {
+            "is read-only; changes require a token with \"full\" permission"
+        }
+        Permission::Application(_) if !route.allows_applications => {
+            "can only find, cancel and reschedule messages; this request requires an operator's token"
+        }
+        _ => return Ok(()),
+    };
+    Err(Problem::new(StatusCode::FORBIDDEN, format!("the token {principal} {why}")))
+}
+
+fn check_host_and_origin(headers: &HeaderMap, method: &Method) -> Result<(), Problem> {
     let host = header_str(headers, &HOST).unwrap_or_default();
     if !is_loopback(host) {
         let why = "Host: must be localhost, 127.0.0.1 or [::1], with any port";
@@ -176,7 +247,7 @@ fn check_host_and_origin(headers: &HeaderMap, required: Permission) -> Result<()
     let is_same_origin = |origin: &str| {
         ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
     };
-    if required == Permission::Write
+    if is_change(method)
         && headers.contains_key(ORIGIN)
         && !header_str(headers, &ORIGIN).is_some_and(is_same_origin)
     {
@@ -198,13 +269,11 @@ fn is_loopback(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use axum::http::Method;
-
     use super::*;
 
     fn status(access: &AccessPolicy, method: &Method, headers: &[(HeaderName, &str)]) -> u16 {
         let headers = headers.iter().map(|(name, value)| (name.clone(), value.parse().unwrap()));
-        match access.check(Permission::of(method), &headers.collect()) {
+        match access.check(RoutePolicy::DEFAULT, method, &headers.collect()) {
             Ok(_) => 200,
             Err(problem) => problem.status().as_u16(),
         }
@@ -249,6 +318,9 @@ mod tests {
         for (token, reads, changes) in [
             ("Bearer 6f1c0a0e5d7b4f0f", 200, 403),
             ("Bearer 9b2d4e8c7a615f30", 200, 200),
+            ("bearer 9b2d4e8c7a615f30", 200, 200),
+            ("BEARER  9b2d4e8c7a615f30", 200, 200),
+            ("Bearer 6f1c0a0e5d7b4f0f topics=Orders", 403, 403),
             ("Bearer 0000000000000000", 401, 401),
             ("Basic 9b2d4e8c7a615f30", 401, 401),
         ] {

@@ -17,7 +17,8 @@ use utoipa::openapi::{
 };
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-use super::auth::{AuthState, BodyLimits, authorize};
+use super::audit_log::AuditKind;
+use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::AdminServices;
 use super::handlers::extract::PeerTimeout;
 use crate::api::Merged;
@@ -35,8 +36,9 @@ pub(super) struct Route {
     method: HttpMethod,
     handler: MethodRouter<Arc<AdminServices>>,
     peer_timeout: Duration,
-    /// `None`: the route needs no authorization.
-    limits: Option<BodyLimits>,
+    policy: RoutePolicy,
+    /// Whether the route needs no authorization.
+    is_public: bool,
     operation: Operation,
     schemas: Vec<(String, RefOr<Schema>)>,
 }
@@ -73,7 +75,8 @@ impl Route {
             method,
             handler: on(filter, handler),
             peer_timeout: SHORT_TIMEOUT,
-            limits: Some(BodyLimits::DEFAULT),
+            policy: RoutePolicy::DEFAULT,
+            is_public: false,
             operation,
             schemas: Vec::new(),
         };
@@ -85,12 +88,25 @@ impl Route {
         Self { peer_timeout: LONG_TIMEOUT, ..self }
     }
 
-    pub(super) fn limits(self, limits: BodyLimits) -> Self {
-        Self { limits: Some(limits), ..self }
+    pub(super) fn limits(mut self, limits: BodyLimits) -> Self {
+        self.policy.limits = limits;
+        self
+    }
+
+    /// Admits application tokens. The handler must keep to the topics of its call.
+    pub(super) fn for_applications(mut self) -> Self {
+        self.policy.allows_applications = true;
+        self
+    }
+
+    /// For the requests that proxies make for every recall by a client.
+    pub(super) fn audited_with_applications(mut self) -> Self {
+        self.policy.audit_kind = AuditKind::Applications;
+        self
     }
 
     pub(super) fn public(self) -> Self {
-        Self { limits: None, ..self }
+        Self { is_public: true, ..self }
     }
 
     pub(super) fn query<T: IntoParams>(mut self) -> Self {
@@ -163,19 +179,21 @@ impl Route {
 
     /// Wraps the handler with authorization, audit logging and the route's limits.
     pub(super) fn into_handler(self, auth: &AuthState) -> MethodRouter<Arc<AdminServices>> {
-        let Some(limits) = self.limits else { return self.handler };
-        let auth_layer = from_fn_with_state((auth.clone(), limits), authorize);
+        if self.is_public {
+            return self.handler;
+        }
+        let auth_layer = from_fn_with_state((auth.clone(), self.policy), authorize);
         self.handler.route_layer((
             auth_layer,
             Extension(PeerTimeout(self.peer_timeout)),
-            DefaultBodyLimit::max(limits.max_bytes),
+            DefaultBodyLimit::max(self.policy.limits.max_bytes),
         ))
     }
 }
 
 pub(super) fn openapi(routes: Vec<Route>) -> OpenApi {
     let (mut paths, mut components) = (Paths::new(), Components::new());
-    for route in routes.into_iter().filter(|route| route.limits.is_some()) {
+    for route in routes.into_iter().filter(|route| !route.is_public) {
         paths.add_path_operation(route.path, vec![route.method], route.operation);
         components.schemas.extend(route.schemas);
     }

@@ -1,5 +1,5 @@
 //! The route table of the admin API. The router, the index at `/` and the OpenAPI document are all
-//! built from it.
+//! built from it. Application tokens are rejected unless a route says otherwise.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use axum::routing::any;
 use axum::{Json, Router};
 use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 
-use super::auth::{AuthState, BodyLimits, authorize};
+use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
     AdminServices, access, changes, journal, messages, overrides, peers, status, transactions,
@@ -52,28 +52,35 @@ pub(super) fn table() -> Vec<Route> {
 fn message_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::TIMERS, messages::list, "list messages, or find them by key")
+            .for_applications()
             .query::<ListQuery>()
             .or_query::<KeyQuery>()
             .returns_merged::<Messages>()
             .slow(),
         Route::new(Delete, path::TIMERS, changes::cancel, "cancel by key, or by due time")
+            .for_applications()
             .query::<ChangeByKeyQuery>()
             .or_query::<CancelRangeQuery>()
             .returns_merged::<Changed>()
             .slow(),
         Route::new(Patch, path::TIMERS, changes::reschedule, "reschedule by key")
+            .for_applications()
             .query::<ChangeByKeyQuery>()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
         Route::new(Get, path::TIMER, messages::show, "find a message")
+            .for_applications()
             .query::<IdQuery>()
             .returns_merged::<Messages>(),
         Route::new(Delete, path::TIMER, changes::cancel_one, "cancel a message")
+            .for_applications()
             .returns_merged::<Changed>(),
         Route::new(Patch, path::TIMER, changes::reschedule_one, "reschedule a message")
+            .for_applications()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
         Route::new(Post, path::BULK_CANCEL, changes::cancel_many, "cancel one id or key per line")
+            .for_applications()
             .query::<OptionalTopicQuery>()
             .text_body(TEXT)
             .returns_text(TEXT)
@@ -84,6 +91,7 @@ fn message_routes() -> Vec<Route> {
             changes::recall,
             "between proxies: forward a client's recall",
         )
+        .audited_with_applications()
         .body::<Recall>()
         .returns::<Recalled>(),
         Route::new(
@@ -92,6 +100,8 @@ fn message_routes() -> Vec<Route> {
             changes::change_copies,
             "between proxies: change the copies from retried sends",
         )
+        .audited_with_applications()
+        .for_applications()
         .body::<ChangeCopies>()
         .returns::<BulkResults>(),
         Route::new(
@@ -156,6 +166,7 @@ fn status_routes() -> Vec<Route> {
         Route::new(Get, path::ACTIVITY, status::activity, "rates and lateness of the last hour")
             .returns_merged::<Activity>(),
         Route::new(Get, path::ACCESS, access::access, "the caller's name and permission")
+            .for_applications()
             .returns::<Access>(),
         Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
         Route::new(Get, path::OBSERVED, status::observed, "sends recorded by --mode observe")
@@ -173,6 +184,7 @@ fn status_routes() -> Vec<Route> {
             .limits(BodyLimits::HEARTBEAT),
         Route::new(Get, path::CONFIG, status::config, "the effective flags").returns::<Config>(),
         Route::new(Get, path::OPENAPI, || async { Json(openapi(table())) }, "the OpenAPI document")
+            .for_applications()
             .returns::<serde_json::Value>(),
     ]
 }
@@ -253,7 +265,7 @@ pub(super) fn router(services: Arc<AdminServices>, auth: &AuthState) -> Router {
     let errors = Router::new()
         .route("/api/v1/timers/", any(|| async { Problem::of("id", "is empty") }))
         .route("/api/{*path}", any(unknown))
-        .route_layer(from_fn_with_state((auth.clone(), BodyLimits::DEFAULT), authorize));
+        .route_layer(from_fn_with_state((auth.clone(), RoutePolicy::DEFAULT), authorize));
     let routes = table()
         .into_iter()
         .fold(Router::new(), |router, route| router.route(route.path, route.into_handler(auth)));

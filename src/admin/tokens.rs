@@ -2,36 +2,36 @@
 //! can be revoked without a restart.
 //!
 //! ```text
-//! # NAME read|full TOKEN
 //! dashboard read 6f1c0a0e5d7b4f0f
-//! payments  full 9b2d4e8c7a615f30
+//! operators full 9b2d4e8c7a615f30
+//! payments  app  c41e7a09d3b85f26 Orders,Refunds
 //! ```
 
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::http::Method;
 use subtle::ConstantTimeEq;
 
 use crate::config::Invalid;
+use crate::config::topics::Pattern;
 use crate::util::reload::{self, Reloadable, read_text};
+use crate::util::text_file::unquote;
 
 /// Enough for about 1,000 tokens.
 const MAX_FILE_BYTES: u64 = 128 << 10;
 /// Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
+/// The most topics of one application token.
+const MAX_TOPICS: usize = 32;
+const SYNTAX: &str = "expected NAME read TOKEN, NAME full TOKEN or NAME app TOKEN TOPIC,TOPIC";
 
-/// What a token allows. `Write` includes `Read`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// What a token allows.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Permission {
     Read,
-    Write,
-}
-
-impl Permission {
-    pub(super) fn of(method: &Method) -> Self {
-        if matches!(*method, Method::GET | Method::HEAD) { Self::Read } else { Self::Write }
-    }
+    Full,
+    /// To find, cancel and reschedule the messages of these topics.
+    Application(Arc<[String]>),
 }
 
 #[derive(Debug)]
@@ -42,6 +42,7 @@ pub(crate) struct Tokens {
 struct Token {
     name: Arc<str>,
     permission: Permission,
+    /// With its quotes, if it has any, because peers of earlier releases expect them.
     secret: String,
 }
 
@@ -64,8 +65,8 @@ impl Tokens {
         let mut found = None;
         // No early exit: the timing must not reveal which token matched.
         for token in self.entries.load().iter() {
-            if token.secret.as_bytes().ct_eq(secret.as_bytes()).into() {
-                found = Some((Arc::clone(&token.name), token.permission));
+            if unquote(&token.secret).as_bytes().ct_eq(unquote(secret).as_bytes()).into() {
+                found = Some((Arc::clone(&token.name), token.permission.clone()));
             }
         }
         found
@@ -73,9 +74,17 @@ impl Tokens {
 
     /// A token with full permission, for requests to peers that use the same token file.
     pub(crate) fn peer_token(&self) -> Option<String> {
+        self.first_with(&Permission::Full)
+    }
+
+    /// The token for a command that reads the server's file.
+    pub(crate) fn command_token(&self) -> Option<String> {
+        self.peer_token().or_else(|| self.first_with(&Permission::Read))
+    }
+
+    fn first_with(&self, permission: &Permission) -> Option<String> {
         let tokens = self.entries.load();
-        let full = tokens.iter().find(|token| token.permission == Permission::Write);
-        full.map(|token| token.secret.clone())
+        tokens.iter().find(|it| it.permission == *permission).map(|it| it.secret.clone())
     }
 
     /// Reloads the file when it changes. While it is invalid, the previous tokens stay in effect.
@@ -90,6 +99,28 @@ impl Tokens {
     }
 }
 
+/// Reads the token of a client: from a file with only that, or from one in the server's format.
+pub(crate) fn read_client_token(file: &Path) -> Result<String, Invalid> {
+    let invalid = |why: &str| Invalid(format!("{}: {why}", file.display()));
+    let text = read_text(file, MAX_FILE_BYTES)?;
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with("# "));
+    let words: Vec<_> = lines.flat_map(str::split_whitespace).collect();
+    let token = match words[..] {
+        [token] => token.to_owned(),
+        [scheme, token] if scheme.eq_ignore_ascii_case("bearer") => token.to_owned(),
+        _ => {
+            let tokens = parse(&text).map_err(|Invalid(why)| invalid(&why))?;
+            let rank =
+                |it: &Token| [Permission::Full, Permission::Read].map(|p| it.permission != p);
+            tokens.into_iter().min_by_key(rank).map(|it| it.secret).unwrap_or_default()
+        }
+    };
+    if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid("the token has invisible or non-ASCII characters; remove them"));
+    }
+    Ok(token)
+}
+
 fn read(file: &Path) -> Result<Vec<Token>, Invalid> {
     let text = read_text(file, MAX_FILE_BYTES)?;
     parse(&text).map_err(|why| Invalid(format!("{}: {why}", file.display())))
@@ -97,28 +128,56 @@ fn read(file: &Path) -> Result<Vec<Token>, Invalid> {
 
 fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
     let mut tokens: Vec<Token> = Vec::new();
-    for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        // Errors do not quote the line, because it may contain a secret.
-        let line_error = |why: &str| Invalid(format!("line {}: {why}", number + 1));
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let (name, permission, secret) = match *fields.as_slice() {
-            [] => continue,
-            [first, ..] if first.starts_with('#') => continue,
-            [name, "read", secret] => (name, Permission::Read, secret),
-            [name, "full", secret] => (name, Permission::Write, secret),
-            _ => return Err(line_error("expected NAME read TOKEN or NAME full TOKEN")),
-        };
-        if secret.len() < MIN_TOKEN_LEN {
-            return Err(line_error(&format!(
-                "the token has fewer than {MIN_TOKEN_LEN} characters"
-            )));
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
         }
-        if tokens.iter().any(|other| other.secret == secret) {
-            return Err(line_error("duplicate token"));
+        let token = parse_line(line).map_err(|why| Invalid(format!("line {number}: {why}")))?;
+        if tokens.iter().any(|other| unquote(&other.secret) == unquote(&token.secret)) {
+            return Err(Invalid(format!("line {number}: duplicate token")));
         }
-        tokens.push(Token { name: name.into(), permission, secret: secret.to_owned() });
+        if !token.secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+            tracing::warn!(
+                "--admin-token-file: line {number}: no request can have this token; remove its \
+                 invisible or non-ASCII characters"
+            );
+        }
+        tokens.push(token);
     }
     if tokens.is_empty() { Err(Invalid("the file has no tokens".to_owned())) } else { Ok(tokens) }
+}
+
+/// Errors do not quote the line, because any of its words may be a secret.
+fn parse_line(line: &str) -> Result<Token, String> {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let [name, kind, secret, ref rest @ ..] = words[..] else { return Err(SYNTAX.to_owned()) };
+    let rest: Vec<_> = rest.iter().copied().take_while(|word| !word.starts_with('#')).collect();
+    let permission = match kind.to_ascii_lowercase().as_str() {
+        "read" if rest.is_empty() => Permission::Read,
+        "full" if rest.is_empty() => Permission::Full,
+        "app" => Permission::Application(parse_topics(&rest.join(" "))?),
+        _ => return Err(SYNTAX.to_owned()),
+    };
+    if secret.len() < MIN_TOKEN_LEN {
+        return Err(format!("the token has fewer than {MIN_TOKEN_LEN} characters"));
+    }
+    Ok(Token { name: name.into(), permission, secret: secret.to_owned() })
+}
+
+/// A space does not separate topics, so that a remark without `#` grants nothing.
+pub(super) fn parse_topics(list: &str) -> Result<Arc<[String]>, String> {
+    let names = list.split([',', '，']).map(|name| name.trim_matches([' ', '"', '\'']));
+    let topics: Arc<[String]> = names.filter(|it| !it.is_empty()).map(str::to_owned).collect();
+    if !(1..=MAX_TOPICS).contains(&topics.len()) {
+        return Err(format!("an app token must be followed by 1 to {MAX_TOPICS} topics"));
+    }
+    match topics.iter().position(|name| name.contains(['*', '?']) || Pattern::new(name).is_err()) {
+        Some(at) => Err(format!(
+            "topic {} is not a topic name; give exact names, separated by commas",
+            at + 1
+        )),
+        None => Ok(topics),
+    }
 }
 
 #[cfg(test)]
@@ -140,7 +199,7 @@ mod tests {
         );
         assert_eq!(
             authenticate("9b2d4e8c7a615f30"),
-            Some(("payments".to_owned(), Permission::Write))
+            Some(("payments".to_owned(), Permission::Full))
         );
         for wrong in ["", "6f1c0a0e5d7b4f0", "6f1c0a0e5d7b4f0f0", "6F1C0A0E5D7B4F0F"] {
             assert_eq!(authenticate(wrong), None, "{wrong}");
@@ -149,13 +208,30 @@ mod tests {
     }
 
     #[test]
+    fn an_application_token_names_its_topics() {
+        let permission = |topics| {
+            parse_line(&format!("shop App c41e7a09d3b85f26 {topics}")).map(|it| it.permission)
+        };
+        let expected = Permission::Application(["Orders".into(), "ns%Refunds".into()].into());
+        for topics in ["Orders,ns%Refunds", "Orders, ns%Refunds, # Rides", "\"Orders，ns%Refunds\""]
+        {
+            assert_eq!(permission(topics), Ok(expected.clone()), "{topics}");
+        }
+        for topics in ["", "# Orders", "*", "Orders not Rides"] {
+            assert!(permission(topics).is_err(), "{topics}");
+        }
+        assert!(parse_topics(&"a,".repeat(MAX_TOPICS + 1)).is_err());
+        assert!(parse_line("shop full c41e7a09d3b85f26 Orders").is_err());
+    }
+
+    #[test]
     fn errors_name_the_line_without_quoting_it() {
         for (text, why) in [
             ("", "the file has no tokens"),
             ("# a full 9b2d4e8c7a615f30", "the file has no tokens"),
             ("\na full short", "line 2: the token has fewer than 16 characters"),
-            ("a admin 9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
-            ("9b2d4e8c7a615f30", "line 1: expected NAME read TOKEN or NAME full TOKEN"),
+            ("a admin 9b2d4e8c7a615f30", &format!("line 1: {SYNTAX}")),
+            ("9b2d4e8c7a615f30", &format!("line 1: {SYNTAX}")),
             ("a full 9b2d4e8c7a615f30\nb read 9b2d4e8c7a615f30", "line 2: duplicate token"),
         ] {
             assert_eq!(parse(text).unwrap_err().0, why);

@@ -11,6 +11,8 @@ use super::{Merge, is_default};
 pub(crate) struct AuditQuery {
     /// Entries from each proxy: 1 to 1000, default 50.
     pub(crate) limit: Option<usize>,
+    /// Show the changes of applications instead of those of operators.
+    pub(crate) applications: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -54,4 +56,7 @@ pub(crate) struct Access {
     /// The name of the token, or `loopback` for a local request without a token.
     pub(crate) who: String,
     pub(crate) read_only: bool,
+    /// Only for an application token: the topics on which it can find, cancel and reschedule.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) topics: Vec<String>,
 }

@@ -22,10 +22,21 @@ pub(crate) struct KeyRequest {
 impl KeyRequest {
     /// Without a topic, the key is a unique key.
     pub(crate) fn new(topic: Option<&[u8]>, key: &[u8], tag: Option<&[u8]>) -> Self {
-        let key_hash = unique_key_hash(key);
+        Self::of_hash(topic, unique_key_hash(key), tag)
+    }
+
+    fn of_hash(topic: Option<&[u8]>, key_hash: u64, tag: Option<&[u8]>) -> Self {
         let with_topic = xxh3_64_with_seed(topic.unwrap_or_default(), key_hash);
         let selector_hash = xxh3_64_with_seed(tag.unwrap_or_default(), with_topic);
         Self { key_hash, selector_hash }
+    }
+
+    /// Replaces a request without a topic by one for each of `topics`.
+    pub(crate) fn within(self, topics: &[String]) -> Vec<Self> {
+        if self != Self::of_hash(None, self.key_hash, None) {
+            return vec![self];
+        }
+        topics.iter().map(|it| Self::of_hash(Some(it.as_bytes()), self.key_hash, None)).collect()
     }
 
     /// Stands for every request.
@@ -61,6 +72,19 @@ impl KeyRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_within_topics_selects_nothing_in_others() {
+        let requests = KeyRequest::new(None, b"UNIQUE", None).within(&["Orders".to_owned()]);
+        let selects = |topic: &[u8]| {
+            KeyRequest::selecting(topic, b"UNIQUE", b"", None)
+                .iter()
+                .any(|it| requests.contains(it))
+        };
+        assert!(selects(b"Orders") && !selects(b"Rides"));
+        let with_topic = KeyRequest::new(Some(b"Orders"), b"one", None);
+        assert_eq!(with_topic.within(&["Orders".into(), "Rides".into()]), [with_topic]);
+    }
 
     #[test]
     fn a_request_selects_by_topic_key_and_tag() {

@@ -7,12 +7,14 @@ use tokio::time::Instant;
 use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
 use super::timer::Timer;
+use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
 use crate::store::{Filter, HistoryQuery, LookupError, TimerId, unique_key_hash};
 
 /// The distinct names of a request.
 struct Names<'a> {
+    scope: &'a TopicScope,
     topic: Option<&'a [u8]>,
     keys: Vec<&'a [u8]>,
     /// Each key parsed as a message id, if it is one.
@@ -38,10 +40,11 @@ impl TimerService {
         topic: Option<&str>,
         lines: &[&str],
         is_forwarded: bool,
+        scope: &TopicScope,
     ) -> Result<BulkResults, TimerError> {
         let deadline = Instant::now() + BULK_TIMEOUT;
         let mut names =
-            Names { topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
+            Names { scope, topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
         let mut distinct = HashMap::with_capacity(lines.len());
         let mut positions = Vec::new();
         for line in lines {
@@ -133,8 +136,9 @@ impl TimerService {
     }
 
     async fn match_all(&self, names: &Names<'_>) -> Result<Matches, LookupError> {
-        let records =
+        let mut records =
             self.store.find_all(names.topic, &names.keys, &names.ids, MAX_BULK_RECORDS).await?;
+        records.retain(|(_, record)| names.scope.has_record(record));
         let (mut matched, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
         let mut has_record = vec![false; names.keys.len()];
         matched.iter().flatten().for_each(|at| has_record[*at] = true);
@@ -148,11 +152,12 @@ impl TimerService {
             wanted.clone().flat_map(|at| hashes(at).map(move |hash| (hash, at))).collect();
         let wanted =
             HistoryQuery::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
-        let history = if by_hash.is_empty() {
+        let mut history = if by_hash.is_empty() {
             Vec::new()
         } else {
             self.whole_history(wanted, MAX_BULK_RECORDS).await?
         };
+        names.scope.filter_history(&mut history, &records);
         let mut timers = Timer::join(records, history);
         for timer in &timers[matched.len()..] {
             let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);

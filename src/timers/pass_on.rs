@@ -7,6 +7,7 @@ use hyper::Method;
 use tokio::time::{Instant, sleep};
 
 use super::TimerService;
+use super::topic_scope::TopicScope;
 use crate::api::changes::{NameResult, Outcome};
 use crate::api::client::Request;
 use crate::api::path;
@@ -49,7 +50,7 @@ impl TimerService {
         let lines: Vec<_> = names.iter().map(String::as_str).collect();
         let request = Request::new(Method::POST, path::BULK_CANCEL).body(lines.join("\n"));
         // A handback may bring the messages back first.
-        let local = || async { Ok(self.cancel_all(None, &lines, false).await?) };
+        let local = || async { Ok(self.cancel_all(None, &lines, false, &TopicScope::All).await?) };
         let Ok(merged) = peers.fan_out().for_messages(Extent::Names).change(&request, local).await
         else {
             return names.to_vec();

@@ -8,6 +8,7 @@ use super::describe::message_tag;
 use super::resolve::{Operation, with_deadline};
 use super::results::add_unconfirmed;
 use super::timer::Timer;
+use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_MESSAGES, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{Changed, Results};
 use crate::api::messages::MatchedBy;
@@ -24,9 +25,9 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selector {
     /// The message with this id, or else those with this unique key. Recall handles set `topic`.
-    Name { id: Option<TimerId>, topic: Option<String>, unique_key: String },
+    Name { id: Option<TimerId>, topic: Option<String>, unique_key: String, scope: TopicScope },
     /// One of a message's keys, or its unique key.
-    Key { topic: Option<String>, key: String, tag: Option<String> },
+    Key { topic: Option<String>, key: String, tag: Option<String>, scope: TopicScope },
 }
 
 /// The messages that a request is about to change.
@@ -43,15 +44,16 @@ impl Selection {
 
 impl TimerService {
     /// Parses an id, a unique key or a recall handle.
-    pub(crate) fn selector(&self, name: &str, is_forwarded: bool) -> Selector {
+    pub(crate) fn selector(&self, name: &str, is_forwarded: bool, scope: TopicScope) -> Selector {
         match RecallHandle::decode(name) {
             Some(RecallHandle { topic, unique_key, .. }) => {
-                Selector::Name { id: None, topic: Some(topic), unique_key }
+                Selector::Name { id: None, topic: Some(topic), unique_key, scope }
             }
             None => Selector::Name {
                 id: self.parse_id(name, is_forwarded),
                 topic: None,
                 unique_key: name.to_owned(),
+                scope,
             },
         }
     }
@@ -82,7 +84,8 @@ impl TimerService {
 
     /// The latest state of the message with this id.
     pub(crate) async fn find_id(&self, id: TimerId) -> Result<Timer, TimerError> {
-        let (_, timers) = self.find(&self.selector(&message_id::short(id.0), false)).await?;
+        let selector = self.selector(&message_id::short(id.0), false, TopicScope::All);
+        let (_, timers) = self.find(&selector).await?;
         let with_id = timers.into_iter().filter(|it| [it.id, it.local_id].contains(&id));
         with_id.max_by_key(|it| it.local_id).ok_or(TimerError::NotFound)
     }
@@ -154,9 +157,10 @@ impl TimerService {
             }
             return Ok(Changed { more, ..Changed::new(by, results) });
         }
-        if let Selector::Name { unique_key: name, .. } = selector {
-            let by_key = self.store.lookup_key(None, name.as_bytes(), 1).await?;
-            if by_key.iter().any(|it| it.held.hold.unique_key != name) {
+        if let Selector::Name { unique_key: name, scope, .. } = selector {
+            let limit = if scope.is_limited() { MAX_UNCONFIRMED } else { 1 };
+            let by_key = self.store.lookup_key(None, name.as_bytes(), limit).await?;
+            if by_key.iter().any(|it| scope.has_record(it) && it.held.hold.unique_key != name) {
                 return Err(TimerError::KeyWithoutTopic(name.clone()));
             }
         }
@@ -211,14 +215,15 @@ impl TimerService {
         Ok(timers)
     }
 
-    /// For a selector with a tag: completed imports with its key. The history has no tags.
+    /// For a selector with a tag: completed imports with its key, whatever their tag.
     async fn untagged_imports(&self, selector: &Selector) -> Result<Vec<Timer>, LookupError> {
         if !matches!(selector, Selector::Key { tag: Some(_), .. }) || !self.has_recent_transfers() {
             return Ok(Vec::new());
         }
         let (topic, key) = selector.topic_and_key();
         let with_key = HistoryQuery::default().or_key(topic, key);
-        let history = self.whole_history(with_key, MAX_MESSAGES).await?;
+        let mut history = self.whole_history(with_key, MAX_MESSAGES).await?;
+        selector.scope().filter_history(&mut history, &[]);
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
@@ -231,8 +236,8 @@ impl TimerService {
         let query = selector.query();
         let find = self.store.find_candidates(&query, MAX_MESSAGES, patience);
         let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT, find).await?;
-        candidates.open.retain(|it| selector.has_tag(it));
-        candidates.completed.retain(|it| selector.has_tag(it));
+        candidates.open.retain(|it| selector.admits(it));
+        candidates.completed.retain(|it| selector.admits(it));
         Ok(candidates)
     }
 
@@ -246,7 +251,7 @@ impl TimerService {
             return Ok(candidates.into_records());
         }
         let mut records = self.store.lookup(&selector.query(), 2 * MAX_MESSAGES).await?;
-        records.retain(|it| selector.has_tag(it));
+        records.retain(|it| selector.admits(it));
         Ok(records)
     }
 
@@ -256,12 +261,14 @@ impl TimerService {
         if records.len() > MAX_MESSAGES {
             match self.candidates(selector, BULK_TIMEOUT).await {
                 Ok(candidates) => return Ok(candidates.into_records()),
-                // The first ones are shown, unless that could hide all with the tag.
-                Err(LookupError::TooMany) if selector.tag().is_none() => {}
+                // The first ones are shown, unless that could hide all that are selected.
+                Err(LookupError::TooMany)
+                    if selector.tag().is_none() && records.iter().all(|it| selector.admits(it)) => {
+                }
                 Err(err) => return Err(err),
             }
         }
-        records.retain(|it| selector.has_tag(it));
+        records.retain(|it| selector.admits(it));
         Ok(records)
     }
 
@@ -270,7 +277,15 @@ impl TimerService {
         selector: &Selector,
         records: &[Found],
     ) -> Result<Vec<HistoryRecord>, LookupError> {
-        self.store.query_history(selector.history_query(records), MAX_MESSAGES + 1).await
+        let query = selector.history_query(records);
+        let mut history = self.store.query_history(query, MAX_MESSAGES + 1).await?;
+        let is_truncated = history.len() > MAX_MESSAGES;
+        selector.scope().filter_history(&mut history, records);
+        if is_truncated && history.len() <= MAX_MESSAGES {
+            // Entries of other topics may have displaced a match.
+            return Err(LookupError::TooMany);
+        }
+        Ok(history)
     }
 }
 
@@ -285,7 +300,7 @@ impl Selector {
         let (topic, key) = self.topic_and_key();
         match self {
             Self::Name { id: Some(id), .. } => wanted.or_key(topic, key).or_id(*id),
-            // The history has no tags.
+            // Not every history entry has its tag.
             Self::Key { tag: Some(_), .. } => wanted,
             Self::Key { topic: None, .. } => wanted.or_key(None, key).or_key_in_any_topic(key),
             _ => wanted.or_key(topic, key),
@@ -314,8 +329,15 @@ impl Selector {
         }
     }
 
-    fn has_tag(&self, record: &Found) -> bool {
-        self.tag().is_none_or(|tag| message_tag(&record.held.hold).as_ref() == Some(tag))
+    fn scope(&self) -> &TopicScope {
+        let (Self::Name { scope, .. } | Self::Key { scope, .. }) = self;
+        scope
+    }
+
+    /// The conditions that the indexes do not check.
+    fn admits(&self, record: &Found) -> bool {
+        self.scope().has_record(record)
+            && self.tag().is_none_or(|tag| message_tag(&record.held.hold).as_ref() == Some(tag))
     }
 
     fn topic_and_key(&self) -> (Option<&[u8]>, &[u8]) {

@@ -6,6 +6,7 @@ use axum::{Extension, Json};
 
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
+use crate::admin::audit_log::AuditKind;
 use crate::admin::auth::Principal;
 use crate::admin::tokens::Permission;
 use crate::api::NoQuery;
@@ -18,16 +19,32 @@ pub(crate) async fn access(
     call: ApiCall,
 ) -> Result<Json<Access>, Problem> {
     call.query::<NoQuery>()?;
-    Ok(Json(Access { who: who.to_string(), read_only: permission == Permission::Read }))
+    let topics = match &permission {
+        Permission::Application(topics) => topics.to_vec(),
+        Permission::Read | Permission::Full => Vec::new(),
+    };
+    Ok(Json(Access { who: who.to_string(), read_only: permission == Permission::Read, topics }))
 }
 
 pub(crate) async fn audit_log(State(api): Api, mut call: ApiCall) -> Reply<AuditLog> {
-    let limit = bounded("limit", call.query::<AuditQuery>()?.limit.unwrap_or(50), 1..=1_000)?;
+    let query: AuditQuery = call.query()?;
+    let kind = if query.applications == Some(true) {
+        AuditKind::Applications
+    } else {
+        AuditKind::Operators
+    };
+    // Peers of earlier releases reject the parameter.
+    let applications = query.applications.filter(|it| *it);
+    call.request = call.request.query(&AuditQuery { applications, limit: query.limit });
+    let limit = bounded("limit", query.limit.unwrap_or(50), 1..=1_000)?;
     let failed = |err| {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read audit.jsonl: {err}"))
+        Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("cannot read {}: {err}", kind.file_name()),
+        )
     };
     call.run_on_all(async {
-        Ok(AuditLog { changes: api.audit.recent(limit).await.map_err(failed)? })
+        Ok(AuditLog { changes: api.audit.recent(kind, limit).await.map_err(failed)? })
     })
     .await
 }

@@ -29,6 +29,8 @@ use crate::store::Filter;
 use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerError, check_count};
 
 const MAX_NAMES: usize = 100_000;
+/// A due time from a peer can be this far in the past.
+const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
 /// Part of the token of a preview that some peer has missed. No proxy confirms it.
 const MISSING_TOKEN: &str = "0000000000000000";
 
@@ -54,6 +56,7 @@ pub(crate) async fn reschedule_one(
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
     if !call.has_param("key") && (call.has_param("from") || call.has_param("to")) {
+        call.check_is_operator("cancel by due time")?;
         return Box::pin(cancel_range(&api, call)).await;
     }
     change_by_key(&api, Operation::Cancel, call).await
@@ -123,7 +126,7 @@ async fn finish_by_key(
     mut changed: Merged<Changed>,
     mut call: ApiCall,
 ) -> Reply<Changed> {
-    record_for_silent_proxies(api, &mut call.peers, &[selector.key_request()], &mut changed).await;
+    record_for_silent_proxies(api, &mut call, &[selector.key_request()], &mut changed).await;
     finish(changed, &call)
 }
 
@@ -134,7 +137,7 @@ async fn change_by_key(
 ) -> Reply<Changed> {
     let query: ChangeByKeyQuery = call.query()?;
     let expect = query.expect.map(|it| bounded("expect", it, 0..=MAX_MESSAGES)).transpose()?;
-    let selector = by_key(Some(query.topic.clone()), query.key.clone(), query.tag.clone())?;
+    let selector = by_key(Some(query.topic.clone()), query.key.clone(), query.tag.clone(), &call)?;
     if !call.peers.has_peers() {
         return change(api, &selector, operation, expect, call).await;
     }
@@ -312,17 +315,19 @@ pub(crate) async fn cancel_many(
     body: Bytes,
 ) -> Result<Response, Problem> {
     let OptionalTopicQuery { topic } = call.query()?;
+    topic.iter().try_for_each(|topic| call.check_topic(topic))?;
     let names = parse_names(&body)?;
     let is_forwarded = call.is_forwarded();
-    let local =
-        || async { Ok(api.timers.cancel_all(topic.as_deref(), &names, is_forwarded).await?) };
+    let local = || async {
+        Ok(api.timers.cancel_all(topic.as_deref(), &names, is_forwarded, &call.scope).await?)
+    };
     let request = call.request.clone().body(names.join("\n"));
     let mut merged = call.peers.change(&request, local).await?;
     if call.caller == Caller::Peer {
         return Ok(Json(merged.body).into_response());
     }
     let key_requests = of_bulk_cancel(topic.as_deref(), &names, &merged.body);
-    record_for_silent_proxies(&api, &mut call.peers, &key_requests, &mut merged).await;
+    record_for_silent_proxies(&api, &mut call, &key_requests, &mut merged).await;
     let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
     let missing = extend_to_copies(&api, Operation::Cancel, originals, &mut call).await;
     merged.add_missing(missing);
@@ -409,7 +414,12 @@ pub(crate) async fn change_copies(
     check_is_from_peer(&call)?;
     let request: ChangeCopies = parse_body(&body, r#"{"of": []}"#)?;
     bounded("of", request.of.len(), 0..=MAX_MESSAGES)?;
+    // A copy has the topic of its original.
+    request.of.iter().try_for_each(|send| call.check_topic(&send.topic))?;
     if let Some(due_ms) = request.due_ms {
+        if due_ms < api.timers.now_ms().saturating_sub(MAX_CLOCK_DIFFERENCE_MS) {
+            call.check_is_operator("reschedule into the past")?;
+        }
         check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
     }
     Ok(Json(api.timers.change_copies(&request).await?))

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::FromRequestParts;
-use axum::http::Uri;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
 use super::{AdminServices, Reply};
-use crate::admin::auth::bearer_token;
+use crate::admin::auth::token_for_peers;
+use crate::admin::tokens::Permission;
 use crate::api::client::Request;
 use crate::api::messages::parse_cursor;
 use crate::api::problem::Problem;
@@ -21,6 +22,7 @@ use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::peers::{Extent, FanOut, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
+use crate::timers::TopicScope;
 use crate::util::text_file;
 
 /// How long a route waits for a peer that is alive.
@@ -39,6 +41,7 @@ pub(super) enum Caller {
 pub(crate) struct ApiCall {
     pub(super) caller: Caller,
     pub(super) token: Option<String>,
+    pub(super) scope: TopicScope,
     pub(super) peers: FanOut,
     /// The request to forward. Handlers add the body.
     pub(super) request: Request,
@@ -57,7 +60,12 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             Some(version) if version == "1" => Caller::LegacyPeer,
             Some(_) => Caller::Peer,
         };
-        let token = bearer_token(&parts.headers).map(str::to_owned);
+        let token = token_for_peers(parts);
+        let scope = match parts.extensions.get() {
+            Some(Permission::Read | Permission::Full) => TopicScope::All,
+            Some(Permission::Application(topics)) => TopicScope::Only(Arc::clone(topics)),
+            None => TopicScope::Only(Arc::default()),
+        };
         let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT, |PeerTimeout(it)| *it);
         let peers = FanOut::new(&api.peers, token.clone(), timeout);
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
@@ -67,13 +75,31 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             parts.method.clone(),
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),
         );
-        Ok(Self { caller, token, peers, request, uri: parts.uri.clone() })
+        Ok(Self { caller, token, scope, peers, request, uri: parts.uri.clone() })
     }
 }
 
 impl ApiCall {
     pub(super) fn is_forwarded(&self) -> bool {
         self.caller != Caller::User
+    }
+
+    pub(super) fn check_topic(&self, topic: &str) -> Result<(), Problem> {
+        if self.scope.contains(topic.as_bytes()) {
+            return Ok(());
+        }
+        let why = format!("the token is not for the topic {topic:?}; add it in --admin-token-file");
+        Err(Problem::new(StatusCode::FORBIDDEN, why))
+    }
+
+    /// For the uses of a route that are not open to applications.
+    pub(super) fn check_is_operator(&self, action: &str) -> Result<(), Problem> {
+        if !self.scope.is_limited() {
+            return Ok(());
+        }
+        let why =
+            format!("an application token cannot {action}; that requires an operator's token");
+        Err(Problem::new(StatusCode::FORBIDDEN, why))
     }
 
     pub(super) fn has_param(&self, parameter: &str) -> bool {

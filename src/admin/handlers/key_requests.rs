@@ -1,33 +1,38 @@
 //! Extends a cancel or reschedule by key to the unjournaled messages of a silent proxy.
 
 use super::AdminServices;
+use super::extract::ApiCall;
 use crate::api::Merged;
 use crate::api::changes::{BulkResults, NameResult};
-use crate::peers::FanOut;
 use crate::store::KeyRequest;
+use crate::timers::TopicScope;
 
 /// Call it after the round that has changed the matches. The result becomes incomplete unless each
 /// proxy that has not responded will learn of the requests before it delivers.
 pub(super) async fn record_for_silent_proxies<T>(
     api: &AdminServices,
-    peers: &mut FanOut,
+    call: &mut ApiCall,
     requests: &[KeyRequest],
     result: &mut Merged<T>,
 ) {
-    let silent = peers.silent_journals();
+    let silent = call.peers.silent_journals();
     if silent.is_empty() || requests.is_empty() || result.is_partial() {
         return;
     }
+    let requests = match &call.scope {
+        TopicScope::All => requests.to_vec(),
+        TopicScope::Only(topics) => requests.iter().flat_map(|it| it.within(topics)).collect(),
+    };
     let record = async {
         let journal = api.status.journal.as_ref().ok_or("this proxy has no --journal")?;
-        journal.record_key_requests(&silent, requests).await?;
+        journal.record_key_requests(&silent, &requests).await?;
         if !silent.iter().all(|name| will_check_requests(api, name)) {
             return Err(
                 "it ran an earlier release; start it, or run `peers --remove NAME`".to_owned()
             );
         }
         // A proxy that has returned meanwhile may have searched for the records too early.
-        peers.check_still_silent(&silent).await
+        call.peers.check_still_silent(&silent).await
     };
     if let Err(cause) = Box::pin(record).await {
         let names = Vec::from_iter(silent).join(", ");

@@ -21,13 +21,18 @@ pub(super) fn by_key(
     topic: Option<String>,
     key: String,
     tag: Option<String>,
+    call: &ApiCall,
 ) -> Result<Selector, Problem> {
+    match &topic {
+        Some(topic) => call.check_topic(topic)?,
+        None => call.check_is_operator("search for a key without a topic")?,
+    }
     if key.contains(' ') {
         let cause = "contains a space, which separates keys in RocketMQ; give a single key (in a URL, \
              write + as %2B)";
         return Err(Problem::of("key", cause));
     }
-    Ok(Selector::Key { topic, key, tag })
+    Ok(Selector::Key { topic, key, tag, scope: call.scope.clone() })
 }
 
 pub(super) fn by_name(
@@ -36,10 +41,13 @@ pub(super) fn by_name(
     call: &ApiCall,
 ) -> Result<Selector, Problem> {
     if name.trim().is_empty() {
-        Err(Problem::of("id", "is empty"))
-    } else {
-        Ok(api.timers.selector(name, call.is_forwarded()))
+        return Err(Problem::of("id", "is empty"));
     }
+    let selector = api.timers.selector(name, call.is_forwarded(), call.scope.clone());
+    if let Selector::Name { topic: Some(topic), .. } = &selector {
+        call.check_topic(topic)?;
+    }
+    Ok(selector)
 }
 
 pub(crate) async fn show(
@@ -57,6 +65,9 @@ async fn find(
     body: Option<bool>,
     mut call: ApiCall,
 ) -> Reply<Messages> {
+    if body == Some(true) {
+        call.check_is_operator("read bodies")?;
+    }
     let mut found = call.run_on_all(find_local(api, selector, body == Some(true))).await?;
     found.body.hide_former_owners();
     Ok(found)
@@ -94,8 +105,9 @@ pub(super) async fn find_local(
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {
     if call.has_param("key") {
         let KeyQuery { topic, key, tag, body } = call.query()?;
-        return Ok(find(&api, &by_key(topic, key, tag)?, body, call).await.into_response());
+        return Ok(find(&api, &by_key(topic, key, tag, &call)?, body, call).await.into_response());
     }
+    call.check_is_operator("list messages")?;
     let query: ListQuery = call.query()?;
     let (from, to) = (query.from.as_deref(), query.to.as_deref());
     let due_ms = time_range(from, to, api.timers.now_ms())?;

@@ -23,7 +23,7 @@ use crate::remoting::stored;
 use crate::store::{Found, KeyRequest};
 use crate::timers::describe::{add_contents, text};
 use crate::timers::timer::Timer;
-use crate::timers::{Selector, TimerError, TimerService};
+use crate::timers::{Selector, TimerError, TimerService, TopicScope};
 
 const CONCURRENT_LOOKUPS: usize = 16;
 
@@ -299,7 +299,7 @@ impl TimerService {
     ) -> Result<Message, String> {
         let body = IdQuery { body: Some(true) };
         let request = Request::get(&message_path(&summary.id)).query(&body);
-        let selector = self.selector(&summary.id, false);
+        let selector = self.selector(&summary.id, false, TopicScope::All);
         let found = self.find_everywhere(peers, &request, &selector, true).await?;
         let is_detailed = |it: &Message| it.state == summary.state && it.properties.is_some();
         Ok(found.into_iter().find(is_detailed).unwrap_or_else(|| summary.clone()))
@@ -317,7 +317,7 @@ impl TimerService {
         // Cancel records do not have the topic, so those of other topics must be found too.
         let query = KeyQuery { topic: None, key: key.clone(), tag: None, body: None };
         let request = Request::get(path::TIMERS).query(&query);
-        let selector = Selector::Key { topic: None, key, tag: None };
+        let selector = Selector::Key { topic: None, key, tag: None, scope: TopicScope::All };
         self.find_everywhere(peers, &request, &selector, false).await
     }
 

@@ -24,7 +24,7 @@ use crate::remoting::send::Send;
 use crate::remoting::stored;
 use crate::timers::describe::text;
 use crate::timers::timer::Timer;
-use crate::timers::{Selector, TimerService};
+use crate::timers::{Selector, TimerService, TopicScope};
 
 /// A retry has all keys. Further ones are tried only if a key has too many messages.
 const MAX_KEYS: usize = 8;
@@ -149,7 +149,7 @@ impl TimerService {
         let key = key.to_owned();
         let query = KeyQuery { topic: topic.clone(), key: key.clone(), tag: None, body: None };
         let request = Request::get(path::TIMERS).query(&query);
-        let selector = Selector::Key { topic, key, tag: None };
+        let selector = Selector::Key { topic, key, tag: None, scope: TopicScope::All };
         let responses = self.ask_everywhere(peers, &request, &selector, false).await;
         if responses.errors.iter().any(|(_, problem)| problem.status() == StatusCode::CONFLICT) {
             return Ok(None);

@@ -1,0 +1,41 @@
+//! The topics that a request may concern. Messages of other topics do not exist for it.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use crate::store::{Found, HistoryRecord};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum TopicScope {
+    All,
+    Only(Arc<[String]>),
+}
+
+impl TopicScope {
+    pub(crate) fn is_limited(&self) -> bool {
+        *self != Self::All
+    }
+
+    pub(crate) fn contains(&self, topic: &[u8]) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(topics) => topics.iter().any(|name| name.as_bytes() == topic),
+        }
+    }
+
+    pub(super) fn has_record(&self, record: &Found) -> bool {
+        self.contains(&record.held.hold.lane.topic)
+    }
+
+    /// An entry that names no topic is kept only if it belongs to one of `records`.
+    pub(super) fn filter_history(&self, history: &mut Vec<HistoryRecord>, records: &[Found]) {
+        if !self.is_limited() {
+            return;
+        }
+        let ids: HashSet<_> = records.iter().map(|it| it.held.id).collect();
+        history.retain(|entry| match &entry.details {
+            Some(details) if !details.topic.is_empty() => self.contains(&details.topic),
+            _ => ids.contains(&entry.ending.id),
+        });
+    }
+}
