@@ -310,10 +310,11 @@ fn utf_16_is_decoded_and_other_encodings_are_reported() {
     for encode in [u16::to_le_bytes, u16::to_be_bytes] {
         assert_eq!(
             decode(&text.encode_utf16().flat_map(encode).collect::<Vec<_>>()).unwrap(),
-            text
+            SAMPLE_ACL
         );
     }
-    assert!(decode(b"accounts:\n# caf\xe9").unwrap_err().starts_with("line 2: invalid UTF-8"));
+    assert!(decode(b"a\0c\0").unwrap_err().starts_with("brokers cannot read"));
+    assert!(decode(b"accounts:\n# caf\xe9").unwrap_err().starts_with("line 2 is not UTF-8"));
 }
 
 #[test]
