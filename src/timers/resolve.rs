@@ -25,6 +25,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const OPERATIONS_PER_YIELD: usize = 500;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How much longer a lookup waits before it fails.
+const SECOND_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
 const UNCONFIRMED: &str =
     "this proxy has withdrawn it, but a takeover can undo that until the journal has the cancel";
@@ -51,6 +53,43 @@ impl TimerService {
     /// Finds out the state of every timer that has a record and no history.
     pub(crate) async fn inspect(&self, timers: &mut [Timer]) {
         self.apply(timers, Operation::Inspect, Instant::now() + BULK_TIMEOUT).await;
+    }
+
+    /// Like [`Self::inspect`], but fails if the store does not respond in time. A record outlives
+    /// its message, so it does not show that the message is pending.
+    pub(super) async fn inspect_or_fail(&self, timers: &mut [Timer]) -> Result<(), LookupError> {
+        self.inspect(timers).await;
+        let unknown: Vec<_> = timers.iter_mut().filter(|it| is_unexplained(it)).collect();
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + SECOND_PROBE_TIMEOUT;
+        Box::pin(with_deadline(deadline, self.resolve_unknown(unknown))).await
+    }
+
+    async fn resolve_unknown(&self, mut timers: Vec<&mut Timer>) -> Result<(), LookupError> {
+        self.resolve_cancelled(timers.iter_mut().map(|it| &mut **it).collect()).await?;
+        let mut probes = Vec::new();
+        for timer in timers {
+            if is_unexplained(timer)
+                && let Some(record) = &timer.record
+            {
+                probes.push((self.store.is_pending(record), timer));
+            }
+        }
+        let mut ended = Vec::new();
+        for (probe, timer) in probes {
+            match probe.await {
+                Ok(true) => timer.state = TimerState::Held,
+                Ok(false) => timer.state = self.blocked_state(timer).unwrap_or(TimerState::Ended),
+                // The records of a failed store stay visible, with the cause.
+                Err(err) => timer.state = TimerState::Unknown(err.to_string()),
+            }
+            if timer.state == TimerState::Ended {
+                ended.push(timer);
+            }
+        }
+        if ended.is_empty() { Ok(()) } else { self.resolve_ended(&mut ended).await }
     }
 
     /// Applies the operation to every timer that may be held, and sets its state.
@@ -234,9 +273,14 @@ impl TimerService {
             }
         }
         ended.retain(|_, timer| timer.state == TimerState::Ended);
-        let records: Vec<_> = ended.values().filter_map(|timer| timer.record.as_ref()).collect();
+        self.resolve_cancelled(ended.into_values().map(|timer| &mut **timer).collect()).await
+    }
+
+    /// Sets the state of the timers that have a cancel record.
+    async fn resolve_cancelled(&self, timers: Vec<&mut Timer>) -> Result<(), LookupError> {
+        let records: Vec<_> = timers.iter().filter_map(|timer| timer.record.as_ref()).collect();
         let cancelled = self.store.find_cancelled(&records).await?;
-        for timer in ended.into_values() {
+        for timer in timers {
             match timer.record.as_ref().and_then(|record| cancelled.get(&record.lsn)) {
                 Some(CancelCause::Completed(Completion::Cancelled)) => {
                     timer.state = TimerState::Cancelled;
@@ -328,6 +372,11 @@ impl TimerService {
         }
         Ok(())
     }
+}
+
+/// Whether the state is unknown for another reason than an unconfirmed cancel.
+fn is_unexplained(timer: &Timer) -> bool {
+    matches!(&timer.state, TimerState::Unknown(cause) if !cause.starts_with(UNCONFIRMED))
 }
 
 /// Bounds a lookup by a deadline. An `async fn` would have room for the lookup twice.

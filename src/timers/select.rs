@@ -74,7 +74,7 @@ impl TimerService {
         let records = self.records(selector).await?;
         let history = self.history(selector, &records).await?;
         let mut timers = Timer::join(records, history);
-        self.inspect(&mut timers).await;
+        self.inspect_or_fail(&mut timers).await?;
         if timers.is_empty() {
             Err(self.not_found(selector).await)
         } else {
