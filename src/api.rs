@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod activity;
+pub(crate) mod cancel_list;
 pub(crate) mod cancelled_keys;
 pub(crate) mod changes;
 pub(crate) mod client;

@@ -2,6 +2,8 @@
 //! the responses.
 
 pub(super) mod access;
+pub(super) mod bulk_cancel;
+mod cancel_list;
 pub(super) mod changes;
 mod errors;
 pub(super) mod extract;

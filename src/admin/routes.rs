@@ -12,12 +12,13 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, changes, journal, messages, overrides, peers, status, transactions,
-    transfer,
+    AdminServices, access, bulk_cancel, changes, journal, messages, overrides, peers, status,
+    transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::activity::Activity;
+use crate::api::cancel_list::CancelListQuery;
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
@@ -79,9 +80,9 @@ fn message_routes() -> Vec<Route> {
             .for_applications()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
-        Route::new(Post, path::BULK_CANCEL, changes::cancel_many, "cancel one id or key per line")
+        Route::new(Post, path::BULK_CANCEL, bulk_cancel::cancel, "cancel one id or key per line")
             .for_applications()
-            .query::<OptionalTopicQuery>()
+            .query::<CancelListQuery>()
             .text_body(TEXT)
             .returns_text(TEXT)
             .slow(),

@@ -4,31 +4,27 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
-use super::key_requests::{of_bulk_cancel, record_for_silent_proxies};
+use super::key_requests::record_for_silent_proxies;
 use super::messages::{by_key, by_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
 use crate::api::changes::{
-    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, NameResult, Outcome,
-    Recall, Recalled, Reschedule, Results, Time,
+    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, Outcome, Recall,
+    Recalled, Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
 use crate::api::messages::{MatchedBy, Messages};
-use crate::api::overrides::OptionalTopicQuery;
 use crate::api::problem::{Preview, Problem};
 use crate::api::recall::RecallStep;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
-use crate::remoting::message_id;
 use crate::store::Filter;
 use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerError, check_count};
 
-const MAX_NAMES: usize = 100_000;
 /// A due time from a peer can be this far in the past.
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
 /// Part of the token of a preview that some peer has missed. No proxy confirms it.
@@ -308,87 +304,6 @@ fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
     Ok(Json(merged))
 }
 
-/// Bulk cancel: the request has one id or key per line, the response one outcome per line.
-pub(crate) async fn cancel_many(
-    State(api): Api,
-    mut call: ApiCall,
-    body: Bytes,
-) -> Result<Response, Problem> {
-    let OptionalTopicQuery { topic } = call.query()?;
-    topic.iter().try_for_each(|topic| call.check_topic(topic))?;
-    let names = parse_names(&body)?;
-    let is_forwarded = call.is_forwarded();
-    let local = || async {
-        Ok(api.timers.cancel_all(topic.as_deref(), &names, is_forwarded, &call.scope).await?)
-    };
-    let request = call.request.clone().body(names.join("\n"));
-    let mut merged = call.peers.change(&request, local).await?;
-    if call.caller == Caller::Peer {
-        return Ok(Json(merged.body).into_response());
-    }
-    let key_requests = of_bulk_cancel(topic.as_deref(), &names, &merged.body);
-    record_for_silent_proxies(&api, &mut call, &key_requests, &mut merged).await;
-    let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
-    let missing = extend_to_copies(&api, Operation::Cancel, originals, &mut call).await;
-    merged.add_missing(missing);
-    let is_partial = merged.is_partial();
-    let mut text = String::with_capacity(body.len() + names.len() * 10);
-    let has_unsearched = call.peers.unsearched().is_some();
-    for (name, mut result) in names.iter().zip(merged.body.0) {
-        if call.caller == Caller::LegacyPeer {
-            result.results.transferred.clear();
-        }
-        result.results.finish();
-        // A proxy without a result may hold another match, or an imported copy.
-        let is_undecided = is_partial || has_unsearched && result.results.is_empty();
-        text.extend([
-            if is_undecided && !result.many {
-                Outcome::Undecided.as_str()
-            } else {
-                result.as_str()
-            },
-            " ",
-            name,
-            "\n",
-        ]);
-    }
-    let unanswered =
-        (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
-    Ok((unanswered, text).into_response())
-}
-
-/// The results of a line that is an id. Release 89519ed reports no ids.
-fn named_by_id<'a>((name, result): (&&str, &'a mut NameResult)) -> Originals<'a> {
-    let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
-    let results = result.results.messages.iter_mut();
-    let named = results.filter(|it| it.send.is_some() || it.id.is_empty() || it.id == id);
-    named.map(|it| (id.clone(), it)).collect()
-}
-
-fn parse_names(body: &[u8]) -> Result<Vec<&str>, Problem> {
-    let text = std::str::from_utf8(body)
-        .map_err(|err| Problem::of("the body", format!("must be UTF-8: {err}")))?;
-    let mut names = Vec::new();
-    for (number, line) in
-        (1..).zip(text.trim_start_matches('\u{feff}').lines().flat_map(|it| it.split('\r')))
-    {
-        if line.trim().contains(' ') {
-            return Err(Problem::of(
-                &format!("line {number}"),
-                "contains a space; give one id or key per line",
-            ));
-        }
-        names.extend(Some(line.trim()).filter(|name| !name.is_empty()));
-    }
-    if names.is_empty() || names.len() > MAX_NAMES {
-        return Err(Problem::of(
-            "the body",
-            format!("must have 1 to {MAX_NAMES} lines, each an id or key"),
-        ));
-    }
-    Ok(names)
-}
-
 /// Handles a client's recall that another proxy has forwarded.
 pub(crate) async fn recall(
     State(api): Api,
@@ -447,19 +362,4 @@ fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
     call.query::<NoQuery>().map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lists_may_have_blank_lines_and_any_line_ending() {
-        assert_eq!(
-            parse_names("\u{feff}a\r\n\r\n b\t\rc\n \nd".as_bytes()).unwrap(),
-            ["a", "b", "c", "d"]
-        );
-        assert!(parse_names(b"a\r\n\r\nb c").unwrap_err().detail.starts_with("line 3"));
-        assert!(parse_names(b"\n\n").is_err());
-    }
 }

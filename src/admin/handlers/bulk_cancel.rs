@@ -1,0 +1,177 @@
+//! The bulk cancel: the request has one id or key per line, the response one outcome per line.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+
+use super::cancel_list::{self, ListedName};
+use super::extract::{ApiCall, Caller};
+use super::key_requests::{of_bulk_cancel, record_for_silent_proxies};
+use super::messages::find_local;
+use super::{AdminServices, Api};
+use crate::api::cancel_list::{CancelListQuery, ListFormat};
+use crate::api::changes::{BulkResults, NameResult, Outcome};
+use crate::api::client::Request;
+use crate::api::messages::KeyQuery;
+use crate::api::problem::Problem;
+use crate::api::{Merged, header, path};
+use crate::remoting::message_id;
+use crate::timers::{Operation, Originals, Selector};
+use crate::util::background::run_in_background;
+
+/// How many other readings of unknown names are looked up.
+const MAX_LOOKUPS: usize = 32;
+/// A longer name is neither looked up nor quoted in full.
+const MAX_SHOWN_CHARS: usize = 256;
+
+pub(crate) async fn cancel(
+    State(api): Api,
+    mut call: ApiCall,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let query: CancelListQuery = call.query()?;
+    let topic = query.topic.as_deref();
+    if let Some(topic) = topic {
+        call.check_topic(topic)?;
+    }
+    let list = read_list(body, query.clone()).await?;
+    let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
+    let is_forwarded = call.is_forwarded();
+    let local =
+        || async { Ok(api.timers.cancel_all(topic, &names, is_forwarded, &call.scope).await?) };
+    // Peers of every release read plain lines.
+    let plain = CancelListQuery { topic: query.topic.clone(), ..CancelListQuery::default() };
+    let request = call.request.clone().query(&plain).body(names.join("\n"));
+    let mut merged = call.peers.change(&request, local).await?;
+    if call.caller == Caller::Peer {
+        return Ok(Json(merged.body).into_response());
+    }
+    let key_requests = of_bulk_cancel(topic, &names, &merged.body);
+    record_for_silent_proxies(&api, &mut call, &key_requests, &mut merged).await;
+    let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
+    let missing = api.timers.extend_to_copies(&mut call.peers, Operation::Cancel, originals).await;
+    merged.add_missing(missing);
+    let text = result_lines(&names, &mut merged, &call);
+    if !is_forwarded && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
+        Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await?;
+    }
+    let unanswered =
+        (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
+    Ok((unanswered, text).into_response())
+}
+
+async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedName>, Problem> {
+    if query.delimiter().is_none() {
+        return cancel_list::parse(&body, &query);
+    }
+    // Reading millions of cells would block the threads that relay traffic.
+    let list = run_in_background(move || cancel_list::parse(&body, &query)).await;
+    list.map_err(|err| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, err))?
+}
+
+fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall) -> String {
+    let is_partial = merged.is_partial();
+    let has_unsearched = call.peers.unsearched().is_some();
+    let mut text = String::new();
+    for (name, result) in names.iter().zip(&mut merged.body.0) {
+        if call.caller == Caller::LegacyPeer {
+            result.results.transferred.clear();
+        }
+        result.results.finish();
+        // A proxy without a result may hold another match, or an imported copy.
+        let is_undecided = is_partial || has_unsearched && result.results.is_empty();
+        let word = if is_undecided && !result.many {
+            Outcome::Undecided.as_str()
+        } else {
+            result.as_str()
+        };
+        text.extend([word, " ", name, "\n"]);
+    }
+    text
+}
+
+/// The results of a line that is an id. Release 89519ed reports no ids.
+fn named_by_id<'a>((name, result): (&&str, &'a mut NameResult)) -> Originals<'a> {
+    let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
+    let results = result.results.messages.iter_mut();
+    let named = results.filter(|it| it.send.is_some() || it.id.is_empty() || it.id == id);
+    named.map(|it| (id.clone(), it)).collect()
+}
+
+/// Fails if a name seems to be unknown only because of how the list was saved.
+async fn check_format(
+    api: &AdminServices,
+    call: &mut ApiCall,
+    topic: Option<&str>,
+    list: &[ListedName],
+    results: &[NameResult],
+) -> Result<(), Problem> {
+    let mut unknown = Vec::new();
+    let mut has_punctuated_match = false;
+    for (name, result) in list.iter().zip(results) {
+        if result.results.is_empty() && !result.many {
+            unknown.push(name);
+        } else {
+            has_punctuated_match |= name.has_punctuation();
+        }
+    }
+    let matched = list.len() - unknown.len();
+    let mut lookups = 0;
+    for name in unknown {
+        if name.is_rounded() {
+            let remedy = "a spreadsheet may have rounded it, so export the column as text";
+            return Err(format_error(name, remedy, matched));
+        }
+        let readings: Vec<_> = name.other_readings().take(MAX_LOOKUPS + 1).collect();
+        for reading in readings {
+            lookups += 1;
+            let is_misread = match lookups <= MAX_LOOKUPS && reading.len() <= MAX_SHOWN_CHARS {
+                true => is_known(api, call, topic, reading).await,
+                false => !has_punctuated_match,
+            };
+            if is_misread {
+                return Err(format_error(name, &name.format_hint(), matched));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn is_known(
+    api: &AdminServices,
+    call: &mut ApiCall,
+    topic: Option<&str>,
+    name: &str,
+) -> bool {
+    let encoded: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    let by_id = Request::get(&format!("{}/{encoded}", path::TIMERS));
+    let mut lookups = vec![(by_id, api.timers.selector(name, false, call.scope.clone()))];
+    if let Some(topic) = topic {
+        let query = KeyQuery { topic: Some(topic.into()), key: name.into(), tag: None, body: None };
+        let by_key = Request::get(path::TIMERS).query(&query);
+        let scope = call.scope.clone();
+        lookups
+            .push((by_key, Selector::Key { topic: query.topic, key: query.key, tag: None, scope }));
+    }
+    for (request, selector) in lookups {
+        let found = call.peers.gather(&request, find_local(api, &selector, false)).await;
+        if !found.bodies.is_empty() {
+            return true;
+        }
+    }
+    false
+}
+
+fn format_error(name: &ListedName, remedy: &str, matched: usize) -> Problem {
+    let shown: String = name.text.chars().take(MAX_SHOWN_CHARS).collect();
+    let effect = match matched {
+        0 => "Nothing was cancelled".to_owned(),
+        _ => format!("The names that matched ({matched}) were processed; repeating them is safe"),
+    };
+    name.error(&format!(
+        "no message has the name {shown:?}; {remedy}, or add format=lines if the names are exact. \
+         {effect}"
+    ))
+}

@@ -1,0 +1,236 @@
+//! Reads the names of a bulk cancel.
+//!
+//! A key may contain quotes and commas, so the format is never guessed: `7,1` must not cancel the
+//! key `7`. For the same reason, cells are read more strictly than CSV libraries do.
+
+use crate::api::cancel_list::CancelListQuery;
+use crate::api::problem::Problem;
+use crate::util::text_file::decode_lines;
+
+const MAX_NAMES: usize = 100_000;
+/// As many as a spreadsheet has.
+const MAX_COLUMNS: usize = 16_384;
+/// What spreadsheets, source code and web pages put around and between names.
+const PUNCTUATION: [char; 17] = [
+    '"', '\'', '`', ',', ';', '\t', '|', '[', ']', '，', '；', '、', '“', '”', '‘', '’', '\u{200b}',
+];
+
+#[derive(Debug)]
+pub(super) struct ListedName {
+    pub(super) line: usize,
+    pub(super) text: String,
+}
+
+impl ListedName {
+    pub(super) fn has_punctuation(&self) -> bool {
+        self.text.contains(PUNCTUATION)
+    }
+
+    /// Whether it looks like a long number that a spreadsheet has rounded: `1.23457E+17`.
+    pub(super) fn is_rounded(&self) -> bool {
+        self.text.contains("E+") && self.text.parse::<f64>().is_ok()
+    }
+
+    /// The names that may have been meant, if the punctuation is not part of a name.
+    pub(super) fn other_readings(&self) -> impl Iterator<Item = &str> {
+        let inner = self.text.trim_matches(PUNCTUATION);
+        let parts = inner.split(PUNCTUATION).filter(move |part| *part != inner);
+        [inner].into_iter().chain(parts).filter(|it| !it.is_empty() && *it != self.text)
+    }
+
+    pub(super) fn format_hint(&self) -> String {
+        let formats = [('\t', "tsv"), (';', "semicolon"), (',', "csv"), ('"', "csv")];
+        let is_cell_syntax = |it: char| formats.iter().any(|(sign, _)| *sign == it);
+        let has_other =
+            self.text.starts_with(PUNCTUATION) && !self.text.starts_with(is_cell_syntax);
+        match formats.iter().find(|(sign, _)| !has_other && self.text.contains(*sign)) {
+            Some((_, format)) => format!("add format={format} to read quotes and columns"),
+            None => "remove the characters around the names".to_owned(),
+        }
+    }
+
+    pub(super) fn error(&self, cause: &str) -> Problem {
+        line_error(self.line, cause)
+    }
+}
+
+fn line_error(line: usize, cause: &str) -> Problem {
+    Problem::of(&format!("line {line}"), cause)
+}
+
+pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedName>, Problem> {
+    let text = decode_lines(body).map_err(|err| Problem::of("the body", err))?;
+    let names = match query.delimiter() {
+        Some(delimiter) => {
+            read_column(Rows { rest: &text, line: 1, delimiter }, query.column.as_deref())?
+        }
+        None if query.column.is_some() => {
+            return Err(Problem::of("column", "cannot be combined with format=lines"));
+        }
+        None => {
+            let lines = (1..).zip(text.lines().map(trim)).filter(|(_, text)| !text.is_empty());
+            let names = lines.map(|(line, text)| ListedName { line, text: text.to_owned() });
+            names.take(MAX_NAMES + 1).collect()
+        }
+    };
+    if let Some(name) = names.iter().find(|name| name.text.contains([' ', '\n'])) {
+        let mut cause = "contains a space; give one id or key per line".to_owned();
+        if name.has_punctuation() {
+            cause += &format!(", or {}", name.format_hint());
+        } else if query.delimiter().is_some() {
+            cause += ", or skip the heading with column=HEADING";
+        }
+        return Err(name.error(&cause));
+    }
+    if names.is_empty() || names.len() > MAX_NAMES {
+        let cause = format!("must have 1 to {MAX_NAMES} lines, each an id or key");
+        return Err(Problem::of("the body", cause));
+    }
+    Ok(names)
+}
+
+/// Removes what a peer would remove from a line, so that all proxies get the same name.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
+}
+
+fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedName>, Problem> {
+    let mut position = column.map(|column| rows.find_column(column)).transpose()?;
+    let mut names = Vec::new();
+    while !rows.rest.is_empty() && names.len() <= MAX_NAMES {
+        let line = rows.line;
+        let mut cells = rows.next_row()?;
+        let Some(first) = cells.iter().position(|cell| !cell.is_empty()) else { continue };
+        let position = *position.get_or_insert(first);
+        let text = cells.get_mut(position).map(std::mem::take);
+        if column.is_none() && cells.iter().any(|cell| !cell.is_empty()) {
+            let cause = "has several columns; choose one with column=NUMBER or column=HEADING";
+            return Err(line_error(line, cause));
+        }
+        let text = text.ok_or_else(|| line_error(line, "lacks the column; check the format"))?;
+        if !text.is_empty() {
+            names.push(ListedName { line, text });
+        }
+    }
+    Ok(names)
+}
+
+/// Reads cells as in RFC 4180, with optional spaces around them.
+struct Rows<'a> {
+    rest: &'a str,
+    line: usize,
+    delimiter: char,
+}
+
+impl Rows<'_> {
+    /// For a heading, skips the rows up to and including the one that has it.
+    fn find_column(&mut self, column: &str) -> Result<usize, Problem> {
+        if let Ok(number) = column.parse::<usize>() {
+            return number.checked_sub(1).ok_or_else(|| Problem::of("column", "the first is 1"));
+        }
+        while !self.rest.is_empty() {
+            let cells = self.next_row()?;
+            let mut found = (0..cells.len()).filter(|at| cells[*at].eq_ignore_ascii_case(column));
+            let Some(position) = found.next() else { continue };
+            if found.next().is_some() {
+                return Err(Problem::of("column", "several have this heading; give a number"));
+            }
+            return Ok(position);
+        }
+        Err(Problem::of("column", "no row has this heading; is the format csv, semicolon or tsv?"))
+    }
+
+    fn next_row(&mut self) -> Result<Vec<String>, Problem> {
+        let mut cells = vec![self.next_cell()?];
+        while self.skip(self.delimiter) {
+            if cells.len() == MAX_COLUMNS {
+                return Err(line_error(self.line, &format!("has over {MAX_COLUMNS} columns")));
+            }
+            cells.push(self.next_cell()?);
+        }
+        if !self.skip('\n') && !self.rest.is_empty() {
+            let cause = "has text after a closing quote; is the format csv, semicolon or tsv?";
+            return Err(line_error(self.line, cause));
+        }
+        self.line += 1;
+        Ok(cells)
+    }
+
+    fn next_cell(&mut self) -> Result<String, Problem> {
+        self.rest = self.rest.trim_start_matches(' ');
+        if !self.skip('"') {
+            return Ok(trim(&self.take_until(&[self.delimiter, '\n'])).to_owned());
+        }
+        let mut cell = String::new();
+        loop {
+            cell += &self.take_until(&['"']);
+            if !self.skip('"') {
+                return Err(line_error(self.line, "has an opening quote without a closing one"));
+            } else if !self.skip('"') {
+                break;
+            }
+            cell.push('"');
+        }
+        self.line += cell.matches('\n').count();
+        self.rest = self.rest.trim_start_matches(' ');
+        Ok(trim(&cell).to_owned())
+    }
+
+    fn take_until(&mut self, ends: &[char]) -> String {
+        let (text, rest) = self.rest.split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
+        self.rest = rest;
+        text.to_owned()
+    }
+
+    fn skip(&mut self, expected: char) -> bool {
+        let rest = self.rest.strip_prefix(expected);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(query: &str, body: &str) -> Result<String, String> {
+        let names = parse(body.as_bytes(), &serde_urlencoded::from_str(query).unwrap());
+        let names: Vec<_> = names.map_err(|it| it.detail)?.into_iter().map(|it| it.text).collect();
+        Ok(names.join(" "))
+    }
+
+    #[test]
+    fn reads_lines_as_written_and_cells_on_request() {
+        for (query, body, expected) in [
+            ("", "\u{feff}a\r\n\r\n b\t\rc\n \nd", "a b c d"),
+            ("", "\"a\"\nb,\n7,1", "\"a\" b, 7,1"),
+            ("", "a\0\r\0\n\0b\0", "a b"),
+            ("format=csv", "\"a\",\n b ,,\n,,\n\"7,1\"\n\"x\"\"y\"", "a b 7,1 x\"y"),
+            ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b;c\nx;", "a b"),
+            ("format=tsv&column=Order+key", "Report\n\nno\torder key\n1\ta", "a"),
+        ] {
+            assert_eq!(read(query, body).as_deref(), Ok(expected), "{query} {body:?}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line_and_the_remedy() {
+        for (query, body, expected) in [
+            ("", "a\r\n\r\nb c", "line 3: contains a space"),
+            ("", "a;Ann Lee", "add format=semicolon"),
+            ("", "\n\n", "must have 1 to"),
+            ("format=csv", "a\n7,1", "line 2: has several columns"),
+            ("format=csv", "a,\n,b", "line 2: has several columns"),
+            ("format=csv", "a\n\"b\nc", "line 2: has an opening quote"),
+            ("format=csv", "\"a\"b", "line 1: has text after"),
+            ("format=csv", "\"a\nb\"", "line 1: contains a space"),
+            ("column=2", "\"x\ny\",a\nb", "line 3: lacks the column"),
+            ("column=0", "a", "the first is 1"),
+            ("column=key", "key,KEY\na,b", "several have this heading"),
+            ("column=key", "key;no\na;1", "no row has this heading"),
+        ] {
+            let error = read(query, body).unwrap_err();
+            assert!(error.contains(expected), "{query} {body:?}: {error}");
+        }
+    }
+}
