@@ -8,12 +8,12 @@ use axum::extract::DefaultBodyLimit;
 use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodFilter, MethodRouter, on};
-use utoipa::openapi::path::{HttpMethod, Operation, ParameterBuilder, ParameterIn};
+use utoipa::openapi::path::{HttpMethod, Operation, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{
     Components, Content, Info, License, OpenApi, Paths, Ref, RefOr, Required, ResponseBuilder,
-    Schema,
+    Schema, Type,
 };
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
@@ -48,7 +48,6 @@ impl Route {
         method: HttpMethod,
         path: &'static str,
         handler: impl Handler<T, Arc<AdminServices>>,
-        summary: &str,
     ) -> Self {
         let (filter, name) = match method {
             HttpMethod::Post => (MethodFilter::POST, "POST"),
@@ -58,7 +57,6 @@ impl Route {
             _ => (MethodFilter::GET, "GET"),
         };
         let mut operation = Operation::new();
-        operation.summary = Some(summary.to_owned());
         if path.ends_with("{id}") {
             let id = ParameterBuilder::new()
                 .name("id")
@@ -71,7 +69,7 @@ impl Route {
         }
         let mut route = Self {
             path,
-            description: format!("{name}: {summary}"),
+            description: format!("{name}: "),
             method,
             handler: on(filter, handler),
             peer_timeout: SHORT_TIMEOUT,
@@ -82,6 +80,20 @@ impl Route {
         };
         let problem = route.reference::<Problem>();
         route.response("default", PROBLEM_JSON, problem)
+    }
+
+    /// Generated clients use `id` as the name of a method, so it must not change.
+    pub(super) fn named(mut self, id: &str, summary: &str) -> Self {
+        self.operation.operation_id = Some(id.to_owned());
+        self.operation.summary = Some(summary.to_owned());
+        self.description.push_str(summary);
+        self
+    }
+
+    /// Generated clients have a class for each tag.
+    pub(super) fn tagged(mut self, tag: &str) -> Self {
+        self.operation.tags = Some(vec![tag.to_owned()]);
+        self
     }
 
     pub(super) fn slow(self) -> Self {
@@ -138,8 +150,12 @@ impl Route {
     }
 
     pub(super) fn returns<T: ToSchema>(mut self) -> Self {
-        T::schemas(&mut self.schemas);
-        self.response("200", JSON, T::schema())
+        let schema = self.reference::<T>();
+        self.response("200", JSON, schema)
+    }
+
+    pub(super) fn returns_any_json(self) -> Self {
+        self.response("200", JSON, serde_json::Value::schema())
     }
 
     pub(super) fn returns_merged<T: ToSchema>(mut self) -> Self
@@ -147,7 +163,10 @@ impl Route {
         Merged<T>: ToSchema,
     {
         self.reference::<T>();
-        self.returns::<Merged<T>>()
+        Merged::<T>::schemas(&mut self.schemas);
+        let name = format!("{}Response", T::name());
+        self.schemas.push((name.clone(), Merged::<T>::schema()));
+        self.response("200", JSON, Ref::from_schema_name(name).into())
     }
 
     pub(super) fn returns_text(self, content_type: &str) -> Self {
@@ -162,7 +181,10 @@ impl Route {
 
     fn request(mut self, content_type: &str, schema: RefOr<Schema>) -> Self {
         self.operation.request_body = Some(
-            RequestBodyBuilder::new().content(content_type, Content::new(Some(schema))).build(),
+            RequestBodyBuilder::new()
+                .required(Some(Required::True))
+                .content(content_type, Content::new(Some(schema)))
+                .build(),
         );
         self
     }
@@ -191,16 +213,30 @@ impl Route {
     }
 }
 
+/// Every handler rejects an empty value.
+fn forbid_empty(parameter: &mut Parameter) {
+    if let Some(RefOr::T(Schema::Object(schema))) = &mut parameter.schema
+        && schema.schema_type == Type::String.into()
+        && schema.enum_values.is_none()
+    {
+        schema.min_length = Some(1);
+    }
+}
+
 pub(super) fn openapi(routes: Vec<Route>) -> OpenApi {
-    let (mut paths, mut components) = (Paths::new(), Components::new());
-    for route in routes.into_iter().filter(|route| !route.is_public) {
+    let mut paths = Paths::new();
+    let mut components = Components::new();
+    for mut route in routes.into_iter().filter(|route| !route.is_public) {
+        route.operation.parameters.iter_mut().flatten().for_each(forbid_empty);
         paths.add_path_operation(route.path, vec![route.method], route.operation);
         components.schemas.extend(route.schemas);
     }
     components
         .add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
     let mut document = OpenApi::new(Info::new(env!("CARGO_PKG_NAME"), "1"), paths);
-    document.info.license = Some(License::new(env!("CARGO_PKG_LICENSE")));
+    let mut license = License::new(env!("CARGO_PKG_LICENSE"));
+    license.identifier = Some(license.name.clone());
+    document.info.license = Some(license);
     document.components = Some(components);
     document.security =
         Some(vec![SecurityRequirement::default(), SecurityRequirement::new("token", [""; 0])]);

@@ -44,110 +44,127 @@ use crate::dispatch::overrides::Overrides;
 const TEXT: &str = "text/plain";
 
 pub(super) fn table() -> Vec<Route> {
-    [message_routes(), transfer_routes(), status_routes(), override_routes(), journal_routes()]
+    let groups = [
+        ("messages", message_routes()),
+        ("peers", peer_routes()),
+        ("transfers", transfer_routes()),
+        ("status", status_routes()),
+        ("overrides", override_routes()),
+        ("journals", journal_routes()),
+    ];
+    groups
         .into_iter()
-        .flatten()
+        .flat_map(|(tag, routes)| routes.into_iter().map(|it| it.tagged(tag)))
         .collect()
 }
 
 fn message_routes() -> Vec<Route> {
     vec![
-        Route::new(Get, path::TIMERS, messages::list, "list messages, or find them by key")
+        Route::new(Get, path::TIMERS, messages::list)
+            .named("listMessages", "list messages, or find them by key")
             .for_applications()
             .query::<ListQuery>()
             .or_query::<KeyQuery>()
             .returns_merged::<Messages>()
             .slow(),
-        Route::new(Delete, path::TIMERS, changes::cancel, "cancel by key, or by due time")
+        Route::new(Delete, path::TIMERS, changes::cancel)
+            .named("cancelMessages", "cancel by key, or by due time")
             .for_applications()
             .query::<ChangeByKeyQuery>()
             .or_query::<CancelRangeQuery>()
             .returns_merged::<Changed>()
             .slow(),
-        Route::new(Patch, path::TIMERS, changes::reschedule, "reschedule by key")
+        Route::new(Patch, path::TIMERS, changes::reschedule)
+            .named("rescheduleMessages", "reschedule by key")
             .for_applications()
             .query::<ChangeByKeyQuery>()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
-        Route::new(Get, path::TIMER, messages::show, "find a message")
+        Route::new(Get, path::TIMER, messages::show)
+            .named("findMessage", "find a message")
             .for_applications()
             .query::<IdQuery>()
             .returns_merged::<Messages>(),
-        Route::new(Delete, path::TIMER, changes::cancel_one, "cancel a message")
+        Route::new(Delete, path::TIMER, changes::cancel_one)
+            .named("cancelMessage", "cancel a message")
             .for_applications()
             .returns_merged::<Changed>(),
-        Route::new(Patch, path::TIMER, changes::reschedule_one, "reschedule a message")
+        Route::new(Patch, path::TIMER, changes::reschedule_one)
+            .named("rescheduleMessage", "reschedule a message")
             .for_applications()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
-        Route::new(Post, path::BULK_CANCEL, bulk_cancel::cancel, "cancel one id or key per line")
+        Route::new(Post, path::BULK_CANCEL, bulk_cancel::cancel)
+            .named("cancelList", "cancel one id or key per line")
             .for_applications()
             .query::<CancelListQuery>()
             .text_body(TEXT)
             .returns_text(TEXT)
             .slow(),
-        Route::new(
-            Post,
-            path::RECALL,
-            changes::recall,
-            "between proxies: forward a client's recall",
-        )
-        .audited_with_applications()
-        .body::<Recall>()
-        .returns::<Recalled>(),
-        Route::new(
-            Post,
-            path::COPIES,
-            changes::change_copies,
-            "between proxies: change the copies from retried sends",
-        )
-        .audited_with_applications()
-        .for_applications()
-        .body::<ChangeCopies>()
-        .returns::<BulkResults>(),
-        Route::new(
-            Get,
-            path::CANCELLED_KEYS,
-            changes::cancelled_keys,
-            "between proxies: find the cancels of retried sends",
-        )
-        .query::<CancelledKeysQuery>()
-        .returns::<CancelledKeys>()
-        .slow(),
-        Route::new(Get, path::TRANSACTIONS, transactions::find, "between proxies: find a commit")
-            .query::<TransactionQuery>()
-            .returns::<TransactionFound>(),
-        Route::new(Get, path::PARKED, messages::parked, "list parked messages")
+        Route::new(Get, path::PARKED, messages::parked)
+            .named("listParked", "list parked messages")
             .returns_merged::<Messages>()
             .slow(),
     ]
 }
 
+fn peer_routes() -> Vec<Route> {
+    vec![
+        Route::new(Post, path::RECALL, changes::recall)
+            .named("forwardRecall", "between proxies: forward a client's recall")
+            .audited_with_applications()
+            .body::<Recall>()
+            .returns::<Recalled>(),
+        Route::new(Post, path::COPIES, changes::change_copies)
+            .named("changeCopies", "between proxies: change the copies from retried sends")
+            .audited_with_applications()
+            .for_applications()
+            .body::<ChangeCopies>()
+            .returns::<BulkResults>(),
+        Route::new(Get, path::CANCELLED_KEYS, changes::cancelled_keys)
+            .named("findCancelledKeys", "between proxies: find the cancels of retried sends")
+            .query::<CancelledKeysQuery>()
+            .returns::<CancelledKeys>()
+            .slow(),
+        Route::new(Get, path::TRANSACTIONS, transactions::find)
+            .named("findCommit", "between proxies: find a commit")
+            .query::<TransactionQuery>()
+            .returns::<TransactionFound>(),
+    ]
+}
+
 fn transfer_routes() -> Vec<Route> {
     vec![
-        Route::new(Get, path::EXPORT, transfer::export, "export a page of this proxy's messages")
+        Route::new(Get, path::EXPORT, transfer::export)
+            .named("exportMessages", "export a page of this proxy's messages")
             .query::<ExportQuery>()
             .returns_text(JSON_LINES),
-        Route::new(Post, path::IMPORT, transfer::import, "import messages, skipping duplicates")
+        Route::new(Post, path::IMPORT, transfer::import)
+            .named("importMessages", "import messages, skipping duplicates")
             .query::<ImportQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES)
             .slow(),
-        Route::new(Post, path::IMPORT_CHECK, transfer::check, "between proxies: check an import")
+        Route::new(Post, path::IMPORT_CHECK, transfer::check)
+            .named("checkImport", "between proxies: check an import")
             .body::<ImportCheck>()
             .returns::<ImportChecked>()
             .limits(BodyLimits::MESSAGES),
-        Route::new(Post, path::IMPORT_CANCELS, transfer::cancels, "take an evacuation's cancels")
+        Route::new(Post, path::IMPORT_CANCELS, transfer::cancels)
+            .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
-        Route::new(Post, path::EVACUATE, transfer::evacuate, "transfer a page to another proxy")
+        Route::new(Post, path::EVACUATE, transfer::evacuate)
+            .named("evacuate", "transfer a page to another proxy")
             .query::<EvacuateQuery>()
             .returns::<Evacuated>(),
-        Route::new(Get, path::HANDOFF, transfer::handoff, "show this proxy's handoff in doubt")
+        Route::new(Get, path::HANDOFF, transfer::handoff)
+            .named("getHandoff", "show this proxy's handoff in doubt")
             .returns::<HandoffStatus>(),
-        Route::new(Post, path::RESOLVE_HANDOFF, transfer::resolve, "resolve a handoff in doubt")
+        Route::new(Post, path::RESOLVE_HANDOFF, transfer::resolve)
+            .named("resolveHandoff", "resolve a handoff in doubt")
             .query::<ResolveQuery>()
             .returns::<HandoffResolved>(),
     ]
@@ -155,69 +172,95 @@ fn transfer_routes() -> Vec<Route> {
 
 fn status_routes() -> Vec<Route> {
     vec![
-        Route::new(Get, path::STATUS, status::status, "counts, causes of lateness and remedies")
+        Route::new(Get, path::STATUS, status::status)
+            .named("getStatus", "counts, causes of lateness and remedies")
             .returns_merged::<Status>(),
-        Route::new(Get, path::TOPICS, status::topics, "backlog and overrides by topic")
+        Route::new(Get, path::TOPICS, status::topics)
+            .named("listTopics", "backlog and overrides by topic")
             .returns_merged::<Topics>(),
-        Route::new(Get, path::BROKERS, status::brokers, "backlog and failures by broker")
+        Route::new(Get, path::BROKERS, status::brokers)
+            .named("listBrokers", "backlog and failures by broker")
             .returns_merged::<Brokers>(),
-        Route::new(Get, path::FORECAST, status::forecast, "message counts by due time")
+        Route::new(Get, path::FORECAST, status::forecast)
+            .named("getForecast", "message counts by due time")
             .query::<ForecastQuery>()
             .returns_merged::<Forecast>(),
-        Route::new(Get, path::ACTIVITY, status::activity, "rates and lateness of the last hour")
+        Route::new(Get, path::ACTIVITY, status::activity)
+            .named("getActivity", "rates and lateness of the last hour")
             .returns_merged::<Activity>(),
-        Route::new(Get, path::ACCESS, access::access, "the caller's name and permission")
+        Route::new(Get, path::ACCESS, access::access)
+            .named("getAccess", "the caller's name and permission")
             .for_applications()
             .returns::<Access>(),
-        Route::new(Get, path::LATE, status::late, "503 if messages are later than ?by=1m").public(),
-        Route::new(Get, path::OBSERVED, status::observed, "sends recorded by --mode observe")
+        Route::new(Get, path::LATE, status::late)
+            .named("checkLateness", "503 if messages are later than ?by=1m")
+            .public(),
+        Route::new(Get, path::OBSERVED, status::observed)
+            .named("listObserved", "sends recorded by --mode observe")
             .returns_merged::<Observations>(),
-        Route::new(Get, path::CHANGES, access::audit_log, "the audit log")
+        Route::new(Get, path::CHANGES, access::audit_log)
+            .named("getAuditLog", "the audit log")
             .query::<AuditQuery>()
             .returns_merged::<AuditLog>(),
-        Route::new(Get, path::PEERS, peers::list, "list the peers").returns::<PeerList>(),
-        Route::new(Delete, path::PEERS, peers::remove, "remove a decommissioned peer")
+        Route::new(Get, path::PEERS, peers::list)
+            .named("listPeers", "list the peers")
+            .returns::<PeerList>(),
+        Route::new(Delete, path::PEERS, peers::remove)
+            .named("removePeer", "remove a decommissioned peer")
             .query::<RemovePeerQuery>()
             .returns_merged::<PeerRemoved>(),
-        Route::new(Post, path::PRESENCE, peers::presence, "between proxies: announce a return")
+        Route::new(Post, path::PRESENCE, peers::presence)
+            .named("announcePresence", "between proxies: announce a return")
             .query::<PresenceQuery>()
             .returns::<PresenceAccepted>()
             .limits(BodyLimits::HEARTBEAT),
-        Route::new(Get, path::CONFIG, status::config, "the effective flags").returns::<Config>(),
-        Route::new(Get, path::OPENAPI, || async { Json(openapi(table())) }, "the OpenAPI document")
+        Route::new(Get, path::CONFIG, status::config)
+            .named("getConfig", "the effective flags")
+            .returns::<Config>(),
+        Route::new(Get, path::OPENAPI, || async { Json(openapi(table())) })
+            .named("getOpenApi", "the OpenAPI document")
             .for_applications()
-            .returns::<serde_json::Value>(),
+            .returns_any_json(),
     ]
 }
 
 fn override_routes() -> Vec<Route> {
     vec![
-        Route::new(Put, path::PAUSES, overrides::pause, "pause a topic")
+        Route::new(Put, path::PAUSES, overrides::pause)
+            .named("pauseTopic", "pause a topic")
             .query::<TopicQuery>()
             .body::<PauseRequest>()
             .returns_merged::<PauseSet>(),
-        Route::new(Delete, path::PAUSES, overrides::resume, "resume a topic")
+        Route::new(Delete, path::PAUSES, overrides::resume)
+            .named("resumeTopic", "resume a topic")
             .query::<TopicQuery>()
             .returns_merged::<Resumed>(),
-        Route::new(Put, path::RATES, overrides::set_limit, "set a topic's rate limit")
+        Route::new(Put, path::RATES, overrides::set_limit)
+            .named("setRateLimit", "set a topic's rate limit")
             .query::<TopicQuery>()
             .body::<RateRequest>()
             .returns_merged::<RateSet>(),
-        Route::new(Delete, path::RATES, overrides::remove_limit, "remove a topic's rate limit")
+        Route::new(Delete, path::RATES, overrides::remove_limit)
+            .named("removeRateLimit", "remove a topic's rate limit")
             .query::<TopicQuery>()
             .returns_merged::<RateSet>(),
-        Route::new(Put, path::REDIRECTS, overrides::redirect, "deliver to another broker")
+        Route::new(Put, path::REDIRECTS, overrides::redirect)
+            .named("setRedirect", "deliver to another broker")
             .query::<RedirectQuery>()
             .returns_merged::<RedirectSet>(),
-        Route::new(Delete, path::REDIRECTS, overrides::undo_redirect, "remove a redirect")
+        Route::new(Delete, path::REDIRECTS, overrides::undo_redirect)
+            .named("removeRedirect", "remove a redirect")
             .query::<UndoRedirectQuery>()
             .returns_merged::<RedirectSet>(),
-        Route::new(Post, path::REDRIVE, overrides::redrive, "retry parked messages")
+        Route::new(Post, path::REDRIVE, overrides::redrive)
+            .named("redriveParked", "retry parked messages")
             .query::<OptionalTopicQuery>()
             .returns_merged::<Redriven>(),
-        Route::new(Get, path::OVERRIDES, overrides::list, "between proxies: versioned overrides")
+        Route::new(Get, path::OVERRIDES, overrides::list)
+            .named("listOverrides", "between proxies: versioned overrides")
             .returns::<Overrides>(),
-        Route::new(Put, path::OVERRIDES, overrides::merge, "between proxies: merge overrides")
+        Route::new(Put, path::OVERRIDES, overrides::merge)
+            .named("mergeOverrides", "between proxies: merge overrides")
             .body::<Overrides>()
             .returns::<Overrides>(),
     ]
@@ -225,28 +268,29 @@ fn override_routes() -> Vec<Route> {
 
 fn journal_routes() -> Vec<Route> {
     vec![
-        Route::new(Get, path::JOURNAL, journal::list, "owners, standbys and lag of the journals")
+        Route::new(Get, path::JOURNAL, journal::list)
+            .named("listJournals", "owners, standbys and lag of the journals")
             .returns_merged::<Journals>(),
-        Route::new(Post, path::RETIRE_JOURNAL, journal::retire, "stop journaling")
+        Route::new(Post, path::RETIRE_JOURNAL, journal::retire)
+            .named("retireJournal", "stop journaling")
             .query::<JournalQuery>()
             .returns::<Journals>(),
-        Route::new(Post, path::DROP_QUEUE, journal::drop_queue, "give up one queue's messages")
+        Route::new(Post, path::DROP_QUEUE, journal::drop_queue)
+            .named("dropJournalQueue", "give up one queue's messages")
             .query::<QueueQuery>()
             .returns::<Journals>(),
-        Route::new(Post, path::ACKNOWLEDGE_LOSS, journal::acknowledge_loss, "acknowledge a loss")
+        Route::new(Post, path::ACKNOWLEDGE_LOSS, journal::acknowledge_loss)
+            .named("acknowledgeJournalLoss", "acknowledge a loss")
             .query::<JournalQuery>()
             .returns::<Journals>(),
-        Route::new(Post, path::COMPACT_JOURNAL, journal::compact, "start a compaction pass")
+        Route::new(Post, path::COMPACT_JOURNAL, journal::compact)
+            .named("compactJournal", "start a compaction pass")
             .query::<JournalQuery>()
             .returns::<Journals>(),
-        Route::new(
-            Post,
-            path::FORCE_TAKEOVER,
-            journal::force_takeover,
-            "take over despite unreadable entries",
-        )
-        .query::<JournalQuery>()
-        .returns::<Journals>(),
+        Route::new(Post, path::FORCE_TAKEOVER, journal::force_takeover)
+            .named("forceTakeover", "take over despite unreadable entries")
+            .query::<JournalQuery>()
+            .returns::<Journals>(),
     ]
 }
 

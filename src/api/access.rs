@@ -10,6 +10,7 @@ use super::{Merge, is_default};
 #[into_params(parameter_in = Query)]
 pub(crate) struct AuditQuery {
     /// Entries from each proxy: 1 to 1000, default 50.
+    #[param(minimum = 1, maximum = 1000, default = 50)]
     pub(crate) limit: Option<usize>,
     /// Show the changes of applications instead of those of operators.
     pub(crate) applications: Option<bool>,

@@ -17,6 +17,7 @@ pub(crate) const MAX_CANCELS_PER_KEY: usize = 64;
 #[into_params(parameter_in = Query)]
 pub(crate) struct CancelledKeysQuery {
     /// The hexadecimal hashes of the keys and unique keys, separated by periods; at most 400.
+    #[param(pattern = "^[0-9a-fA-F]{1,16}([.][0-9a-fA-F]{1,16}){0,399}$")]
     pub(crate) key_hashes: String,
     /// Cancels that were made before this time may be left out.
     pub(crate) since_ms: i64,

@@ -20,10 +20,12 @@ use super::{Merge, is_default};
 pub(crate) struct ChangeByKeyQuery {
     pub(crate) topic: String,
     /// One of the message's keys, or its unique key.
+    #[param(pattern = "^[^ ]+$")]
     pub(crate) key: String,
     /// With `key`: only messages with this tag.
     pub(crate) tag: Option<String>,
     /// With `key`: the expected number of matching held messages. Required for more than 100.
+    #[param(maximum = 10000)]
     pub(crate) expect: Option<usize>,
 }
 

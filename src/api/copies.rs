@@ -64,6 +64,7 @@ pub(crate) struct SendIdentity {
 pub(crate) struct ChangeCopies {
     /// The new due time. Without it, the copies are cancelled.
     pub(crate) due_ms: Option<i64>,
+    #[schema(max_items = 10000)]
     pub(crate) of: Vec<SendIdentity>,
 }
 

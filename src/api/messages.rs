@@ -13,6 +13,7 @@ use super::{Merge, is_default};
 pub(crate) struct KeyQuery {
     pub(crate) topic: Option<String>,
     /// One of the message's keys, or its unique key. Also finds completed messages.
+    #[param(pattern = "^[^ ]+$")]
     pub(crate) key: String,
     /// With `key`: only messages with this tag.
     pub(crate) tag: Option<String>,
@@ -40,6 +41,7 @@ pub(crate) struct ListQuery {
     #[param(inline)]
     pub(crate) state: Option<StateFilter>,
     /// Messages per page: 1 to 10000, default 100.
+    #[param(minimum = 1, maximum = 10000)]
     pub(crate) limit: Option<usize>,
     /// The `next` value of the previous page.
     pub(crate) after: Option<String>,

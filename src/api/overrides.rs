@@ -9,6 +9,7 @@ use super::{Merge, combine};
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct TopicQuery {
+    #[param(max_length = 255)]
     pub(crate) topic: String,
 }
 
@@ -24,6 +25,7 @@ pub(crate) struct OptionalTopicQuery {
 #[into_params(parameter_in = Query)]
 pub(crate) struct RedirectQuery {
     /// The broker that the messages were originally sent to.
+    #[param(max_length = 255)]
     pub(crate) from: String,
     /// The broker to deliver them to instead.
     pub(crate) to: String,
@@ -36,6 +38,7 @@ pub(crate) struct RedirectQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct UndoRedirectQuery {
+    #[param(max_length = 255)]
     pub(crate) from: String,
 }
 
@@ -46,6 +49,7 @@ pub(crate) struct PauseRequest {
     #[serde(rename = "for")]
     pub(crate) until: Option<String>,
     #[serde(default)]
+    #[schema(max_length = 4096)]
     pub(crate) reason: String,
 }
 
@@ -53,6 +57,7 @@ pub(crate) struct PauseRequest {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct RateRequest {
     /// Deliveries per second from each proxy: 1 to 1000000.
+    #[schema(minimum = 1, maximum = 1000000)]
     pub(crate) per_second: u64,
 }
 

@@ -11,6 +11,7 @@ use super::Merge;
 pub(crate) struct TransactionQuery {
     pub(crate) topic: String,
     /// The marks that a check-back searches for, separated by spaces; at most 8.
+    #[param(pattern = "^[^ ]+( [^ ]+){0,7}$")]
     pub(crate) marks: String,
     /// The hash of its unique key.
     pub(crate) key_hash: u64,

@@ -19,6 +19,7 @@ pub(crate) struct ExportQuery {
     /// The `x-timer-proxy-next` header of the previous page.
     pub(crate) after: Option<String>,
     /// Messages per page: 1 to 10000, default 5000.
+    #[param(minimum = 1, maximum = 10000, default = 5000)]
     pub(crate) limit: Option<usize>,
 }
 
@@ -28,10 +29,10 @@ pub(crate) struct ExportQuery {
 pub(crate) struct ImportQuery {
     /// Also import messages that were transferred earlier, or whose cancel records are missing, and
     /// ignore peers that give no result. Use only if the messages are known to be lost.
-    #[param(value_type = Option<String>, example = "true")]
+    #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
     pub(crate) again: Option<bool>,
     /// Import although a peer gives no result. Messages that it has cancelled are restored.
-    #[param(value_type = Option<String>, example = "true")]
+    #[param(value_type = Option<String>, pattern = "^(true|false)$", example = "true")]
     pub(crate) ignore_peers: Option<bool>,
 }
 
@@ -44,6 +45,7 @@ pub(crate) struct EvacuateQuery {
     /// The `next` value of the previous page.
     pub(crate) after: Option<String>,
     /// Messages per page: 1 to 10000, default 5000.
+    #[param(minimum = 1, maximum = 10000, default = 5000)]
     pub(crate) limit: Option<usize>,
 }
 
