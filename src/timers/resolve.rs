@@ -57,7 +57,7 @@ impl TimerService {
 
     /// Like [`Self::inspect`], but fails if the store does not respond in time. A record outlives
     /// its message, so it does not show that the message is pending.
-    pub(super) async fn inspect_or_fail(&self, timers: &mut [Timer]) -> Result<(), LookupError> {
+    pub(crate) async fn inspect_or_fail(&self, timers: &mut [Timer]) -> Result<(), LookupError> {
         self.inspect(timers).await;
         let unknown: Vec<_> = timers.iter_mut().filter(|it| is_unexplained(it)).collect();
         if unknown.is_empty() {

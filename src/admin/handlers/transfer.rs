@@ -26,6 +26,7 @@ use crate::timers::MAX_MESSAGES;
 use crate::transfer::{
     self, EvacuationTarget, ExportCursor, ImportSource, PeerCheck, TransferError,
 };
+use crate::util::text_file;
 
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 const DEFAULT_PAGE_SIZE: usize = 5_000;
@@ -82,8 +83,17 @@ pub(crate) async fn import(
         ignores_missing: again || query.ignore_peers == Some(true),
     };
     let lacks_cancels = text(header::STORE).is_some() && text(header::CANCELS).is_none();
-    let results = Arc::clone(&api.importer).import(body, source, lacks_cancels, peers).await?;
+    let results =
+        Arc::clone(&api.importer).import(as_utf8(body), source, lacks_cancels, peers).await?;
     Ok(results.iter().map(ToString::to_string).collect())
+}
+
+/// Decodes an export that a shell or an editor has saved. Invalid lines get their own errors.
+fn as_utf8(body: Bytes) -> Bytes {
+    if body.starts_with(b"{\"") {
+        return body;
+    }
+    text_file::decode(&body).map(String::from).map_or(body, Bytes::from)
 }
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
