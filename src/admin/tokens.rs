@@ -74,17 +74,9 @@ impl Tokens {
 
     /// A token with full permission, for requests to peers that use the same token file.
     pub(crate) fn peer_token(&self) -> Option<String> {
-        self.first_with(&Permission::Full)
-    }
-
-    /// The token for a command that reads the server's file.
-    pub(crate) fn command_token(&self) -> Option<String> {
-        self.peer_token().or_else(|| self.first_with(&Permission::Read))
-    }
-
-    fn first_with(&self, permission: &Permission) -> Option<String> {
         let tokens = self.entries.load();
-        tokens.iter().find(|it| it.permission == *permission).map(|it| it.secret.clone())
+        let full = tokens.iter().find(|token| token.permission == Permission::Full);
+        full.map(|token| token.secret.clone())
     }
 
     /// Reloads the file when it changes. While it is invalid, the previous tokens stay in effect.
@@ -103,9 +95,14 @@ impl Tokens {
 pub(crate) fn read_client_token(file: &Path) -> Result<String, Invalid> {
     let invalid = |why: &str| Invalid(format!("{}: {why}", file.display()));
     let text = read_text(file, MAX_FILE_BYTES)?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with("# "));
-    let words: Vec<_> = lines.flat_map(str::split_whitespace).collect();
+    let mut words: Vec<_> = text.split_whitespace().collect();
+    // A single word is the token, even if it starts like a comment.
+    if words.len() > 1 {
+        let lines = text.lines().map(str::split_whitespace);
+        words = lines.flat_map(|line| line.take_while(|word| !word.starts_with('#'))).collect();
+    }
     let token = match words[..] {
+        [] => String::new(),
         [token] => token.to_owned(),
         [scheme, token] if scheme.eq_ignore_ascii_case("bearer") => token.to_owned(),
         _ => {
@@ -222,6 +219,21 @@ mod tests {
         }
         assert!(parse_topics(&"a,".repeat(MAX_TOPICS + 1)).is_err());
         assert!(parse_line("shop full c41e7a09d3b85f26 Orders").is_err());
+    }
+
+    #[test]
+    fn a_client_reads_a_bare_token_or_the_strongest_of_a_server_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, expected) in [
+            ("\n", ""),
+            ("#secret", "#secret"),
+            ("\u{feff}#ours\r\nbearer secret # Ann\r\n", "secret"),
+            ("a read 6f1c0a0e5d7b4f0f\nb full 9b2d4e8c7a615f30", "9b2d4e8c7a615f30"),
+            ("a app c41e7a09d3b85f26 Orders\nb read 6f1c0a0e5d7b4f0f", "6f1c0a0e5d7b4f0f"),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(read_client_token(file.path()).unwrap(), expected);
+        }
     }
 
     #[test]
