@@ -75,9 +75,10 @@ pub use self::hold_outcome::{HoldCallback, Outcome};
 pub(crate) use self::key_hash::unique_key_hash;
 pub(crate) use self::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
 pub use self::level::Level;
+pub(crate) use self::log::lock_and_format::DirectoryState;
 pub(crate) use self::lookup_names::LookupNames;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
-pub(crate) use self::marks::{Mark, Origin};
+pub(crate) use self::marks::{Mark, Origin, producer_keys};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
 };
@@ -87,7 +88,8 @@ pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;
 pub use self::query::Found;
 pub(crate) use self::query::history::{
-    Completed, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery, HistoryRecord,
+    Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
+    HistoryRecord,
 };
 pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;

@@ -46,6 +46,7 @@ use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
 use crate::dispatch::attempt_bound::AttemptBound;
+use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
 
 /// The maximum number of messages that one request may show or change.
@@ -124,6 +125,7 @@ pub(crate) struct TimerService {
 
 impl TimerService {
     pub(crate) fn new(store: Store, clock: Arc<dyn Clock>, settings: TimerSettings) -> Self {
+        store.set_tag_reader(stored::tag);
         Self {
             store,
             commits: Arc::new(PendingCommits::new(settings.journal_lease)),

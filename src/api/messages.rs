@@ -144,6 +144,12 @@ pub(crate) struct Message {
     pub(crate) keys: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tag: Option<String>,
+    /// The entry comes from the history, which has no properties and no body.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) history_only: bool,
+    /// The history has left out some keys, the unique key or the tag, because of their length.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) keys_truncated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) properties: Option<BTreeMap<String, String>>,
     /// When it was sent, by the producer's clock. Shown with the body.

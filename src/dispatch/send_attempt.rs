@@ -14,6 +14,7 @@ use super::permit::PermitGuard;
 use crate::clock::{Clock, EpochMs};
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
+use crate::remoting::stored;
 use crate::store::{Held, Identity, ReadError};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Client, Request, Silence, UpstreamResponse};
@@ -148,7 +149,7 @@ pub(super) fn prepare_send(
     job: &mut SendJob,
     version: Option<i32>,
 ) -> Result<Command, SendOutcome> {
-    job.identity = held.as_ref().ok().map(Identity::of);
+    job.identity = held.as_ref().ok().map(|held| Identity::with_tag(held, stored::tag));
     job.accepted_ms = held.as_ref().map_or(EpochMs::MAX, |held| held.hold.accepted_ms);
     let request = match held {
         Ok(held) => {

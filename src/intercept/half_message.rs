@@ -15,7 +15,6 @@ use crate::remoting::code::request::SEND_MESSAGE_V2;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
-use crate::store::Mark;
 
 /// `TRAN_MSG` and the properties that a broker adds to a half message.
 const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
@@ -135,14 +134,6 @@ pub(crate) fn committed_message(
     let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
     send.header.ext.set(Bytes::from_static(key), remaining.into());
     Some(CommittedMessage { send, due_ms, kind: kind.property() })
-}
-
-/// The producer's keys of a held message, without the proxy's marks.
-pub(crate) fn producer_keys(keys: &[u8]) -> &[u8] {
-    let end = keys.iter().position(|byte| char::from(*byte) == Mark::PREFIX).unwrap_or(keys.len());
-    let (own, marks) = keys.split_at(end);
-    // The space before the marks was added with them.
-    if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }
 }
 
 #[cfg(test)]

@@ -88,10 +88,10 @@ pub(super) fn without_marks(key: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::intercept::half_message::producer_keys;
     use crate::intercept::hold::record;
     use crate::remoting::broker_message::tests::sample;
     use crate::remoting::command::Command;
+    use crate::store::producer_keys;
 
     fn is_repeat(held: (&BrokerMessage, bool), now: (&BrokerMessage, bool)) -> bool {
         let keys = TransactionMarks::of(held.0, "broker a", held.1).append_to(b"k1 k2");

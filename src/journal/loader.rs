@@ -20,6 +20,7 @@ use super::record::Record;
 use super::running_loads::{LoadRequest, MAX_WAITING_LOOKUPS, RunningLoad};
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
+use crate::remoting::stored;
 use crate::store::{
     CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, MessageKey, Outcome, Replicated,
 };
@@ -213,7 +214,8 @@ impl Loader {
         let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
         let completion =
             if held.hold.is_maybe_sent() { Completion::MaybeDelivered } else { completion };
-        let (key, record) = Identity::of(&held).completion(completion, self.context.wall_ms());
+        let (key, record) =
+            Identity::with_tag(&held, stored::tag).completion(completion, self.context.wall_ms());
         let (sender, appended) = oneshot::channel();
         let then = Box::new(|replicated| drop(sender.send(replicated)));
         self.queue.outbox.lock().add_completion((key, record.clone()), None, then);

@@ -7,6 +7,7 @@
 //! 2 tombstone: u64 id │ u64 hash │ u64 the writer's local id │ i64 time │ i64 due │ i64 accepted
 //!              │ u8 state: 0 delivered, 1 cancelled, 2 possibly delivered, 3 transferred
 //!              │ i32 queue │ u64 offset + 1 │ u32 rejections │ topic │ client │ broker │ key hashes
+//!              │ labels, if known; earlier releases ignore them
 //! 3 overrides: JSON, as in steering.json
 //! ```
 //!
@@ -22,8 +23,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::dispatch::overrides::Overrides;
 use crate::store::{
-    CancelRecord, Completed, Completion, HistoryDetails, HistoryRecord, Hold, LaneKey, MessageKey,
-    TimerId,
+    CancelRecord, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord, Hold,
+    LaneKey, MessageKey, TimerId,
 };
 
 const HOLD: u8 = 1;
@@ -63,6 +64,9 @@ pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
         out.put_u32(details.rejections);
         let hashes: Vec<_> = record.keys.iter().flat_map(|hash| hash.to_be_bytes()).collect();
         put_fields(out, [&details.topic, &details.client, &details.broker, &hashes[..]]);
+        if !details.labels.as_bytes().is_empty() {
+            put_fields(out, [details.labels.as_bytes()]);
+        }
     });
 }
 
@@ -154,7 +158,7 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
     let due_ms = rest.try_get_i64().ok()?;
     let accepted_ms = rest.try_get_i64().ok()?;
     let completion = Completion::from_code(rest.try_get_u8().ok()?)?;
-    let details = HistoryDetails {
+    let mut details = HistoryDetails {
         due_ms,
         accepted_ms,
         queue: rest.try_get_i32().ok()?,
@@ -163,8 +167,10 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
         topic: take_field(rest)?,
         client: take_field(rest)?,
         broker: take_field(rest)?,
+        labels: EncodedLabels::default(),
     };
     let keys = take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
+    details.labels = EncodedLabels::from_bytes(take_field(rest).unwrap_or_default());
     let ending = Completed { id, at_ms, completion };
     Some(Record::Tombstone(key, HistoryRecord { ending, keys, details: Some(details) }))
 }

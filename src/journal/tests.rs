@@ -132,6 +132,7 @@ fn completion(completion: Completion) -> HistoryRecord {
         queue: 3,
         offset: (completion == Completion::Delivered).then_some(0),
         rejections: 2,
+        ..HistoryDetails::default()
     };
     let ending = Completed { id: TimerId(77), at_ms: NOW_MS + 60_001, completion };
     HistoryRecord { ending, keys: vec![21, u64::MAX - 22], details: Some(details) }

@@ -16,6 +16,8 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::header::{ExtFields, Header};
+use super::properties::{Properties, name};
+use super::send::SendField;
 
 /// The current format version.
 const VERSION: u8 = 1;
@@ -61,6 +63,28 @@ pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
     Ok(Header { code, language, version, ext, ..Header::default() })
 }
 
+/// The tag of a stored send, which is empty if it has none. `None` if the header is unreadable.
+/// Runs for every delivery, so unlike [`decode`] it does not allocate.
+pub(crate) fn tag(header: &[u8]) -> Option<&[u8]> {
+    let mut rest = header.strip_prefix(&[VERSION])?;
+    let code = rest.try_get_i32_le().ok()?;
+    let _release = rest.try_get_i32_le().ok()?;
+    let _language = borrow_text(&mut rest)?;
+    for _ in 0..take_varint(&mut rest).ok()? {
+        let key = borrow_text(&mut rest)?;
+        let value = borrow_text(&mut rest)?;
+        if key == SendField::Properties.key(code).as_bytes() {
+            return Some(Properties::new(value).get(name::TAGS).unwrap_or_default());
+        }
+    }
+    Some(b"")
+}
+
+fn borrow_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = take_varint(rest).ok()? as usize;
+    rest.split_off(..len)
+}
+
 fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_varint(out, text.len());
     out.put_slice(text);
@@ -75,15 +99,15 @@ fn put_varint(out: &mut Vec<u8>, mut number: usize) {
     out.put_u8(number as u8);
 }
 
-fn take<const N: usize>(rest: &mut Bytes) -> Result<[u8; N], StoredError> {
-    let Some(head) = rest.first_chunk::<N>().copied() else {
+fn take<const N: usize>(rest: &mut impl Buf) -> Result<[u8; N], StoredError> {
+    let Some(head) = rest.chunk().first_chunk::<N>().copied() else {
         return Err(StoredError("unexpected end of data"));
     };
     rest.advance(N);
     Ok(head)
 }
 
-fn take_varint(rest: &mut Bytes) -> Result<u32, StoredError> {
+fn take_varint(rest: &mut impl Buf) -> Result<u32, StoredError> {
     let mut number = 0u64;
     for shift in [0, 7, 14, 21, 28] {
         let [byte] = take(rest)?;

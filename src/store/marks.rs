@@ -57,6 +57,14 @@ pub(crate) struct Origin {
     key_hash: u64,
 }
 
+/// The producer's keys of a held message, without the proxy's marks.
+pub(crate) fn producer_keys(keys: &[u8]) -> &[u8] {
+    let end = keys.iter().position(|byte| char::from(*byte) == Mark::PREFIX).unwrap_or(keys.len());
+    let (own, marks) = keys.split_at(end);
+    // The space before the marks was added with them.
+    if marks.is_empty() { own } else { own.strip_suffix(b" ").unwrap_or(own) }
+}
+
 // === impl Mark ===
 
 impl<'a> Mark<'a> {

@@ -12,7 +12,7 @@ use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, LaneKey, Lsn};
 use super::message_key::{KeyFields, MessageKey};
-use super::query::history::{History, HistoryRecord, Identity};
+use super::query::history::{History, HistoryRecord, Identity, TagReader};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
 use super::replication::{Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
@@ -49,6 +49,11 @@ struct WaitingCancel {
 }
 
 impl Store {
+    /// Makes the history keep the tags of cancelled and transferred messages.
+    pub(crate) fn set_tag_reader(&self, read_tag: TagReader) {
+        self.shared.history.set_tag_reader(read_tag);
+    }
+
     /// Prepares the removal of the message whose record is at `lsn`.
     pub(super) fn removal(&self, held: &Held, lsn: Lsn) -> Removal {
         let hold = &held.hold;
@@ -58,7 +63,7 @@ impl Store {
         let now_ms = self.shared.history.now_ms();
         Removal {
             transaction: CancelRecord::of_transaction(message, &hold.lane.broker, now_ms),
-            ..self.removal_of(Identity::of(held), cancels.collect(), &hold.lane)
+            ..self.removal_of(self.shared.history.identity_of(held), cancels.collect(), &hold.lane)
         }
     }
 

@@ -9,7 +9,6 @@ use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
 use super::message::{Due, Held, Lsn};
-use super::query::history::Identity;
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
 use super::removal::Removal;
 use super::withdrawn::WithdrawnGuard;
@@ -64,7 +63,7 @@ impl Store {
 
     /// Writes the history entry of [`WithdrawnMessage::transferred_to`] again.
     pub(crate) fn record_transfer(&self, held: &Held, proxy: &str) {
-        let mut identity = Identity::of(held);
+        let mut identity = self.shared.history.identity_of(held);
         identity.set_new_owner(proxy);
         self.shared.history.record(&identity, Completion::Transferred);
     }

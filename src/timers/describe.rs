@@ -7,11 +7,9 @@ use super::timer::{Timer, TimerState};
 use crate::api::messages::{Delivered, Message, MessageState};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
-use crate::intercept::half_message::producer_keys;
-use crate::remoting::properties::name;
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
-use crate::store::{HistoryDetails, Hold};
+use crate::store::{HistoryDetails, Hold, producer_keys};
 
 /// The bit of `sysFlag` for a body that the producer compressed.
 const COMPRESSED: i32 = 1;
@@ -42,6 +40,7 @@ impl Timer {
         let is_transferred = matches!(self.state, TimerState::Transferred(_));
         let former_broker =
             || details.map(|it| if is_transferred { String::new() } else { text(&it.broker) });
+        let labels = details.filter(|_| hold.is_none()).and_then(|it| it.labels.decode());
         Message {
             id: message_id::short(self.id.0),
             state,
@@ -56,9 +55,15 @@ impl Timer {
             broker: hold.map(|it| it.lane.broker_name().to_owned()).or_else(former_broker),
             topic: hold.map(|it| &it.lane.topic).or(details.map(|it| &it.topic)).map(|it| text(it)),
             queue: hold.map(|it| it.lane.queue).or(details.map(|it| it.queue)),
-            unique_key: hold.map(|it| text(&it.unique_key)),
-            keys: hold.map(|it| text(producer_keys(&it.keys))),
-            tag: hold.map(|it| message_tag(it).unwrap_or_default()),
+            unique_key: hold
+                .map(|it| text(&it.unique_key))
+                .or_else(|| labels?.unique_key.map(text)),
+            keys: hold.map(|it| producer_keys(&it.keys)).or(labels.map(|it| it.keys)).map(text),
+            tag: hold
+                .map(|it| message_tag(it).unwrap_or_default())
+                .or_else(|| labels?.tag.map(text)),
+            history_only: hold.is_none(),
+            keys_truncated: labels.is_some_and(|it| it.is_truncated),
             ..Message::default()
         }
     }
@@ -98,7 +103,7 @@ pub(crate) fn add_contents(message: &mut Message, hold: &Hold) {
 }
 
 pub(super) fn message_tag(hold: &Hold) -> Option<String> {
-    Send::of(&stored::decode(&hold.header).ok()?)?.properties().get(name::TAGS).map(text)
+    stored::tag(&hold.header).filter(|tag| !tag.is_empty()).map(text)
 }
 
 pub(crate) fn text(bytes: &[u8]) -> String {

@@ -183,7 +183,7 @@ mod tests {
 
     use super::json::MAX_ESCAPED_BYTES;
     use super::*;
-    use crate::intercept::half_message::producer_keys;
+    use crate::store::producer_keys;
 
     const NOW: EpochMs = 1_800_000_000_000;
 

@@ -16,6 +16,7 @@ use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::view::LastEntry;
+use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, Lsn, MessagePage, PageOrder, TimerId,
 };
@@ -208,7 +209,7 @@ impl Worker {
             counts.set_aside += unknown.len();
             self.set_aside(unknown, knowledge.needs_bodies()).await?;
             let discards = removed.iter().map(|found| {
-                let mut identity = Identity::of(&found.held);
+                let mut identity = Identity::with_tag(&found.held, stored::tag);
                 identity.set_new_owner(owner);
                 store.discard(
                     found,

@@ -3,12 +3,13 @@
 //!
 //! ```text
 //! history/{number}.hist, numbered in ascending order; times are epoch ms
-//!  0 "RMQTHIST" │ 8 u32 version 3 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 start time
+//!  0 "RMQTHIST" │ 8 u32 version 4 │ 12 u32 header bytes 32 │ 16 u64 store id │ 24 i64 start time
 //! 32 blocks: u32 data bytes │ u32 CRC-32 of the rest │ i64 base time │ data, see `record`
 //! history/{number}.names: Bloom filter of the ids and keys in a sealed file, see `bloom`
 //! ```
 //!
-//! In version 2 the checksum covers only the data. Version 1 also has no base time.
+//! Version 3 has no labels. In version 2 the checksum also covers only the data. Version 1 also has
+//! no base time.
 //!
 //! Writes are asynchronous, and synced only when a file is sealed: a crash may lose the last second,
 //! a power failure the last 30 seconds. The files are the first to go when disk space is low.
@@ -17,6 +18,8 @@ mod bloom;
 mod file_filters;
 mod file_reader;
 mod files;
+mod identity;
+mod labels;
 mod record;
 mod writer;
 
@@ -24,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +36,9 @@ use prometheus_client::metrics::counter::Counter;
 use self::file_filters::{FileFilters, history_path, list_files};
 use self::files::HistoryFiles;
 pub(crate) use self::files::{HistoryGap, verify};
+use self::identity::ANY_TOPIC;
+pub use self::identity::Identity;
+pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
 pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
@@ -41,9 +47,8 @@ use crate::clock::{Clock, EpochMs};
 use crate::disk::failure::is_temporary;
 use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
-use crate::store::key_hash::{key_hash, key_hashes, split_keys, unique_key_hash};
+use crate::store::key_hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
-use crate::store::message_key::MessageKey;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// A block of this size is written immediately.
@@ -56,92 +61,6 @@ const MAX_BUFFERED_BYTES: usize = 8 << 20;
 const LINGER: Duration = Duration::from_secs(1);
 /// How often an idle writer looks for expired files, unless the retention is shorter.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Stands for any topic in key hashes. No real topic is empty.
-const ANY_TOPIC: &[u8] = b"";
-
-/// The id, keys and details that the history records for a message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    id: TimerId,
-    key: MessageKey,
-    /// Hashes of the unique key and of each message key, the latter with and without the topic.
-    keys: Vec<u64>,
-    details: Box<HistoryDetails>,
-}
-
-impl Identity {
-    /// Extracts the history data from a held message.
-    pub fn of(held: &Held) -> Self {
-        let hold = &held.hold;
-        let latest_due_ms = Some(hold.latest_due_ms()).filter(|due_ms| *due_ms > hold.due_ms);
-        Self {
-            id: held.id,
-            key: MessageKey::of(held.id, hold),
-            keys: latest_due_ms
-                .into_iter()
-                .flat_map(|due_ms| [record::LATEST_DUE, due_ms.cast_unsigned()])
-                .chain(key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys))
-                .chain(split_keys(&hold.keys).map(|word| key_hash(ANY_TOPIC, word)))
-                .chain(hold.original_id().into_iter().flat_map(|id| [record::ORIGINAL_ID, id.0]))
-                .collect(),
-            details: Box::new(HistoryDetails {
-                due_ms: hold.due_ms,
-                accepted_ms: hold.accepted_ms,
-                topic: hold.lane.topic.clone(),
-                client: Bytes::copy_from_slice(hold.client.as_bytes()),
-                broker: Bytes::copy_from_slice(hold.lane.broker_name().as_bytes()),
-                queue: hold.lane.queue,
-                offset: None,
-                rejections: 0,
-            }),
-        }
-    }
-
-    /// For a message whose record is gone. A lookup finds it only by its id.
-    pub(in crate::store) fn of_key(key: MessageKey, due_ms: EpochMs) -> Self {
-        let keys = if key.id.is_unique() { vec![record::ORIGINAL_ID, key.id.0] } else { vec![] };
-        let details = Box::new(HistoryDetails { due_ms, ..HistoryDetails::default() });
-        Self { id: key.foreign_id(), key, keys, details }
-    }
-
-    pub(in crate::store) fn id(&self) -> TimerId {
-        self.id
-    }
-
-    /// Those of its id and keys, and of the empty key in its topic.
-    pub(in crate::store) fn hashes(&self) -> Vec<u64> {
-        let others = [bloom::hash_id(self.id), key_hash(&self.details.topic, b"")];
-        self.keys.iter().copied().chain(others).collect()
-    }
-
-    /// The message's key in a journal, and its history record for a completion at `at_ms`.
-    pub(crate) fn completion(
-        &self,
-        completion: Completion,
-        at_ms: EpochMs,
-    ) -> (MessageKey, HistoryRecord) {
-        let ending = Completed { id: self.id, at_ms, completion };
-        let details = Some(HistoryDetails::clone(&self.details));
-        (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
-    }
-
-    /// Records the new owner for [`Completion::Transferred`].
-    pub(crate) fn set_new_owner(&mut self, proxy: &str) {
-        self.details.broker = Bytes::copy_from_slice(proxy.as_bytes());
-    }
-
-    /// Records the broker, queue and offset of the delivery, and the number of earlier rejections.
-    pub(crate) fn set_delivered(&mut self, broker: &str, at: Option<(i32, u64)>, rejections: u32) {
-        if self.details.broker != broker {
-            self.details.broker = Bytes::copy_from_slice(broker.as_bytes());
-        }
-        if let Some((queue, offset)) = at {
-            (self.details.queue, self.details.offset) = (queue, Some(offset));
-        }
-        self.details.rejections = rejections;
-    }
-}
 
 /// Selects history records by id or key, or selects the most recent ones.
 #[derive(Debug, Default)]
@@ -293,6 +212,7 @@ pub(crate) struct History {
     wakeup: Condvar,
     written: Condvar,
     filters: FileFilters,
+    tag_reader: OnceLock<TagReader>,
 }
 
 #[derive(Default)]
@@ -335,6 +255,7 @@ impl History {
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
             written: Condvar::new(),
+            tag_reader: OnceLock::new(),
         }
     }
 
@@ -350,6 +271,17 @@ impl History {
     pub(crate) fn stop(&self) {
         self.lock().running = false;
         self.wakeup.notify_one();
+    }
+
+    pub(crate) fn set_tag_reader(&self, read_tag: TagReader) {
+        self.tag_reader.get_or_init(|| read_tag);
+    }
+
+    pub(crate) fn identity_of(&self, held: &Held) -> Identity {
+        match self.tag_reader.get() {
+            Some(read_tag) => Identity::with_tag(held, *read_tag),
+            None => Identity::of(held),
+        }
     }
 
     /// Records that a message has just completed.

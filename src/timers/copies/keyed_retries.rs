@@ -72,12 +72,11 @@ impl KeyedSend {
 
     /// Rules most messages out before their records are read.
     fn may_be_changed_retry(&self, other: &Message, since_ms: EpochMs) -> bool {
-        // The history has no keys, and no content that would show an application's retry.
+        // The history may lack keys, and has no content that would show an application's retry.
+        let all_keys = other.keys.as_ref().filter(|_| !other.history_only);
         let has_keys =
             |keys: &String| self.keys.iter().all(|key| keys.split(' ').any(|it| it == key));
-        if other.id == self.identity.id
-            || !other.keys.as_ref().map_or(self.client_renews_key, has_keys)
-        {
+        if other.id == self.identity.id || !all_keys.map_or(self.client_renews_key, has_keys) {
             return false;
         } else if is_cancelled(other) {
             return ended_ms(other).is_none_or(|ended_ms| ended_ms >= since_ms);

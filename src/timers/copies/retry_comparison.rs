@@ -54,7 +54,7 @@ impl SendIdentity {
 /// A pending message counts as one that is about to be cancelled.
 pub(super) fn compare(own: &SendIdentity, message: &Message) -> Retry {
     let Some(mut other) = identity(message) else { return Retry::NotCancelled };
-    // The history does not show the key, but the lookup has matched it.
+    // The history may not show the key, but the lookup has matched it.
     other.key_hash = other.key_hash.or(own.key_hash);
     let if_unknown_ms = if message.state.is_held() { EpochMs::MAX } else { other.accepted_ms };
     classify(own, &other, ended_ms(message).unwrap_or(if_unknown_ms))

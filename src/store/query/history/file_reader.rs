@@ -12,7 +12,7 @@ use crate::store::encoding::{FileKind, i64_at, u32_at};
 
 pub(super) const HEADER_LEN: usize = 32;
 pub(super) const KIND: FileKind =
-    FileKind { magic: b"RMQTHIST", version: 3, header_len: HEADER_LEN };
+    FileKind { magic: b"RMQTHIST", version: 4, header_len: HEADER_LEN };
 pub(super) const BLOCK_HEADER_LEN: usize = 16;
 /// More than the writer ever buffers.
 const MAX_BLOCK_BYTES: usize = 16 << 20;

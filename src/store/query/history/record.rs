@@ -7,6 +7,7 @@
 //!     │ state: 0 delivered, 1 cancelled, 2 cancelled but possibly delivered, 3 transferred
 //!     │ topic, client, broker: string table indexes │ queue │ offset + 1 │ rejections
 //!     │ key count │ u64 hash of each key
+//!     │ from version 4, if 4 is added to the state: length and bytes of the `labels`
 //! version 1 (read-only), each record:
 //!   u64 id │ u48 epoch ms, u15 key count, u1 cancelled │ u64 hash of each key
 //! ```
@@ -17,6 +18,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 
+use super::labels::EncodedLabels;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
@@ -30,6 +32,9 @@ pub(super) const ORIGINAL_ID: u64 = u64::MAX;
 /// The keys of a message that was rescheduled to an earlier time start with this value and its
 /// latest due time.
 pub(super) const LATEST_DUE: u64 = u64::MAX - 1;
+
+/// A flag in the state of a record.
+const HAS_LABELS: u64 = 4;
 
 /// How a message completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,6 +135,7 @@ pub(crate) struct HistoryDetails {
     pub(crate) offset: Option<u64>,
     /// How many times a broker rejected the message.
     pub(crate) rejections: u32,
+    pub(crate) labels: EncodedLabels,
 }
 
 /// A block of records under construction.
@@ -168,13 +174,15 @@ impl HistoryBlock {
         put_signed(out, ending.at_ms.wrapping_sub(base_ms));
         put_signed(out, ending.at_ms.wrapping_sub(details.due_ms));
         put_signed(out, details.due_ms.wrapping_sub(details.accepted_ms));
-        put_varint(out, ending.completion as u64);
+        put_varint(out, ending.completion as u64 | HAS_LABELS);
         strings.into_iter().for_each(|text| put_varint(out, text));
         put_signed(out, details.queue.into());
         put_varint(out, details.offset.map_or(0, |offset| offset.wrapping_add(1)));
         put_varint(out, details.rejections.into());
         put_varint(out, keys.len() as u64);
         keys.iter().for_each(|key| out.put_u64s([*key]));
+        put_varint(out, details.labels.as_bytes().len() as u64);
+        out.extend(details.labels.as_bytes());
     }
 
     /// Returns the index of `text` in the string table, adding it if it is new.
@@ -263,7 +271,8 @@ pub(super) fn read(
         let at_ms = base_ms.wrapping_add(take_signed(&mut rest)?);
         let due_ms = at_ms.wrapping_sub(take_signed(&mut rest)?);
         let accepted_ms = due_ms.wrapping_sub(take_signed(&mut rest)?);
-        let completion = Completion::from_code(u8::try_from(take_varint(&mut rest)?).ok()?)?;
+        let state = take_varint(&mut rest)?;
+        let completion = Completion::from_code(u8::try_from(state & !HAS_LABELS).ok()?)?;
         let [topic, client, broker] =
             [take_varint(&mut rest)?, take_varint(&mut rest)?, take_varint(&mut rest)?];
         let queue = i32::try_from(take_signed(&mut rest)?).ok()?;
@@ -272,6 +281,7 @@ pub(super) fn read(
         let keys = usize::try_from(take_varint(&mut rest)?).ok()?.checked_mul(8)?;
         let (keys, tail) = rest.split_at_checked(keys)?;
         rest = tail;
+        let labels = if state & HAS_LABELS == 0 { &[] } else { take_string(&mut rest)? };
         if matches(TimerId(id), keys) {
             let [topic, client, broker] = [text(topic)?, text(client)?, text(broker)?];
             let details = HistoryDetails {
@@ -283,6 +293,7 @@ pub(super) fn read(
                 queue,
                 offset,
                 rejections,
+                labels: EncodedLabels::from_bytes(Bytes::copy_from_slice(labels)),
             };
             let ending = Completed { id: TimerId(id), at_ms, completion };
             visit(HistoryRecord { ending, keys: decode_hashes(keys), details: Some(details) });
@@ -331,6 +342,7 @@ mod tests {
             queue: 3,
             offset: Some(0),
             rejections: 0,
+            labels: EncodedLabels::new(b"AC11", Some(b"close"), b"order-1"),
         };
         let ending = |id, at_ms, completion| Completed { id: TimerId(id), at_ms, completion };
         let first = ending(9 << 50, 1_700_000_000_001, Completion::Delivered);

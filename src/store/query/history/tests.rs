@@ -60,7 +60,8 @@ fn a_message_takes_at_most_the_documented_size() {
         let writer = writer(dir.path(), &ManualClock::new(NOW), MAX_TOTAL_BYTES);
         complete(&writer.history, COUNT, keys, sources);
         let names = sources * ("OrderTimeouts-000000".len() + "10.20.30.40:40000".len() + 4) as u64;
-        let documented = COUNT * (45 + 23 * keys) + names;
+        let labels = 32 + (keys * "order-999-19 ".len() as u64).min(256);
+        let documented = COUNT * (50 + 23 * keys + labels) + names;
         let actual = write_all(writer);
         assert!((documented * 4 / 5..=documented).contains(&actual), "{keys} {sources}: {actual}");
     }

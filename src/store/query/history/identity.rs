@@ -1,0 +1,103 @@
+//! What the history records about a message, taken from its record before it completes.
+
+use bytes::Bytes;
+
+use super::bloom;
+use super::labels::{EncodedLabels, TagReader};
+use super::record::{self, Completed, HistoryDetails, HistoryRecord};
+use crate::clock::EpochMs;
+use crate::store::completion::Completion;
+use crate::store::key_hash::{key_hash, key_hashes, split_keys};
+use crate::store::message::{Held, TimerId};
+use crate::store::message_key::MessageKey;
+
+/// Stands for any topic in key hashes. No real topic is empty.
+pub(super) const ANY_TOPIC: &[u8] = b"";
+
+/// The id, keys and details that the history records for a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    pub(super) id: TimerId,
+    key: MessageKey,
+    /// Hashes of the unique key and of each message key, the latter with and without the topic.
+    pub(super) keys: Vec<u64>,
+    pub(super) details: Box<HistoryDetails>,
+}
+
+impl Identity {
+    /// Extracts the history data from a held message, except for its tag.
+    pub fn of(held: &Held) -> Self {
+        Self::with_tag(held, |_| None)
+    }
+
+    pub(crate) fn with_tag(held: &Held, read_tag: TagReader) -> Self {
+        let hold = &held.hold;
+        let latest_due_ms = Some(hold.latest_due_ms()).filter(|due_ms| *due_ms > hold.due_ms);
+        Self {
+            id: held.id,
+            key: MessageKey::of(held.id, hold),
+            keys: latest_due_ms
+                .into_iter()
+                .flat_map(|due_ms| [record::LATEST_DUE, due_ms.cast_unsigned()])
+                .chain(key_hashes(&hold.unique_key, &hold.lane.topic, &hold.keys))
+                .chain(split_keys(&hold.keys).map(|word| key_hash(ANY_TOPIC, word)))
+                .chain(hold.original_id().into_iter().flat_map(|id| [record::ORIGINAL_ID, id.0]))
+                .collect(),
+            details: Box::new(HistoryDetails {
+                due_ms: hold.due_ms,
+                accepted_ms: hold.accepted_ms,
+                topic: hold.lane.topic.clone(),
+                client: Bytes::copy_from_slice(hold.client.as_bytes()),
+                broker: Bytes::copy_from_slice(hold.lane.broker_name().as_bytes()),
+                queue: hold.lane.queue,
+                offset: None,
+                rejections: 0,
+                labels: EncodedLabels::of(hold, read_tag),
+            }),
+        }
+    }
+
+    /// For a message whose record is gone. A lookup finds it only by its id.
+    pub(in crate::store) fn of_key(key: MessageKey, due_ms: EpochMs) -> Self {
+        let keys = if key.id.is_unique() { vec![record::ORIGINAL_ID, key.id.0] } else { vec![] };
+        let details = Box::new(HistoryDetails { due_ms, ..HistoryDetails::default() });
+        Self { id: key.foreign_id(), key, keys, details }
+    }
+
+    pub(in crate::store) fn id(&self) -> TimerId {
+        self.id
+    }
+
+    /// Those of its id and keys, and of the empty key in its topic.
+    pub(in crate::store) fn hashes(&self) -> Vec<u64> {
+        let others = [bloom::hash_id(self.id), key_hash(&self.details.topic, b"")];
+        self.keys.iter().copied().chain(others).collect()
+    }
+
+    /// The message's key in a journal, and its history record for a completion at `at_ms`.
+    pub(crate) fn completion(
+        &self,
+        completion: Completion,
+        at_ms: EpochMs,
+    ) -> (MessageKey, HistoryRecord) {
+        let ending = Completed { id: self.id, at_ms, completion };
+        let details = Some(HistoryDetails::clone(&self.details));
+        (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
+    }
+
+    /// Records the new owner for [`Completion::Transferred`].
+    pub(crate) fn set_new_owner(&mut self, proxy: &str) {
+        self.details.broker = Bytes::copy_from_slice(proxy.as_bytes());
+    }
+
+    /// Records the broker, queue and offset of the delivery, and the number of earlier rejections.
+    pub(crate) fn set_delivered(&mut self, broker: &str, at: Option<(i32, u64)>, rejections: u32) {
+        if self.details.broker != broker {
+            self.details.broker = Bytes::copy_from_slice(broker.as_bytes());
+        }
+        if let Some((queue, offset)) = at {
+            (self.details.queue, self.details.offset) = (queue, Some(offset));
+        }
+        self.details.rejections = rejections;
+    }
+}

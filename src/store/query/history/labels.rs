@@ -1,0 +1,99 @@
+//! The unique key, keys and tag that the history shows. Searches use the hashes of all keys instead.
+//!
+//! ```text
+//! u8 truncated │ u8 unique key bytes │ u8 tag bytes │ unique key │ tag │ keys
+//! ```
+
+use bytes::Bytes;
+
+use crate::store::marks::producer_keys;
+use crate::store::message::Hold;
+
+/// For the unique key and for the tag.
+const MAX_NAME_BYTES: usize = 128;
+const MAX_KEYS_BYTES: usize = 256;
+const HEADER_BYTES: usize = 3;
+const MAX_BYTES: usize = HEADER_BYTES + 2 * MAX_NAME_BYTES + MAX_KEYS_BYTES;
+/// In place of a length: the value is unknown or too long.
+const ABSENT: u8 = u8::MAX;
+
+/// Finds the tag in [`Hold::header`], which the store cannot decode. `None` if it is unreadable.
+pub(crate) type TagReader = fn(&[u8]) -> Option<&[u8]>;
+
+/// Empty in the records of earlier releases.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct EncodedLabels(Bytes);
+
+/// Each value and each key is complete or absent, because a part could name another message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Labels<'a> {
+    pub(crate) unique_key: Option<&'a [u8]>,
+    pub(crate) tag: Option<&'a [u8]>,
+    pub(crate) keys: &'a [u8],
+    pub(crate) is_truncated: bool,
+}
+
+impl EncodedLabels {
+    pub(super) fn of(hold: &Hold, read_tag: TagReader) -> Self {
+        Self::new(&hold.unique_key, read_tag(&hold.header), producer_keys(&hold.keys))
+    }
+
+    pub(super) fn new(unique_key: &[u8], tag: Option<&[u8]>, all_keys: &[u8]) -> Self {
+        let names = [Some(unique_key), tag];
+        let kept = names.map(|name| name.filter(|name| name.len() <= MAX_NAME_BYTES));
+        let keys = match all_keys.get(..=MAX_KEYS_BYTES) {
+            Some(start) => &start[..memchr::memrchr(b' ', start).unwrap_or(0)],
+            None => all_keys,
+        };
+        let is_truncated = kept != names || keys.len() < all_keys.len();
+        let lengths = kept.map(|name| name.map_or(ABSENT, |name| name.len() as u8));
+        let [unique_key, tag] = kept.map(Option::unwrap_or_default);
+        Self([&[u8::from(is_truncated)][..], &lengths, unique_key, tag, keys].concat().into())
+    }
+
+    pub(crate) fn from_bytes(bytes: Bytes) -> Self {
+        if bytes.len() <= MAX_BYTES { Self(bytes) } else { Self::default() }
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(crate) fn decode(&self) -> Option<Labels<'_>> {
+        let (&[truncated, key_len, tag_len], mut rest) =
+            self.0.split_first_chunk::<HEADER_BYTES>()?;
+        let mut take = |len: u8| match len {
+            ABSENT => Some(None),
+            _ => rest.split_off(..usize::from(len)).map(Some),
+        };
+        let unique_key = take(key_len)?;
+        let tag = take(tag_len)?;
+        Some(Labels { unique_key, tag, keys: rest, is_truncated: truncated != 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_kept_whole_or_left_out() {
+        let name = [b'n'; MAX_NAME_BYTES];
+        let keys = [b'k'; MAX_KEYS_BYTES];
+        let whole =
+            Labels { unique_key: Some(&name), tag: Some(&name), keys: &keys, is_truncated: false };
+        let largest = EncodedLabels::new(&name, Some(&name), &keys);
+        assert_eq!(EncodedLabels::from_bytes(largest.0).decode(), Some(whole));
+
+        let long = EncodedLabels::new(&keys, Some(b""), &[b"one two ", &keys[..]].concat());
+        let cut = Labels { unique_key: None, tag: Some(b""), keys: b"one two", is_truncated: true };
+        assert_eq!(long.decode(), Some(cut));
+    }
+
+    #[test]
+    fn absent_and_malformed_labels_show_nothing() {
+        for bytes in [&b""[..], b"\0\x01", b"\0\x05\0abc"] {
+            assert_eq!(EncodedLabels::from_bytes(bytes.into()).decode(), None);
+        }
+    }
+}
