@@ -67,8 +67,8 @@ struct Group {
     lease: Duration,
     /// The times at which a delivery may go unrecorded, and so be repeated.
     faults: Vec<Range<i64>>,
-    /// Whether a proxy has come back with changes that it had not journaled.
-    has_returning_directory: bool,
+    /// Whether a proxy has come back with changes that it had not journaled, or runs 0cd96f6.
+    may_repeat_commits: bool,
     /// They make restarts quick, but limit the size of a message.
     has_small_segments: bool,
     stores: u64,
@@ -93,7 +93,7 @@ impl Group {
             members,
             lease,
             faults: Vec::new(),
-            has_returning_directory: false,
+            may_repeat_commits: false,
             has_small_segments: true,
             stores: 0,
         }
@@ -145,14 +145,14 @@ impl Group {
         let start = now_ms();
         self.members[side].process = None;
         self.note_fault(start);
-        self.has_returning_directory = true;
+        self.may_repeat_commits = true;
     }
 
     /// kill -9, and the directory is deleted.
     fn lose(&mut self, side: Side) {
-        let has_returning_directory = self.has_returning_directory;
+        let may_repeat_commits = self.may_repeat_commits;
         self.crash(side);
-        self.has_returning_directory = has_returning_directory;
+        self.may_repeat_commits = may_repeat_commits;
         std::fs::remove_dir_all(self.data_dir(side)).unwrap();
     }
 

@@ -124,7 +124,7 @@ impl Test {
     /// Delivers what is pending. No message may arrive twice.
     fn finish(mut self) {
         self.group.faults.clear();
-        self.group.has_returning_directory = false;
+        self.group.may_repeat_commits = false;
         let report = self.group.audit(self.producer, || self.broker.read_topic(TOPIC));
         assert!(report.violations.is_empty(), "{:#?}\n{}", report.violations, report.proxy_log);
     }

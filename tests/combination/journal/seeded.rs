@@ -186,12 +186,12 @@ fn apply(group: &mut Group, broker: &Model, step: &Step, workload: &mut Workload
     match step.outage {
         Outage::Suspend(side) => {
             group.process(side).signal(Signal::CONT);
-            group.has_returning_directory = true;
+            group.may_repeat_commits = true;
             group.note_fault(start_ms);
         }
         Outage::Broker(..) => {
             broker.heal();
-            group.has_returning_directory = true;
+            group.may_repeat_commits = true;
             group.note_fault(start_ms);
         }
         _ => {

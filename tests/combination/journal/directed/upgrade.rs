@@ -14,6 +14,8 @@ fn upgrade(stop: fn(&mut Group, Side)) {
     for member in &mut test.group.members {
         member.settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     }
+    // That release can commit an overdue transaction at the broker while its peer holds it.
+    test.group.may_repeat_commits = true;
     test.group.start_pair();
     let interval = Duration::from_millis(20);
     let load = Load { seed: crate::seed::seed(), producers: 2, interval, max_delay_ms: 15_000 };

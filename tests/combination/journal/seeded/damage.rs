@@ -48,7 +48,7 @@ impl Damage {
                 broker.truncate(&topic, offset);
                 await_complete_entry(broker, &topic, 0);
                 // All connections were closed, with deliveries and commits in flight.
-                group.has_returning_directory = true;
+                group.may_repeat_commits = true;
                 group.note_fault(start_ms);
             }
             Self::ExpireEntries => {
@@ -63,7 +63,7 @@ impl Damage {
                 sleep(moments);
                 group.lose(side);
                 std::fs::rename(snapshot, group.data_dir(side)).unwrap();
-                group.has_returning_directory = true;
+                group.may_repeat_commits = true;
                 group.start(side);
             }
             Self::RunCopy => run_copy(group, side, moments),
