@@ -13,6 +13,7 @@ use crate::config::Invalid;
 use crate::store::Hold;
 use crate::sync::Mutex;
 use crate::util::reload::{Reloadable, read_text, warn_if_world_readable};
+use crate::util::text_file::unquote;
 
 const PURPOSE: &str = "timerProxyJournal1";
 const MAX_SECRETS_FILE_BYTES: u64 = 16 << 10;
@@ -106,6 +107,9 @@ fn read_secrets(file: &Path) -> Result<Arc<Vec<JournalKey>>, Invalid> {
     let text = read_text(file, MAX_SECRETS_FILE_BYTES)
         .map_err(|Invalid(why)| Invalid(format!("--journal-old-secrets {why}")))?;
     warn_if_world_readable(file);
-    let secrets = text.trim_start_matches('\u{feff}').split_whitespace();
+    // A word of a comment would be a key that anyone can guess.
+    let words = text.lines().flat_map(|line| line.split_whitespace().take_while(|it| *it != "#"));
+    let secrets = words.flat_map(|word| [word, unquote(word.trim_end_matches(','))]);
+    let secrets = secrets.filter(|secret| !secret.is_empty());
     Ok(Arc::new(secrets.map(|secret| JournalKey::new(&derive_key(secret, PURPOSE))).collect()))
 }
