@@ -142,7 +142,7 @@ impl LocalRequests {
                 && (hold.unique_key == key) == is_unique
         });
         let (mut timers, mut body) = (Timer::join(records, Vec::new()), Vec::new());
-        self.parts.timers.inspect(&mut timers).await;
+        self.parts.timers.inspect_or_fail(&mut timers).await?;
         for timer in timers.iter().filter(|it| it.state.may_be_held()).take(limit) {
             // Skip messages that would exceed the size limit.
             let fitting = self
