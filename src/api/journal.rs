@@ -12,6 +12,7 @@ use super::{Merge, is_default};
 #[into_params(parameter_in = Query)]
 pub(crate) struct JournalQuery {
     /// The `--name` that the journal belongs to.
+    #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
     pub(crate) name: String,
 }
 
@@ -20,6 +21,7 @@ pub(crate) struct JournalQuery {
 #[into_params(parameter_in = Query)]
 pub(crate) struct QueueQuery {
     /// The `--name` that the journal belongs to.
+    #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
     pub(crate) name: String,
     /// The name of the queue's broker.
     pub(crate) broker: String,

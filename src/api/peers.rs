@@ -78,6 +78,7 @@ impl Merge for PeerRemoved {
 #[into_params(parameter_in = Query)]
 pub(crate) struct PresenceQuery {
     /// Its `--name`.
+    #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
     pub(crate) name: String,
     /// For how long no request may be complete without its response.
     pub(crate) valid_ms: u64,
