@@ -42,6 +42,7 @@ use crate::config::{Config, OnStoreFailure, Settings};
 use crate::disk::Disk;
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
+use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::startup_gate::StartupGate;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::{Journal, JournalSetup};
@@ -429,7 +430,11 @@ impl App {
         let attempts = &context.services.timers.settings.attempts;
         self.final_steps.attempts = Some(Arc::clone(attempts));
         self.tasks.spawn(Arc::clone(attempts).run().map(Ok));
+        let disk = self.store.disk().clone();
+        let (parked_lanes, save) = ParkedLanes::load(disk, &config.data_dir, self.clock.wall_ms());
+        self.tasks.spawn(save.map(Ok));
         let dispatcher = dispatcher
+            .with_parked_lanes(parked_lanes)
             .with_gates(context.services.overrides.current(), gate, permits)
             .with_attempt_bound(Arc::clone(attempts))
             .with_broker_registry(&context.brokers);

@@ -28,6 +28,7 @@ pub mod lane;
 mod master_watch;
 pub(crate) mod override_store;
 pub(crate) mod overrides;
+pub(crate) mod parked_lanes;
 pub(crate) mod permit;
 mod poison_suspects;
 pub(crate) mod renames;

@@ -41,6 +41,7 @@ pub use super::event::DispatchError;
 use super::event::DispatchEvent;
 use super::lane::{Lane, LaneConfig};
 use super::overrides::{DeliveryGates, Gate};
+use super::parked_lanes::ParkedLanes;
 use super::poison_suspects::PoisonSuspects;
 use super::source::Source;
 use super::unconfirmed_sends::UnconfirmedSends;
@@ -126,6 +127,7 @@ pub struct Dispatcher<S> {
     without_acl: Option<BrokersWithoutAcl>,
     /// `None`: every delivery may create its topic.
     new_topics: Option<NewTopics>,
+    parked_lanes: Option<ParkedLanes>,
     suspects: PoisonSuspects,
     unconfirmed: UnconfirmedSends,
     in_flight: InFlight,
@@ -168,6 +170,7 @@ impl<S: Source> Dispatcher<S> {
             body_budget: BodyBudget::new(BODY_BUDGET_BYTES),
             without_acl: None,
             new_topics: None,
+            parked_lanes: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: UnconfirmedSends::default(),
             in_flight: InFlight::default(),

@@ -12,6 +12,7 @@ use crate::dispatch::attempt_bound::{AttemptBound, AttemptGate};
 use crate::dispatch::broker_table::BrokerIndex;
 use crate::dispatch::lane::DeliveryStatus;
 use crate::dispatch::overrides::{DeliveryGates, Overrides};
+use crate::dispatch::parked_lanes::ParkedLanes;
 use crate::dispatch::permit::PermitSource;
 use crate::dispatch::source::Source;
 use crate::dispatch::startup_gate::StartupGate;
@@ -167,6 +168,11 @@ impl<S: Source> Dispatcher<S> {
     /// Records how far the clock got while deliveries were attempted. Follows [`Self::with_gates`].
     pub(crate) fn with_attempt_bound(mut self, bound: Arc<AttemptBound>) -> Self {
         self.gates.attempts = Some(AttemptGate::new(bound));
+        self
+    }
+
+    pub(crate) fn with_parked_lanes(mut self, parked_lanes: ParkedLanes) -> Self {
+        self.parked_lanes = Some(parked_lanes);
         self
     }
 

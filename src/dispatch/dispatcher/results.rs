@@ -272,7 +272,12 @@ impl<S: Source> Dispatcher<S> {
         streak.count += 1;
         remark.clone_into(&mut streak.remark);
         streak.broker = by;
-        let parked = state.lane.refused(attempt, cause, now, &self.parts.pace);
+        let message = attempt.due;
+        let mut config = self.parts.pace.clone();
+        if let Some(lanes) = &self.parked_lanes {
+            config.park_after = lanes.park_after(&state.key, message, config.park_after);
+        }
+        let parked = state.lane.refused(attempt, cause, now, &config);
         if streak.count == 1 || (parked && !streak.parked) {
             tracing::warn!(
                 broker = self.brokers[by].name,
@@ -281,13 +286,16 @@ impl<S: Source> Dispatcher<S> {
                 lsn = lsn.0,
                 ?cause,
                 remark,
-                park_after = ?self.parts.pace.park_after,
+                park_after = ?config.park_after,
                 "broker is rejecting messages; {}",
                 if parked { "they are parked" } else { "retrying with backoff" }
             );
         }
         if parked {
             streak.parked = true;
+            if let Some(lanes) = &self.parked_lanes {
+                lanes.record(&state.key, message, self.parts.clock.wall_ms());
+            }
             if TOPIC_REJECTIONS.contains(&cause) {
                 self.rejected_topics.insert((state.key.topic.clone(), by));
             }
