@@ -1,5 +1,6 @@
 //! All metrics of the process, named `rocketmq_timer_proxy_<layer>_<noun>_<unit>`.
 
+pub(crate) mod health;
 mod help;
 pub(crate) mod journal;
 
@@ -12,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 
+use self::health::HealthMetrics;
 use self::help::MetricInfo;
 use self::journal::JournalMetrics;
 
@@ -86,6 +88,14 @@ pub mod why {
     pub const SIGNATURE: &str = "signature";
     /// The broker has not responded, so the request cannot be authorized; the client may retry.
     pub(crate) const UNAVAILABLE: &str = "unavailable";
+
+    /// Why the store has not held a send.
+    pub(crate) const MEMORY: &str = "memory";
+    pub(crate) const DISK_SPACE: &str = "disk_space";
+    pub(crate) const DISK_ERROR: &str = "disk_error";
+    pub(crate) const OTHER_CLUSTER: &str = "other_cluster";
+    pub(super) const NOT_STORED: [&str; 6] =
+        [MEMORY, DISK_SPACE, DISK_ERROR, OTHER_CLUSTER, UNAVAILABLE, ILLEGAL];
 
     /// The kinds of port that limit their connections.
     pub(crate) const NAME_SERVER_PORT: &str = "namesrv";
@@ -261,6 +271,7 @@ pub struct Metrics {
     /// Route queries served from the cache because no name server responded.
     pub namesrv_last_known: Counter,
     pub(crate) journal: JournalMetrics,
+    pub(crate) health: HealthMetrics,
     registry: Arc<Registry>,
 }
 
@@ -330,6 +341,7 @@ impl Metrics {
             upstream_failovers: f.add(help::UPSTREAM_FAILOVERS),
             namesrv_last_known: f.add(help::NAMESRV_LAST_KNOWN),
             journal: JournalMetrics::new(f),
+            health: HealthMetrics::new(f),
             registry: Arc::new(families.0),
         }
     }

@@ -18,6 +18,7 @@ mod classify;
 mod compat;
 mod connection;
 mod context;
+pub(crate) mod failed_sends;
 mod frame_tracker;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -136,6 +137,7 @@ pub struct SessionShared {
     level_warnings: TopicLogLimiter,
     /// The brokers whose proxy ports are closed because they refuse connections.
     closed_brokers: watch::Sender<BTreeSet<String>>,
+    last_failed_send: watch::Sender<Option<failed_sends::FailedSend>>,
     tls: Tls,
     acl: Acl,
     adoption: Arc<Adoption>,
@@ -218,6 +220,7 @@ impl SessionShared {
             log: LogLimiter::default(),
             level_warnings: TopicLogLimiter::default(),
             closed_brokers: watch::Sender::default(),
+            last_failed_send: watch::Sender::default(),
             tls,
             acl,
             adoption: Arc::new(adoption),

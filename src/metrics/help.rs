@@ -398,3 +398,22 @@ pub(super) const JOURNAL_INVALID_ENTRIES: MetricInfo = (
     "journal_invalid_entries",
     "Messages in the queue that were skipped as foreign, forged, corrupt or unreadable",
 );
+
+pub(super) const HEALTH_CONDITION: MetricInfo = (
+    "health_condition",
+    "1 for each condition that `status` lists for this proxy, updated every 5 s. Labels: `code`, \
+     `severity` (`page`, `ticket` or `info`), and where they apply `broker`, `topic`, `journal`, \
+     `peer` and `cause` (the code of the condition that it follows from). Alert on those without a \
+     cause",
+);
+
+pub(super) const HEALTH_READY: MetricInfo =
+    ("health_ready", "1 while `/ready` returns 200, updated every 5 s");
+
+pub(super) const STORE_FAILED_SENDS: MetricInfo = (
+    "store_failed_sends",
+    "Delayed sends that the store has rejected or not confirmed; a batch counts once. Label `why`: \
+     `memory` (`--near-memory` is full), `disk_space` (also below `--min-free`), `disk_error` (a \
+     write failed or timed out), `other_cluster`, `unavailable` (starting or stopping), `illegal` \
+     (too large for a record)",
+);

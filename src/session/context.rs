@@ -15,6 +15,7 @@ use super::sequencer::Sequencer;
 use crate::admission::{Admission, Rejection};
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
+use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
 use crate::shutdown::Stage;
@@ -73,6 +74,9 @@ impl RequestContext {
         };
         if let Some(counter) = counter {
             counter.get_or_create(&Why { why }).inc();
+            if *code == SYSTEM_BUSY {
+                self.shared.record_failed_send(why, remark.clone());
+            }
         }
         if let Some(unlogged) = log.may_log(why, clock.monotonic()) {
             tracing::warn!(client = self.admission.client, code, remark, unlogged, "{message}");

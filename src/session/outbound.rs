@@ -126,6 +126,11 @@ impl<'a> Outbound<'a> {
             ResponseContent::Held { pending, outcome } => (pending, std::slice::from_ref(outcome)),
             ResponseContent::BatchHeld { pending, outcomes } => (pending, &outcomes[..]),
         };
+        if let Some(Outcome::Refused(err) | Outcome::Unconfirmed { why: err, .. }) =
+            outcomes.first()
+        {
+            self.session.shared.record_store_error(err);
+        }
         if !pending.write_answer(outcomes, frames)
             && let Some(Outcome::Refused(err)) = outcomes.first()
         {

@@ -1,0 +1,35 @@
+//! The metrics from which alerts are derived.
+
+use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::{ByWhy, Families, escape_label, help, why, zeroed_counters};
+
+/// The names and values of a condition's labels.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ConditionLabels(pub(crate) Vec<(&'static str, String)>);
+
+impl EncodeLabelSet for ConditionLabels {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> std::fmt::Result {
+        let escaped = self.0.iter().map(|(name, value)| (*name, escape_label(value)));
+        escaped.collect::<Vec<_>>().encode(encoder)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct HealthMetrics {
+    pub(crate) conditions: Family<ConditionLabels, Gauge>,
+    pub(crate) ready: Gauge,
+    pub(crate) failed_sends: ByWhy,
+}
+
+impl HealthMetrics {
+    pub(super) fn new(f: &mut Families) -> Self {
+        Self {
+            conditions: f.add(help::HEALTH_CONDITION),
+            ready: f.add(help::HEALTH_READY),
+            failed_sends: f.register(help::STORE_FAILED_SENDS, zeroed_counters(&why::NOT_STORED)),
+        }
+    }
+}
