@@ -17,7 +17,6 @@ pub mod stats;
 pub(crate) mod status;
 pub(crate) mod tokens;
 pub(crate) mod topic_sampler;
-mod warnings;
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,11 +40,10 @@ use self::handlers::extract::extent_of;
 use self::listener::AdminListener;
 use self::readiness::Readiness;
 use self::stats::Stats;
-use self::warnings::warnings;
+use self::status::health::basic_ready;
 use crate::api::header;
-use crate::api::status::{Live, Ready};
+use crate::api::status::Live;
 use crate::config::Config;
-use crate::config::adoption::Mode;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::net::tls::ClientAcceptor;
@@ -190,20 +188,11 @@ async fn live(Extract(state): Extract<State>) -> Response {
 }
 
 async fn ready(Extract(ServerOptions { state, api, .. }): Extract<ServerOptions>) -> Response {
-    let mut missing = state.readiness.missing();
-    if state.stopping.stage() != Stage::Running {
-        missing.push("running");
-    }
-    let status = api.as_ref().map(|(services, _)| &services.status);
-    let journal = status.and_then(|status| status.journal.as_deref());
-    missing.extend(journal.is_some_and(|it| it.is_starting()).then_some("journal"));
-    let ready = missing.is_empty();
-    let mode = status.map_or(Mode::Hold, |status| status.settings.adoption.mode);
-    let missing = missing.into_iter().map(str::to_owned).collect();
-    let mut warnings = warnings(&state.metrics, mode, journal);
-    warnings.extend(status.into_iter().flat_map(|status| status.cluster_warnings()));
-    let body = Ready { ready, missing, warnings };
-    (health_status(ready), Json(body)).into_response()
+    let body = match api {
+        Some((services, _)) => services.status.ready(),
+        None => basic_ready(&state.readiness, &state.stopping, &state.metrics),
+    };
+    (health_status(body.ready), Json(body)).into_response()
 }
 
 async fn metrics(Extract(state): Extract<State>) -> Response {

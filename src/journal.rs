@@ -11,6 +11,7 @@
 
 mod broker_facts;
 mod commands;
+mod conditions;
 mod connection;
 mod context;
 mod copies;

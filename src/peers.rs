@@ -37,6 +37,7 @@ use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock, since_boot};
 use crate::disk::Disk;
 use crate::net::tls::UpstreamConnector;
+use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
 
@@ -62,6 +63,8 @@ pub(crate) struct Peers {
     pub(crate) members: PeerMembers,
     own_addresses: DashSet<SocketAddr>,
     suspects: DashSet<SocketAddr>,
+    /// Why each peer gave no valid response in the last synchronization.
+    failures: Mutex<BTreeMap<String, String>>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
     /// With the journal's lease.
@@ -97,6 +100,7 @@ impl Peers {
             members: PeerMembers::read(disk, data_dir)?,
             own_addresses: DashSet::new(),
             suspects: DashSet::new(),
+            failures: Mutex::default(),
             tls,
             token,
             journal: OnceLock::new(),

@@ -1,7 +1,11 @@
 //! The status service: what this proxy holds, what is late, and why. It changes nothing.
 
+mod broker_conditions;
+mod causality;
+mod delivery_conditions;
 mod diagnosis;
 pub(super) mod forecast;
+pub(super) mod health;
 mod listing;
 mod missing_brokers;
 
@@ -14,9 +18,9 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::health::HealthHistory;
 use super::activity::ActivityLog;
 use super::readiness::Readiness;
-use super::warnings::warnings;
 use crate::api::journal::JournalQueue;
 use crate::api::status::{
     Brokers, Cause, CauseKind, Observation, Observations, Status, Topic, Topics,
@@ -30,8 +34,10 @@ use crate::dispatch::renames::MissingBrokers;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
+use crate::peers::Peers;
 use crate::remoting::command::Command;
-use crate::shutdown::{Stage, Stopping};
+use crate::session::failed_sends::FailedSend;
+use crate::shutdown::Stopping;
 use crate::store::{LookupError, TopicCount};
 use crate::sync::Mutex;
 use crate::timers::{TimerService, text};
@@ -62,6 +68,9 @@ pub(crate) struct StatusService {
     pub(crate) activity: Mutex<ActivityLog>,
     /// Brokers that refuse connections.
     pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
+    pub(crate) last_failed_send: watch::Receiver<Option<FailedSend>>,
+    pub(crate) health_history: Mutex<HealthHistory>,
+    pub(crate) peers: Arc<Peers>,
     pub(crate) readiness: Readiness,
     pub(crate) metrics: Metrics,
     pub(crate) observed: ObservationRecorder,
@@ -77,12 +86,6 @@ impl StatusService {
 
     pub(super) fn journals(&self) -> Vec<JournalQueue> {
         self.journal.as_ref().map(|journal| journal.describe()).unwrap_or_default()
-    }
-
-    /// The warnings about the address server and the brokers.
-    pub(super) fn cluster_warnings(&self) -> Vec<String> {
-        let brokers = self.broker_registry.warnings(self.settings.own_levels());
-        self.nameservers.list_problem().into_iter().chain(brokers).collect()
     }
 
     /// The dispatcher's overview, in which a broker without a lease counts as failing.
@@ -146,15 +149,16 @@ impl StatusService {
 
     /// The caller fills in the summary.
     pub(super) async fn status(&self) -> Result<Status, LookupError> {
-        let (overview, masters) = (self.overview().await?, self.cluster.masters());
-        let topics = self.topic_rows(&self.counts().unwrap_or_default(), &overview);
+        Ok(self.status_of(&self.overview().await?))
+    }
+
+    pub(super) fn status_of(&self, overview: &Overview) -> Status {
+        let masters = self.cluster.masters();
+        let topics = self.topic_rows(&self.counts().unwrap_or_default(), overview);
         let mut closed = self.closed_brokers.borrow().clone();
         // Ignore a broker that has left the cluster, unless no broker remains.
         closed.retain(|name| masters.is_empty() || masters.contains_key(name));
-        let stopping = (self.stopping.stage() > Stage::Running).then(|| {
-            "this proxy is shutting down and directs its clients to other proxies".to_owned()
-        });
-        let mut status = diagnosis::status(&topics, &overview, &masters, self.timers.now_ms());
+        let mut status = diagnosis::status(&topics, overview, &masters, self.timers.now_ms());
         if !self.cluster.bound().borrow().is_foreign() {
             let overrides = self.overrides.current();
             let clusters = self.cluster.master_clusters();
@@ -177,25 +181,23 @@ impl StatusService {
                 },
             );
         }
-        Ok(Status {
+        let conditions = self.conditions(overview, &status.causes);
+        let ready = self.ready_with(&conditions);
+        Status {
             pending: self.timers.store.pending(),
             damaged: self.metrics.store_damaged.get(),
             refuses: self.timers.store.rejection().map(|cause| cause.to_string()),
             closed,
-            missing: self.readiness.missing().into_iter().map(str::to_owned).collect(),
-            warnings: warnings(&self.metrics, self.settings.adoption.mode, self.journal.as_deref())
-                .into_iter()
-                .chain(self.cluster_warnings())
-                .chain(self.timers.store.set_aside_slots().iter().map(ToString::to_string))
-                .chain(stopping)
-                .collect(),
+            missing: ready.missing.into_iter().collect(),
+            warnings: ready.warnings.into_iter().collect(),
+            conditions: Some(conditions),
             journals: self.journals(),
             name_servers: match self.nameservers.is_discovered() {
                 true => self.nameservers.addresses().into_iter().collect(),
                 false => BTreeSet::new(),
             },
             ..status
-        })
+        }
     }
 
     /// The lateness of the oldest late message, ignoring paused topics.

@@ -1,7 +1,7 @@
-//! Samples the dispatcher periodically to compute delivery rates, per-topic metrics and the
-//! activity log.
+//! Samples the dispatcher periodically to compute delivery rates, per-topic metrics, the health
+//! metrics and the activity log.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +10,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::activity::Sample;
 use super::status::StatusService;
-use crate::api::status::Topic;
+use crate::api::status::{Condition, Topic};
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::OfTopic;
+use crate::metrics::health::ConditionLabels;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const SAMPLES_PER_MINUTE: usize = 12;
@@ -25,12 +26,14 @@ impl TopicSampler {
     pub(crate) async fn run(self) {
         let mut samples: VecDeque<(Instant, BTreeMap<Bytes, u64>)> = VecDeque::new();
         let (mut published, started) = (BTreeSet::new(), Instant::now());
+        let mut conditions = HashSet::new();
         let mut tick = interval(SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            let Ok(controls) = self.0.controls() else { continue };
-            let overview = controls.overview().await;
+            let overview = self.0.overview().await;
+            self.publish_health(overview.as_ref().unwrap_or(&Overview::default()), &mut conditions);
+            let Ok(overview) = overview else { continue };
             let now = Instant::now();
             let current_rate = samples.back().map_or(0.0, |(at, before)| {
                 total(&rates(before, &overview.delivered, now.duration_since(*at)))
@@ -51,6 +54,22 @@ impl TopicSampler {
             self.0.activity.lock().record(sample, self.0.timers.now_ms(), late_ms);
             self.publish_gauges(&overview, &mut published);
         }
+    }
+
+    /// A condition that lasts keeps its series, so that no scrape misses it.
+    fn publish_health(&self, overview: &Overview, published: &mut HashSet<ConditionLabels>) {
+        let metrics = &self.0.metrics.health;
+        let status = self.0.status_of(overview);
+        metrics.ready.set(status.missing.is_empty().into());
+        let conditions = status.conditions();
+        let current: HashSet<_> = conditions.iter().map(|it| labels_of(it, &conditions)).collect();
+        for labels in &current {
+            metrics.conditions.get_or_create(labels).set(1);
+        }
+        for stale in published.difference(&current) {
+            metrics.conditions.remove(stale);
+        }
+        *published = current;
     }
 
     /// Updates the gauges of the top topics and removes the series of all others.
@@ -86,6 +105,15 @@ impl TopicSampler {
             family.get_or_create(label).set(value);
         }
     }
+}
+
+fn labels_of(condition: &Condition, all: &[Condition]) -> ConditionLabels {
+    let mut labels =
+        vec![("code", condition.code.definition().name), ("severity", condition.severity.as_str())];
+    labels.extend(condition.params.pairs());
+    let cause = all.iter().find(|it| condition.caused_by.as_ref() == Some(&it.id));
+    labels.extend(cause.map(|it| ("cause", it.code.definition().name)));
+    ConditionLabels(labels.into_iter().map(|(name, value)| (name, value.to_owned())).collect())
 }
 
 fn rates(

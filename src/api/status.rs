@@ -1,5 +1,8 @@
 //! The state of proxies, topics and brokers, and the forecast.
 
+mod codes;
+mod compat;
+mod conditions;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -8,6 +11,8 @@ use std::hash::Hash;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+pub(crate) use self::codes::{ConditionCode, Severity};
+pub(crate) use self::conditions::{Condition, ConditionParams, consolidate};
 use super::journal::JournalQueue;
 use super::{Merge, combine, is_default};
 
@@ -19,6 +24,7 @@ pub(crate) struct ForecastQuery {
     /// The width of a bar, 10s to 366d. By default, bars further in the future are wider.
     pub(crate) step: Option<String>,
     /// With `step`: the number of bars, 1 to 1000, default 60.
+    #[param(minimum = 1, maximum = 1000, default = 60)]
     pub(crate) count: Option<usize>,
     /// When the first bar starts. Default: now.
     pub(crate) at: Option<String>,
@@ -81,6 +87,9 @@ pub(crate) struct Status {
     pub(crate) closed: BTreeSet<String>,
     /// Unmet conditions of `/ready`.
     pub(crate) missing: BTreeSet<String>,
+    /// Everything that is wrong: causes before their effects, and then by severity. At most 200 for
+    /// each proxy. Earlier releases do not have this field.
+    pub(crate) conditions: Option<Vec<Condition>>,
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) warnings: BTreeSet<String>,
@@ -133,6 +142,12 @@ pub(crate) struct Remedy {
     pub(crate) path: String,
 }
 
+impl Status {
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        self.conditions.clone().unwrap_or_else(|| compat::conditions_of(self))
+    }
+}
+
 impl Merge for Status {
     fn merge(&mut self, other: Self) {
         add(&mut self.pending, other.pending);
@@ -146,6 +161,9 @@ impl Merge for Status {
         combine(&mut self.refuses, other.refuses, |own, _| own);
         self.closed.extend(other.closed);
         self.missing.extend(other.missing);
+        let conditions = self.conditions.get_or_insert_default();
+        conditions.extend(other.conditions.into_iter().flatten());
+        consolidate(conditions);
         self.causes.extend(other.causes);
         self.warnings.extend(other.warnings);
         self.name_servers.extend(other.name_servers);
@@ -154,6 +172,11 @@ impl Merge for Status {
     }
 
     fn label(&mut self, proxy: &str) {
+        let mut conditions = self.conditions();
+        for condition in &mut conditions {
+            condition.proxies = vec![proxy.to_owned()];
+        }
+        self.conditions = Some(conditions);
         self.causes.iter_mut().for_each(|cause| cause.proxy = Some(proxy.to_owned()));
         self.journals.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
     }

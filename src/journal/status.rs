@@ -4,17 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::outbox::Mode;
-use super::queue::{Queue, Report};
+use super::conditions::lag_of;
+use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalQueue, Replication, Role};
-use crate::clock::since_boot;
+use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::config::times::stamp;
-use crate::dispatch::overrides::drop_command;
 
 const DAY: Duration = Duration::from_hours(24);
-/// A standby that is further behind cannot take over in time.
-const MAX_LAG: Duration = Duration::from_secs(5);
 const UNKNOWN_BROKER: &str = "*";
 const NOT_READ: &str = "no broker has a master, so the journal has not been read";
 
@@ -49,16 +46,10 @@ impl Journal {
 
     fn describe_queue(&self, queue: &Queue) -> JournalQueue {
         let report = queue.report.lock().clone();
-        let lag = match report.role {
-            Role::Standby => report.caught_up_at.map(|at| since_boot().saturating_sub(at)),
-            Role::Retired => None,
-            _ if queue.mode() == Mode::Journaled => Some(queue.outbox.lock().lag()),
-            _ => None,
-        };
+        let lag = lag_of(queue, &report);
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
         let former_names = self.context.former_name_warnings(&self.queues, queue);
-        let missing = Vec::from_iter(self.is_missing(queue).then(|| explain_missing(queue)));
-        let loss = Vec::from_iter(self.explain_loss(queue));
+        let problems = self.problems(queue, &report);
         JournalQueue {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
@@ -78,48 +69,31 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: !loss.is_empty() || !former_names.is_empty(),
+            incomplete: self.explain_loss(queue).is_some() || !former_names.is_empty(),
             unrecovered: self.is_unrecovered(queue),
-            problems: [problems(queue, &report, lag), loss, missing, former_names].concat(),
+            problems: problems.into_iter().map(|it| it.detail).collect(),
             proxy: None,
         }
     }
 
-    fn explain_loss(&self, queue: &Queue) -> Option<String> {
-        let Queue { journal, broker, .. } = queue;
-        let found = stamp(self.context.parts.overrides.snapshot().open_loss_ms(journal, broker)?);
-        Some(format!(
-            "entries had expired, or were lost or unreadable, at {found}, so messages may be \
-             missing; if the former owner's data directory exists, start a proxy on it. \
-             `journal --acknowledge-loss {journal}` clears this report"
-        ))
-    }
-
-    /// The problems of all queues, and what else needs attention.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for queue in self.describe() {
-            let JournalQueue { journal, broker, name, .. } = &queue;
-            let label =
-                |problem: &String| format!("{name}: journal {journal} on {broker}: {problem}");
-            warnings.extend(queue.problems.iter().map(label));
-            if queue.messages > 0 {
-                let warning = self.redirect_warning(&self.queues.get(journal, broker));
-                warnings.extend(warning.as_ref().map(label));
-            }
-            if queue.replication == Some(Replication::None) && journal == name {
-                warnings.push(format!("journal on {broker}: {}", Replication::NONE_WARNING));
-            }
+    /// The conditions of all queues.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let mut all = Vec::new();
+        for queue in self.reported_queues() {
+            let report = queue.report.lock().clone();
+            all.extend(self.problems(&queue, &report));
+            all.extend(self.other_conditions(&queue, &report));
+        }
+        for JournalQueue { journal, broker, problems, .. } in self.describe_orphans() {
+            let params = ConditionParams::of_queue(&journal, &broker);
+            all.push(ConditionCode::JournalOrphaned.about(params).with_detail(problems.join("; ")));
         }
         if self.has_set_aside_files.load(Ordering::Acquire) {
-            warnings.push(format!(
-                "{} has messages that another proxy may have delivered or cancelled. They are not \
-                 delivered: restore those that are missing with `import --again`, then delete the \
-                 files",
-                self.context.host.files.set_aside_dir().display()
-            ));
+            let dir = self.context.host.files.set_aside_dir();
+            let detail = format!("{} has files for `import --again`", dir.display());
+            all.push(ConditionCode::JournalSetAside.condition().with_detail(detail));
         }
-        warnings
+        all
     }
 
     pub(super) fn update_metrics(&self) {
@@ -152,67 +126,4 @@ impl Journal {
         let blocked = queues.filter(|it| !it.outbox.lock().permit.allows(i64::MIN));
         blocked.map(|queue| (queue.broker.clone(), queue.unavailable())).collect()
     }
-}
-
-fn explain_missing(queue: &Queue) -> String {
-    format!(
-        "its messages are not recovered here: start the broker, or redirect it if it was renamed. \
-         If it is lost for good and no proxy has them, run `{}`",
-        drop_command(&queue.journal, &queue.broker)
-    )
-}
-
-/// Each says what is at risk.
-fn problems(queue: &Queue, report: &Report, lag: Option<Duration>) -> Vec<String> {
-    let consequence = match queue.mode() {
-        Mode::Local if report.presence_problem.is_some() => "New messages are only on this disk",
-        Mode::Local if queue.is_own() => "New messages are delivered, but are only on this disk",
-        Mode::Local => "This proxy cannot take over",
-        Mode::Journaled | Mode::Removing(_) => {
-            "Its messages are kept but are not delivered, and their cancels stay undecided"
-        }
-        Mode::Forced => {
-            "Its messages are delivered without a lease, so a standby may duplicate them. They are \
-             only on this disk until they are evacuated to a peer"
-        }
-        Mode::Retired => "It is retired",
-    };
-    let is_owner = report.role.is_owner();
-    let code = queue.outbox.lock().code();
-    let is_behind = report.role == Role::Standby && lag > Some(MAX_LAG);
-    [
-        report.problem.as_ref().map(|cause| format!("{cause}. {consequence}")),
-        report.retry_check_problem.clone(),
-        report.presence_problem.clone(),
-        report.load_problem.as_ref().filter(|_| is_owner).map(|cause| format!("loading is paused: {cause}")),
-        report.rewrite_problem.as_ref().filter(|_| is_owner).map(|cause| {
-            format!("compaction and backfill are paused, and old entries may expire: {cause}")
-        }),
-        (report.has_expired_base && is_owner).then(|| {
-            "the broker has deleted entries: older messages are unprotected until compaction \
-             completes; raise its fileReservedTime or free disk space"
-                .to_owned()
-        }),
-        (code != 0 && is_owner).then(|| {
-            format!(
-                "the broker responds with code {code}: its slave is down or slow, or its disk is. \
-                 New messages would not survive the loss of both the master and this proxy"
-            )
-        }),
-        (report.invalid_entries > 0).then(|| {
-            format!(
-                "{} foreign, forged or unreadable entries were skipped: check who writes to {}. \
-                 A compaction clears this warning",
-                report.invalid_entries,
-                queue.topic()
-            )
-        }),
-        report.skew_ms.map(|ms| {
-            format!("the owner's clock differs by {ms:+} ms, which shifts deliveries after a takeover; run NTP")
-        }),
-        is_behind.then(|| "this standby is behind, so a takeover would be late".to_owned()),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
 }

@@ -1,5 +1,6 @@
 //! Replicates pauses, rate limits and redirects between peers, and discovers new peers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{FanOut, Peers};
 use crate::api::client::Request;
+use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
 use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
@@ -28,8 +30,12 @@ impl Peers {
         let mut last_push = None;
         loop {
             let mut fan_out = self.fan_out();
-            let (others, errors) = read_overrides(&mut fan_out).await;
-            errors.iter().for_each(|cause| self.log_sync_error(cause));
+            let (others, mut errors) = read_overrides(&mut fan_out).await;
+            for (peer, cause) in &errors {
+                self.log_sync_error(&format!("{peer}: {cause}"));
+            }
+            errors.extend(fan_out.unanswered().iter().map(|peer| (peer.clone(), String::new())));
+            *self.failures.lock() = errors;
             match overrides.merge(&others).await {
                 Ok(()) => guard = None,
                 Err(err) if guard.is_some() => self.log_sync_error(&format!(
@@ -59,9 +65,23 @@ impl Peers {
 
     pub(crate) async fn fetch_overrides(self: &Arc<Self>) -> Merged<Vec<Overrides>> {
         let mut fan_out = self.fan_out();
-        let (body, problems) = read_overrides(&mut fan_out).await;
+        let (body, errors) = read_overrides(&mut fan_out).await;
+        let problems = errors.iter().map(|(peer, cause)| format!("{peer}: {cause}")).collect();
         let unanswered = fan_out.unanswered().iter().cloned().collect();
         Merged { body, unanswered, problems }
+    }
+
+    /// One for each peer that gave no valid response in the last round.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let members = self.members.all();
+        let condition = |(peer, cause): (&String, &String)| {
+            let member = members.iter().find(|(store, it)| it.is_called(store, peer));
+            let journal = member.and_then(|(_, it)| it.journal.clone());
+            let params =
+                ConditionParams { peer: Some(peer.clone()), journal, ..Default::default() };
+            ConditionCode::PeerUnreachable.about(params).with_detail(cause)
+        };
+        self.failures.lock().iter().map(condition).collect()
     }
 
     fn log_sync_error(&self, cause: &str) {
@@ -77,15 +97,15 @@ impl Peers {
 }
 
 /// The overrides of the peers that respond, and their errors.
-async fn read_overrides(fan_out: &mut FanOut) -> (Vec<Overrides>, Vec<String>) {
+async fn read_overrides(fan_out: &mut FanOut) -> (Vec<Overrides>, BTreeMap<String, String>) {
     let mut all = Vec::new();
-    let mut errors = Vec::new();
+    let mut errors = BTreeMap::new();
     for (peer, response) in fan_out.send(|_| Request::get(path::OVERRIDES)).await {
         match response.json::<Overrides>() {
             Ok(overrides) => all.push(overrides),
             // Release 89519ed has no such route.
             Err(problem) if problem.is_not_found() => {}
-            Err(problem) => errors.push(format!("{peer}: {problem}")),
+            Err(problem) => drop(errors.insert(peer, problem.to_string())),
         }
     }
     (all, errors)

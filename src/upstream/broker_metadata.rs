@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use super::levels_in_effect::LevelsInEffect;
 use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
+use super::reachability::Reachability;
 use super::signature_probe::SignatureProbe;
 use super::size_probe::SizeProbe;
 use super::topic_probe::TopicCache;
@@ -52,6 +54,17 @@ pub(crate) struct BrokerMetadata {
     pub(crate) topics: Arc<TopicCache>,
     pub(crate) signatures: SignatureProbe,
     pub(crate) sizes: SizeProbe,
+    reachability: Arc<Mutex<Reachability>>,
+    /// Whether a client has connected to its port since the start.
+    pub(crate) has_clients: AtomicBool,
+}
+
+/// What the status needs to know about a master.
+pub(crate) struct MasterHealth {
+    pub(crate) cluster: String,
+    pub(crate) reachability: Reachability,
+    pub(crate) has_clients: bool,
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -105,6 +118,8 @@ impl BrokerRegistry {
                     new_topics,
                 )),
                 signatures: SignatureProbe::new(&broker.name, cluster, pool),
+                reachability: Arc::default(),
+                has_clients: AtomicBool::new(false),
                 sizes: SizeProbe::new(&broker.name, cluster, pool),
             })
         };
@@ -112,14 +127,22 @@ impl BrokerRegistry {
         Arc::clone(all.entry(BrokerId { id: 0, ..broker.clone() }).or_insert_with(create))
     }
 
-    /// The warnings about the cluster's masters. `own_levels` is `--delay-levels`, if given.
-    pub(crate) fn warnings(&self, own_levels: Option<&[i64]>) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (broker, config) in self.master_configs() {
-            let named = |warning| format!("broker {broker}: {warning}");
-            warnings.extend(config.warnings(own_levels).into_iter().map(named));
+    /// The masters by name. `own_levels` is `--delay-levels`, if given.
+    pub(crate) fn health(&self, own_levels: Option<&[i64]>) -> BTreeMap<String, MasterHealth> {
+        let mut masters = BTreeMap::new();
+        for (name, cluster) in self.cluster.master_clusters() {
+            let metadata =
+                self.get(&BrokerId { cluster: cluster.clone(), name: name.clone(), id: 0 });
+            let config = metadata.config.peek().value().cloned().unwrap_or_default();
+            let health = MasterHealth {
+                cluster,
+                reachability: metadata.reachability.lock().clone(),
+                has_clients: metadata.has_clients.load(Ordering::Relaxed),
+                warnings: config.warnings(own_levels),
+            };
+            masters.insert(name, health);
         }
-        warnings
+        masters
     }
 
     /// The level table of each master in the syntax of `--delay-levels`, if it is known.
@@ -158,6 +181,7 @@ impl BrokerRegistry {
             for master in brokers.into_iter().filter(|it| it.id == 0 && polled.insert(it.clone())) {
                 let poller = ConfigPoller {
                     cache: Arc::clone(&self.get(&master).config),
+                    reachability: Arc::clone(&self.get(&master).reachability),
                     last_complete: Mutex::new(self.levels_in_effect.saved_config(&master)),
                     master,
                     cluster: self.cluster.clone(),

@@ -71,7 +71,7 @@ impl ClusterBinding {
         (!ours).then(|| mismatch_message(&join_names(&self.ours.clusters), cluster))
     }
 
-    fn foreign_message(&self) -> String {
+    pub(crate) fn foreign_message(&self) -> String {
         if self.is_lost {
             return LOST_MESSAGE.to_owned();
         }

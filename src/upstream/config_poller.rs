@@ -17,7 +17,9 @@ use super::cluster::Cluster;
 use super::config_cache::{ConfigCache, ConfigState};
 use super::levels_in_effect::LevelsInEffect;
 use super::pool::Pool;
+use super::reachability::Reachability;
 use crate::acl::Acl;
+use crate::clock::since_boot;
 use crate::remoting::code::request::{GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO};
 use crate::remoting::route::BrokerId;
 use crate::sync::Mutex;
@@ -42,6 +44,7 @@ pub(crate) struct PollSettings {
 pub(super) struct ConfigPoller {
     pub(super) master: BrokerId,
     pub(super) cache: Arc<ConfigCache>,
+    pub(super) reachability: Arc<Mutex<Reachability>>,
     pub(super) cluster: Cluster,
     pub(super) pool: Pool,
     pub(super) settings: PollSettings,
@@ -56,6 +59,7 @@ impl ConfigPoller {
         let mut topology = self.cluster.watch();
         loop {
             let address = topology.borrow_and_update().get(&self.master).cloned();
+            *self.reachability.lock() = Reachability::default();
             let poll = async {
                 match &address {
                     Some(address) => self.poll_address(address).await,
@@ -74,7 +78,9 @@ impl ConfigPoller {
         let mut backoff = RETRY_BACKOFF;
         loop {
             let started = Instant::now();
-            if let Ok(client) = self.pool.client(address).await {
+            let connected = self.pool.client(address).await;
+            self.reachability.lock().on_connect(connected.as_ref().err());
+            if let Ok(client) = connected {
                 self.cache.invalidate();
                 tokio::select! {
                     () = client.ended() => {}
@@ -105,6 +111,8 @@ impl ConfigPoller {
                 }
             };
             drop(attempts);
+            // The other attempts will get no response.
+            self.reachability.lock().on_response();
             let is_rejected = account == AccountStatus::Rejected;
             let interval = if is_rejected { REJECTED_POLL_INTERVAL } else { POLL_INTERVAL };
             let earliest = Instant::now() + MIN_INTERVAL;
@@ -129,7 +137,10 @@ impl ConfigPoller {
         let requested = Instant::now();
         let publish = |config| self.publish(config, address, requested);
         let fetch = |request| async move {
-            BrokerConfig::from_response(&client.call(request, RESPONSE_TIMEOUT).await.ok()?)
+            self.reachability.lock().on_request(since_boot());
+            let response = client.call(request, RESPONSE_TIMEOUT).await.ok()?;
+            self.reachability.lock().on_response();
+            BrokerConfig::from_response(&response)
         };
         let is_current = || matches!(self.cache.peek(), ConfigState::Current(_));
         // Any unsigned request shows whether the broker demands signatures. It does not reveal a

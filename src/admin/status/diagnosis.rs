@@ -17,7 +17,7 @@ use crate::timers::text;
 const UNSIGNED_REMARK: &str = "No accessKey is configured";
 
 /// A message counts as late once it has been overdue for this long.
-const LATE_AFTER_MS: i64 = 1_000;
+pub(super) const LATE_AFTER_MS: i64 = 1_000;
 pub(super) const FORCE_HINT: &str = " (if the broker is lost for good, use `redirect --force`)";
 
 /// All topics with messages or overrides, sorted by lateness and then by size, both descending.
@@ -342,8 +342,8 @@ mod tests {
         let degraded = status(&states, &overview(), &masters(), NOW);
         assert_eq!(
             degraded.summary(&[]),
-            "12,400 messages are late, the oldest by 9m; 3 are parked; b: connection refused; no \
-             accepted message was lost"
+            "deliveries to broker b fail; broker a rejects messages of topic x; 12,400 messages \
+             are late, the oldest by 9m; 3 are parked; no accepted message was lost"
         );
         let remedies: Vec<_> = degraded
             .causes
@@ -353,19 +353,6 @@ mod tests {
         assert_eq!(
             remedies,
             [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
-        );
-        let worse = Status {
-            refuses: Some("disk full".into()),
-            closed: ["b".into()].into(),
-            damaged: 2,
-            missing: [crate::admin::readiness::Latch::NameServer.name().into()].into(),
-            ..Status::default()
-        };
-        assert_eq!(
-            worse.summary(&[]),
-            "0 messages are pending, none is late; producers cannot connect to b; no name server \
-             responds, clients get the last known routes; new delayed messages are rejected: disk \
-             full; 2 corrupt records on disk: see the log"
         );
     }
 
@@ -425,8 +412,7 @@ mod tests {
         overview.backlogs.values_mut().for_each(|backlog| backlog.unwritable = backlog.parked == 0);
         let states = topics(&[], &overview, &Overrides::default(), &DeliveryRates::default(), NOW);
         let summary = status(&states, &overview, &masters(), NOW).summary(&[]);
-        let why =
-            "; b: not writable for topic orders: restore its write permission or write queues;";
+        let why = "topic orders is not writable on broker b;";
         assert!(summary.contains(why), "{summary}");
     }
 

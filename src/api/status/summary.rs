@@ -1,13 +1,18 @@
 //! The one-sentence summary of a status response.
 
-use super::Status;
+use super::{Condition, ConditionCode, Severity, Status};
 use crate::api::journal::{JournalQueue, Role};
 use crate::config::units::Millis;
+
+/// The summary names this many conditions.
+const MAX_CONDITIONS: usize = 3;
 
 impl Status {
     /// `excluded` are the proxies whose messages are not counted.
     pub(crate) fn summary(&self, excluded: &[String]) -> String {
-        let mut parts = vec![match self.late {
+        let conditions = self.conditions();
+        let mut parts = main_titles(&conditions);
+        parts.push(match self.late {
             0 => format!(
                 "{}, none is late",
                 count(self.pending, "message is pending", "messages are pending")
@@ -22,7 +27,7 @@ impl Status {
                     Millis(age.into())
                 )
             }
-        }];
+        });
         if self.in_doubt > 0 {
             parts.push(format!(
                 "{} in doubt after an interrupted evacuation",
@@ -35,21 +40,6 @@ impl Status {
         if self.paused > 0 {
             parts.push(format!("{} overdue in paused topics", count(self.paused, "is", "are")));
         }
-        let broker_causes =
-            self.causes.iter().filter_map(|cause| Some((cause.broker.as_ref()?, cause)));
-        if let Some((broker, cause)) = broker_causes.max_by_key(|(_, cause)| cause.messages) {
-            parts.push(format!("{broker}: {}", cause.why));
-        }
-        if !self.closed.is_empty() {
-            let closed: Vec<_> = self.closed.iter().map(String::as_str).collect();
-            parts.push(format!("producers cannot connect to {}", closed.join(", ")));
-        }
-        if self.missing.contains("nameServer") {
-            parts.push("no name server responds, clients get the last known routes".to_owned());
-        }
-        parts.extend(
-            self.refuses.iter().map(|cause| format!("new delayed messages are rejected: {cause}")),
-        );
         parts.extend(self.journal_summary());
         if !excluded.is_empty() {
             parts.push(format!(
@@ -69,7 +59,12 @@ impl Status {
                 "journal {journal} on {broker} is not recovered, so messages may be missing"
             ));
         } else if excluded.is_empty() {
-            parts.push("no accepted message was lost".to_owned());
+            // A silent peer's disk may have messages that its standby lacks.
+            let has_silent_peer =
+                conditions.iter().any(|it| it.code == ConditionCode::PeerUnreachable);
+            let scope =
+                if has_silent_peer && !self.journals.is_empty() { "journaled" } else { "accepted" };
+            parts.push(format!("no {scope} message was lost"));
         }
         parts.join("; ")
     }
@@ -114,6 +109,20 @@ impl Status {
             .then(|| format!("{} not protected by the journal", count(unprotected, "is", "are")));
         unprotected.into_iter().chain(parts).collect()
     }
+}
+
+/// The most urgent causes, each as part of a sentence.
+fn main_titles(conditions: &[Condition]) -> Vec<String> {
+    let is_main = |it: &&Condition| {
+        let is_urgent = it.severity == Severity::Page || it.code == ConditionCode::NoNameServer;
+        let is_counted = matches!(it.code, ConditionCode::MessagesLate | ConditionCode::Damage);
+        is_urgent && !is_counted && it.caused_by.is_none()
+    };
+    let lowercase = |condition: &Condition| {
+        let mut rest = condition.title.chars();
+        rest.next().into_iter().flat_map(char::to_lowercase).chain(rest).collect()
+    };
+    conditions.iter().filter(is_main).take(MAX_CONDITIONS).map(lowercase).collect()
 }
 
 /// Formats a count with thousands separators: `1 message is`, `12,400 messages are`.

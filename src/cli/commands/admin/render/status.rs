@@ -1,8 +1,9 @@
 //! Formats the response of `status`.
 
-use super::{Render, Text, cell, journal, nonzero};
-use crate::api::status::Status;
-use crate::config::times::stamp;
+use super::{Render, Text, journal, nonzero};
+use crate::api::status::{Condition, ConditionCode, Status};
+
+const MAX_EFFECTS: usize = 10;
 
 impl Render for Status {
     fn render(&self, text: &mut Text) {
@@ -18,26 +19,41 @@ impl Render for Status {
         ] {
             text.optional(name, nonzero(count));
         }
-        text.optional("oldest", self.oldest_ms.map(stamp));
-        text.optional("rejecting delayed sends", self.refuses.as_ref());
-        for (name, values) in [("closed", &self.closed), ("missing", &self.missing)] {
-            text.field(name, values.iter().cloned().collect::<Vec<_>>().join(", "));
-        }
+        text.optional("oldest", self.oldest_ms.map(Text::time));
+        text.field("not ready", Vec::from_iter(self.missing.clone()).join(", "));
         text.field("name servers", Vec::from_iter(self.name_servers.clone()).join(";"));
-        self.warnings.iter().for_each(|warning| text.field("warning", warning));
+        render_conditions(&self.conditions(), text);
         if !self.journals.is_empty() {
+            text.line("");
             journal::render_queues(&self.journals, text);
         }
-        if !self.causes.is_empty() {
-            text.table(["MESSAGES", "TOPIC", "BROKER", "CAUSE", "PROXY"], &self.causes, |it| {
-                [
-                    cell(it.messages),
-                    it.topic.clone(),
-                    it.broker.clone(),
-                    cell(&it.why),
-                    it.proxy.clone(),
-                ]
-            });
+    }
+}
+
+/// Each cause with its remedy, followed by its effects.
+fn render_conditions(conditions: &[Condition], text: &mut Text) {
+    for cause in conditions.iter().filter(|it| it.caused_by.is_none()) {
+        text.line("");
+        let severity = cause.severity.as_str().to_uppercase();
+        text.line(format!("{severity} {}: {}", cause.code.definition().name, headline(cause)));
+        text.field("  at", cause.proxies.join(", "));
+        text.field("  detail", &cause.detail);
+        text.field("  remedy", &cause.remedy);
+        let mut effects = conditions.iter().filter(|it| it.caused_by.as_ref() == Some(&cause.id));
+        for effect in effects.by_ref().take(MAX_EFFECTS) {
+            text.field("  effect", headline(effect));
+            if effect.code == ConditionCode::JournalNotRecovered {
+                // It has the command that gives the messages up.
+                text.field("    detail", &effect.detail);
+            }
         }
+        text.optional("  further effects in --json", nonzero(effects.count()));
+    }
+}
+
+fn headline(condition: &Condition) -> String {
+    match condition.count {
+        0 => condition.title.clone(),
+        count => format!("{} ({count})", condition.title),
     }
 }

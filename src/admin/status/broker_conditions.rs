@@ -1,0 +1,62 @@
+//! Derives the conditions of the brokers from their connections, and from what waits for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::api::status::ConditionCode::{
+    BrokerFailing, BrokerSettings, BrokerUnreachable, JournalNotRecovered, JournalStandbyBlocked,
+    JournalUnavailable, NoBroker,
+};
+use crate::api::status::{Cause, Condition, ConditionParams, Severity};
+use crate::clock::since_boot;
+use crate::upstream::broker_metadata::MasterHealth;
+
+type Masters = BTreeMap<String, MasterHealth>;
+
+/// `all` has the other conditions. `causes` name the `redirect` for a broker without a master.
+pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause]) {
+    let unreachable = |broker: &str| BrokerUnreachable.about(ConditionParams::of_broker(broker));
+    let needs_broker = |it: &&Condition| {
+        matches!(
+            it.code,
+            BrokerFailing | JournalUnavailable | JournalStandbyBlocked | JournalNotRecovered
+        )
+    };
+    let needed = all.iter().filter(needs_broker).filter_map(|it| it.params.broker.clone());
+    let unlisted: BTreeSet<_> = needed.filter(|broker| !masters.contains_key(broker)).collect();
+    for broker in &unlisted {
+        let cause =
+            causes.iter().find(|it| it.topic.is_none() && it.broker.as_ref() == Some(broker));
+        let detail = cause.map_or("the name servers list no master with this name", |it| &it.why);
+        all.push(unreachable(broker).with_detail(detail));
+    }
+    if masters.is_empty() {
+        all.push(NoBroker.condition());
+    }
+    for (broker, master) in masters {
+        if let Some(problem) = master.reachability.problem(since_boot()) {
+            all.push(unreachable(broker).with_detail(problem));
+        }
+        for warning in &master.warnings {
+            all.push(BrokerSettings.about(ConditionParams::of_broker(broker)).with_detail(warning));
+        }
+    }
+    demote_unused_clusters(all, masters);
+}
+
+/// The name servers may also list other teams' clusters. Until a client shows which one is used,
+/// all count.
+fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
+    let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
+    let with_clients = masters.values().filter(|it| it.has_clients).map(|it| &it.cluster);
+    let mut used: BTreeSet<_> = with_clients.collect();
+    if used.is_empty() {
+        return;
+    }
+    used.extend(all.iter().filter(|it| it.count > 0).filter_map(cluster_of));
+    for condition in all {
+        let is_about_broker = matches!(condition.code, BrokerUnreachable | BrokerSettings);
+        if is_about_broker && cluster_of(condition).is_some_and(|it| !used.contains(it)) {
+            condition.severity = Severity::Info;
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Decides which condition follows from which, so that one fault is reported and alerted once.
+
+use crate::api::status::ConditionCode::{
+    AccountRejected, AddressServer, BrokerFailing, BrokerUnreachable, CommitsOpen, Damage,
+    DiskFull, DiskLow, JournalCheckBlocked, JournalCompactionPaused, JournalEntriesExpired,
+    JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside,
+    JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
+    JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
+    NoBroker, NoNameServer, PeerUnreachable, SendsRejected, SlotsSetAside, Starting, StoreFailed,
+    TopicNotWritable, WrongCluster,
+};
+use crate::api::status::{Condition, ConditionCode, Severity};
+
+/// The conditions that can lead to this one, the most specific first.
+fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
+    match effect {
+        NoNameServer => &[AddressServer],
+        NoBroker => &[WrongCluster, NoNameServer, BrokerUnreachable],
+        BrokerUnreachable => &[WrongCluster],
+        BrokerFailing => &[BrokerUnreachable, WrongCluster],
+        DiskLow | KeyIndexFailed => &[StoreFailed, DiskFull],
+        SlotsSetAside => &[Damage],
+        SendsRejected | CommitsOpen => &[
+            StoreFailed,
+            DiskFull,
+            MemoryFull,
+            WrongCluster,
+            Starting,
+            AccountRejected,
+            KeyIndexFailed,
+            BrokerUnreachable,
+            JournalUnavailable,
+            JournalSlaveDown,
+            PeerUnreachable,
+        ],
+        MessagesRejected => &[AccountRejected, TopicNotWritable],
+        MessagesParked => &[MessagesRejected, AccountRejected],
+        MessagesLate => &[
+            WrongCluster,
+            BrokerUnreachable,
+            BrokerFailing,
+            JournalUnavailable,
+            JournalCheckBlocked,
+            TopicNotWritable,
+            MessagesRejected,
+        ],
+        JournalUnavailable => &[
+            BrokerUnreachable,
+            WrongCluster,
+            AccountRejected,
+            StoreFailed,
+            DiskFull,
+            BrokerFailing,
+        ],
+        JournalStandbyBlocked => {
+            &[BrokerUnreachable, WrongCluster, AccountRejected, StoreFailed, DiskFull, MemoryFull]
+        }
+        JournalCheckBlocked => &[BrokerUnreachable, JournalUnavailable, PeerUnreachable],
+        JournalLoadPaused => &[StoreFailed, DiskFull, MemoryFull],
+        JournalCompactionPaused => &[BrokerUnreachable, JournalEntriesExpired],
+        JournalSlaveDown | JournalNotRecovered => &[BrokerUnreachable],
+        JournalUnprotected | JournalLag => &[
+            BrokerUnreachable,
+            JournalUnavailable,
+            JournalStandbyBlocked,
+            JournalSlaveDown,
+            JournalEntriesExpired,
+            JournalCheckBlocked,
+            JournalCompactionPaused,
+        ],
+        JournalStarting => &[Starting, JournalUnavailable, JournalLoadPaused, JournalCheckBlocked],
+        JournalSetAside => &[JournalLoss],
+        JournalTakenOver => &[PeerUnreachable],
+        _ => &[],
+    }
+}
+
+/// Whether the two concern no different brokers, topics or journals.
+fn have_same_subject(cause: &Condition, effect: &Condition) -> bool {
+    // A peer's journal identifies only its own takeover.
+    if cause.code == PeerUnreachable && effect.code != JournalTakenOver {
+        return true;
+    }
+    let differs = |(name, value)| effect.params.pairs().any(|it| it.0 == name && it.1 != value);
+    !cause.params.pairs().any(differs)
+}
+
+/// Sets `caused_by`. A cause becomes as urgent as its effects, so that it hides no page.
+pub(super) fn link(conditions: &mut [Condition]) {
+    conditions.sort_by_key(|it| it.code);
+    let direct_cause = |effect: &Condition| {
+        possible_causes(effect.code).iter().find_map(|code| {
+            let start = conditions.partition_point(|it| it.code < *code);
+            let mut candidates = conditions[start..].iter().take_while(|it| it.code == *code);
+            Some(start + candidates.position(|cause| can_explain(cause, effect))?)
+        })
+    };
+    let causes: Vec<_> = conditions.iter().map(direct_cause).collect();
+    for (effect, cause) in causes.iter().enumerate() {
+        let Some(root) = std::iter::successors(*cause, |at| causes[*at]).last() else { continue };
+        conditions[effect].caused_by = Some(conditions[root].id.clone());
+        conditions[root].severity = conditions[root].severity.min(conditions[effect].severity);
+    }
+}
+
+fn can_explain(cause: &Condition, effect: &Condition) -> bool {
+    // A broker that nobody uses explains only what concerns that broker.
+    let is_unused = cause.severity == Severity::Info && cause.params.broker.is_some();
+    have_same_subject(cause, effect) && !(is_unused && effect.params.broker.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::ConditionParams;
+
+    #[test]
+    fn no_condition_can_follow_from_itself() {
+        let mut codes = ConditionCode::ALL.to_vec();
+        for _ in ConditionCode::ALL {
+            codes = codes.into_iter().flat_map(possible_causes).copied().collect();
+            codes.sort();
+            codes.dedup();
+        }
+        assert_eq!(codes, []);
+    }
+
+    #[test]
+    fn a_dead_broker_explains_only_its_own_effects() {
+        let of = |code: ConditionCode, broker| code.about(ConditionParams::of_queue("a", broker));
+        let mut all = [
+            JournalStarting.condition(),
+            of(JournalUnprotected, "x"),
+            of(JournalUnavailable, "x"),
+            of(JournalLoss, "x"),
+            of(JournalUnprotected, "y"),
+            BrokerUnreachable.about(ConditionParams::of_broker("x")),
+        ];
+        link(&mut all);
+        let roots = all.iter().filter(|it| it.caused_by.is_none()).map(|it| it.code);
+        assert_eq!(Vec::from_iter(roots), [BrokerUnreachable, JournalUnprotected, JournalLoss]);
+        let causes = all.iter().filter_map(|it| it.caused_by.as_deref());
+        assert_eq!(Vec::from_iter(causes), ["broker-unreachable?broker=x"; 3]);
+    }
+
+    #[test]
+    fn a_ticket_becomes_a_page_with_its_effect() {
+        let mut all = [NoNameServer.condition(), NoBroker.condition()];
+        link(&mut all);
+        assert_eq!(all[0].severity, Severity::Page);
+        assert_eq!(all[1].caused_by.as_deref(), Some("no-name-server"));
+    }
+}

@@ -1,0 +1,238 @@
+//! Collects the conditions of this proxy, and derives `/ready` from them.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::{StatusService, broker_conditions, causality, delivery_conditions};
+use crate::admin::readiness::{Latch, Readiness};
+use crate::api::status::{Cause, Condition, ConditionCode, Ready, Severity, consolidate};
+use crate::clock::since_boot;
+use crate::config::adoption::Mode;
+use crate::config::times::stamp;
+use crate::config::units::approximate_size;
+use crate::dispatch::admin_handle::Overview;
+use crate::metrics::{Metrics, count, why};
+use crate::shutdown::{Stage, Stopping};
+use crate::store::HoldError;
+use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
+
+/// Limits the size of a status, and the number of series.
+const MAX_CONDITIONS: usize = 200;
+/// How long a failed send is reported.
+const FAILED_SEND_WINDOW: Duration = Duration::from_secs(60);
+/// How long a rejected client is reported.
+const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
+/// How long a condition that comes and goes in normal operation is only informational.
+const TRANSIENT_PERIOD: Duration = Duration::from_secs(10);
+const CERTIFICATE_WARNING_MS: i64 = 14 * 86_400_000;
+/// The disk is low within as much again as `--min-free`, but within these bounds.
+const MIN_DISK_MARGIN: u64 = 1 << 30;
+const MAX_DISK_MARGIN: u64 = 4 << 30;
+
+/// What earlier evaluations have seen. Times are on the [`since_boot`] clock.
+#[derive(Default)]
+pub(crate) struct HealthHistory {
+    rejected_clients: u64,
+    client_rejected_at: Option<Duration>,
+    /// When each transient condition began, by its id.
+    transient_since: HashMap<String, Duration>,
+}
+
+impl HealthHistory {
+    fn has_rejected_clients(&mut self, metrics: &Metrics, now: Duration) -> bool {
+        let kinds = [why::NAME_SERVER_PORT, why::BROKER_PORT, why::SHED];
+        let total = kinds.iter().map(|kind| count(&metrics.session_over_limit, kind)).sum();
+        if total > self.rejected_clients {
+            self.rejected_clients = total;
+            self.client_rejected_at = Some(now);
+        }
+        self.client_rejected_at.is_some_and(|at| now < at + REJECTED_CLIENT_WINDOW)
+    }
+
+    fn demote_transient(&mut self, conditions: &mut [Condition], now: Duration) {
+        let earlier = std::mem::take(&mut self.transient_since);
+        for condition in conditions {
+            if matches!(
+                condition.code,
+                ConditionCode::CommitsOpen | ConditionCode::JournalUnprotected
+            ) {
+                let since = earlier.get(&condition.id).copied().unwrap_or(now);
+                self.transient_since.insert(condition.id.clone(), since);
+                if now < since + TRANSIENT_PERIOD {
+                    condition.severity = Severity::Info;
+                }
+            }
+        }
+    }
+}
+
+impl StatusService {
+    pub(super) fn conditions(&self, overview: &Overview, causes: &[Cause]) -> Vec<Condition> {
+        let mut all = delivery_conditions::conditions(overview, causes, self.timers.now_ms());
+        all.extend(conditions_of_metrics(&self.metrics));
+        all.extend(self.process_conditions());
+        all.extend(self.store_conditions());
+        all.extend(self.peers.conditions());
+        all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
+        let masters = self.broker_registry.health(self.settings.own_levels());
+        broker_conditions::add(&mut all, &masters, causes);
+        self.health_history.lock().demote_transient(&mut all, since_boot());
+        consolidate(&mut all);
+        causality::link(&mut all);
+        consolidate(&mut all);
+        all.truncate(MAX_CONDITIONS);
+        all
+    }
+
+    /// Leaves the due messages out, so that it never waits for the dispatcher.
+    pub(in crate::admin) fn ready(&self) -> Ready {
+        self.ready_with(&self.conditions(&Overview::default(), &[]))
+    }
+
+    pub(super) fn ready_with(&self, conditions: &[Condition]) -> Ready {
+        let mut missing = unmet_latches(&self.readiness, &self.stopping);
+        if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
+            missing.push("journal");
+        }
+        // In an outage, clients still need the routes to the slaves.
+        let masters = self.broker_registry.health(None);
+        if !masters.is_empty() && masters.values().all(|it| it.reachability.has_always_failed()) {
+            missing.push("broker");
+        }
+        ready(&missing, conditions)
+    }
+
+    fn process_conditions(&self) -> Vec<Condition> {
+        let has = |latch| self.readiness.has(latch);
+        let is_crowded =
+            self.health_history.lock().has_rejected_clients(&self.metrics, since_boot());
+        let mut all = present([
+            (ConditionCode::Starting, !has(Latch::Ports) || !has(Latch::Recovered)),
+            (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),
+            (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),
+            (ConditionCode::NoNameServer, !has(Latch::NameServer)),
+            (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
+            (ConditionCode::TooManyClients, is_crowded),
+        ]);
+        if let Some(problem) = self.nameservers.list_problem() {
+            all.push(ConditionCode::AddressServer.condition().with_detail(problem));
+        }
+        let binding = self.cluster.bound().borrow().clone();
+        if binding.is_foreign() {
+            all.push(
+                ConditionCode::WrongCluster.condition().with_detail(binding.foreign_message()),
+            );
+        }
+        let expiry_ms = self.metrics.tls_expires_at.get().saturating_mul(1_000);
+        if (1..self.timers.now_ms() + CERTIFICATE_WARNING_MS).contains(&expiry_ms) {
+            let detail = format!("it is valid until {}", stamp(expiry_ms));
+            all.push(ConditionCode::CertificateExpiring.condition().with_detail(detail));
+        }
+        all
+    }
+
+    fn store_conditions(&self) -> Vec<Condition> {
+        let store = &self.timers.store;
+        let mut all = Vec::from_iter(self.send_condition());
+        let min_free = self.settings.config.min_free;
+        let low = min_free.saturating_add(min_free.clamp(MIN_DISK_MARGIN, MAX_DISK_MARGIN));
+        let free = self.metrics.store_free_bytes.get().unsigned_abs();
+        if self.readiness.has(Latch::StoreHealthy) && free < low {
+            let detail = format!("{} are free", approximate_size(free));
+            all.push(ConditionCode::DiskLow.condition().with_detail(detail));
+        }
+        for slot in store.set_aside_slots() {
+            all.push(ConditionCode::SlotsSetAside.condition().with_detail(slot));
+        }
+        all
+    }
+
+    /// Why the next send would fail, or else why a recent one has.
+    fn send_condition(&self) -> Option<Condition> {
+        if let Some(rejection) = self.timers.store.rejection() {
+            let code = match rejection {
+                HoldError::Full { .. } => ConditionCode::MemoryFull,
+                HoldError::Poisoned(_) => ConditionCode::StoreFailed,
+                _ => ConditionCode::DiskFull,
+            };
+            return Some(code.condition().with_detail(rejection));
+        }
+        let last = self.last_failed_send.borrow();
+        let last = last.as_ref().filter(|it| since_boot() < it.at + FAILED_SEND_WINDOW)?;
+        // At a limit, each delivery makes room for a moment.
+        let code = match last.why {
+            why::MEMORY => ConditionCode::MemoryFull,
+            why::DISK_SPACE => ConditionCode::DiskFull,
+            _ => ConditionCode::SendsRejected,
+        };
+        Some(code.condition().with_detail(format!("within the last minute: {}", last.remark)))
+    }
+}
+
+/// For a library user's admin server, which has no status service.
+pub(in crate::admin) fn basic_ready(
+    readiness: &Readiness,
+    stopping: &Stopping,
+    metrics: &Metrics,
+) -> Ready {
+    ready(&unmet_latches(readiness, stopping), &conditions_of_metrics(metrics))
+}
+
+fn unmet_latches(readiness: &Readiness, stopping: &Stopping) -> Vec<&'static str> {
+    let mut missing = readiness.missing();
+    missing.extend((stopping.stage() > Stage::Running).then_some("running"));
+    missing
+}
+
+fn ready(missing: &[&str], conditions: &[Condition]) -> Ready {
+    Ready {
+        ready: missing.is_empty(),
+        missing: missing.iter().map(|name| (*name).to_owned()).collect(),
+        warnings: conditions.iter().filter(|it| is_warning(it)).map(Condition::sentence).collect(),
+    }
+}
+
+/// Whether `warnings` lists it. Other fields have the rest.
+fn is_warning(condition: &Condition) -> bool {
+    use ConditionCode as Code;
+    match condition.code {
+        // `missing`
+        Code::Starting | Code::JournalStarting | Code::NoNameServer | Code::WrongCluster => false,
+        Code::NoBroker | Code::BrokerUnreachable => condition.caused_by.is_none(),
+        // `causes`
+        Code::BrokerFailing
+        | Code::TopicNotWritable
+        | Code::MessagesRejected
+        | Code::MessagesParked
+        | Code::MessagesLate
+        | Code::TopicPaused
+        | Code::RateLimited => false,
+        // `journals`
+        Code::JournalTakenOver | Code::JournalUnprotected => false,
+        _ => true,
+    }
+}
+
+fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
+    let has_no_index = metrics.store_keys_failed.get() > 0 && metrics.store_keys_ready.get() == 0;
+    let mut all = present([
+        (ConditionCode::AclBypassed, metrics.upstream_white_listed.get() > 0),
+        (ConditionCode::KeyIndexFailed, has_no_index),
+        (ConditionCode::HandoffInDoubt, metrics.handoff_in_doubt.get() > 0),
+    ]);
+    if metrics.upstream_account_refused.get() > 0 {
+        all.push(ConditionCode::AccountRejected.condition().with_detail(ACCOUNT_REJECTED_WARNING));
+    }
+    for (code, count) in [
+        (ConditionCode::Damage, metrics.store_damaged.get()),
+        (ConditionCode::CommitsOpen, metrics.transactions_open_commits.get().unsigned_abs()),
+        (ConditionCode::CommitsSetAside, metrics.transactions_set_aside.get().unsigned_abs()),
+    ] {
+        all.extend((count > 0).then(|| code.condition().with_count(count)));
+    }
+    all
+}
+
+fn present<const N: usize>(codes: [(ConditionCode, bool); N]) -> Vec<Condition> {
+    codes.iter().filter(|(_, is_present)| *is_present).map(|(code, _)| code.condition()).collect()
+}

@@ -1,0 +1,357 @@
+//! Everything that can be wrong with a proxy, each with its severity, title and remedy.
+//!
+//! The console translates these texts, and `deploy/monitoring/alerts.yml` selects by code.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How soon an operator must act, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    /// Sends fail, or messages are late or at risk.
+    Page,
+    /// That may follow.
+    Ticket,
+    /// It is intended, harmless or recent.
+    Info,
+}
+
+impl Severity {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Page => "page",
+            Self::Ticket => "ticket",
+            Self::Info => "info",
+        }
+    }
+}
+
+/// The texts name a condition's parameters in braces.
+pub(crate) struct Definition {
+    pub(crate) name: &'static str,
+    pub(crate) severity: Severity,
+    pub(super) title: &'static str,
+    pub(super) remedy: &'static str,
+}
+
+macro_rules! condition_codes {
+    ($($code:ident = $name:literal {
+        severity: $severity:ident,
+        title: $title:literal,
+        remedy: $remedy:literal,
+    })*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(from = "String")]
+        pub(crate) enum ConditionCode {
+            $(#[serde(rename = $name)] $code,)*
+        }
+
+        impl ConditionCode {
+            pub(crate) const ALL: &[Self] = &[$(Self::$code),*];
+
+            pub(crate) fn definition(self) -> Definition {
+                match self {
+                    $(Self::$code => Definition {
+                        name: $name,
+                        severity: Severity::$severity,
+                        title: $title,
+                        remedy: $remedy,
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+impl From<String> for ConditionCode {
+    fn from(name: String) -> Self {
+        let known = Self::ALL.iter().find(|code| code.definition().name == name);
+        known.copied().unwrap_or(Self::Other)
+    }
+}
+
+condition_codes! {
+    Starting = "starting" {
+        severity: Ticket,
+        title: "The proxy is starting",
+        remedy: "Wait until it has read its messages; the log shows the progress.",
+    }
+    Stopping = "stopping" {
+        severity: Info,
+        title: "The proxy is shutting down",
+        remedy: "Its clients move to other proxies.",
+    }
+    ObserveMode = "observe-mode" {
+        severity: Info,
+        title: "Nothing is held, because of --mode observe",
+        remedy: "Delayed messages are relayed immediately. Restart with --mode hold to delay \
+             them.",
+    }
+    TooManyClients = "too-many-clients" {
+        severity: Page,
+        title: "Clients are rejected because there are too many connections",
+        remedy: "Raise the open file limit to the value in the log, or add a proxy.",
+    }
+    CertificateExpiring = "certificate-expiring" {
+        severity: Ticket,
+        title: "A TLS certificate expires within 14 days, or has expired",
+        remedy: "Renew the one in --tls-cert or --upstream-tls-cert; it is reloaded without a \
+             restart.",
+    }
+    StoreFailed = "store-failed" {
+        severity: Page,
+        title: "Delayed sends are rejected because a disk write has failed",
+        remedy: "Repair or replace the disk, then restart the proxy.",
+    }
+    DiskFull = "disk-full" {
+        severity: Page,
+        title: "Delayed sends are rejected because the disk has too little space",
+        remedy: "Enlarge the volume, delete other data or lower --min-free. Never delete files in \
+             the data directory.",
+    }
+    DiskLow = "disk-low" {
+        severity: Ticket,
+        title: "The free disk space is close to --min-free",
+        remedy: "Enlarge the volume or delete other data. Never delete files in the data \
+             directory.",
+    }
+    MemoryFull = "memory-full" {
+        severity: Page,
+        title: "Delayed sends are rejected because --near-memory is full",
+        remedy: "Restart the proxy with a larger --near-memory, or add a proxy.",
+    }
+    SendsRejected = "sends-rejected" {
+        severity: Page,
+        title: "Valid delayed sends have failed within the last minute",
+        remedy: "Fix the cause of the latest failure; the log has the others.",
+    }
+    KeyIndexFailed = "key-index-failed" {
+        severity: Page,
+        title: "The key index has failed, so lookups, cancels and delayed transactions are \
+             rejected",
+        remedy: "Fix the cause in the log. The index is rebuilt automatically, and delivery is \
+             not affected.",
+    }
+    Damage = "damage" {
+        severity: Page,
+        title: "Corrupt records were found on disk",
+        remedy: "The log names the file. Stop the proxy, run `verify`, and move the data \
+             directory to another disk.",
+    }
+    SlotsSetAside = "slots-set-aside" {
+        severity: Page,
+        title: "Messages are set aside because their cancels are unknown",
+        remedy: "Restore the named file and restart the proxy.",
+    }
+    CommitsOpen = "commits-open" {
+        severity: Page,
+        title: "Transaction commits have not completed",
+        remedy: "Fix the cause in the log; they are retried automatically.",
+    }
+    CommitsSetAside = "commits-set-aside" {
+        severity: Page,
+        title: "Committed messages that may have been cancelled are set aside",
+        remedy: "Restore each file in undecided-commits/ with `send --from FILE`, or delete it.",
+    }
+    HandoffInDoubt = "handoff-in-doubt" {
+        severity: Page,
+        title: "An evacuation was interrupted, and its messages are not delivered",
+        remedy: "Start the target proxy, or use the `handoff` command if it is lost for good.",
+    }
+    NoNameServer = "no-name-server" {
+        severity: Ticket,
+        title: "No name server responds",
+        remedy: "Check the servers in --namesrv. Clients get the last known routes meanwhile.",
+    }
+    AddressServer = "address-server" {
+        severity: Ticket,
+        title: "The address server gives no usable list of name servers",
+        remedy: "Check the URL in --namesrv.",
+    }
+    WrongCluster = "wrong-cluster" {
+        severity: Page,
+        title: "The data directory may belong to another cluster, so nothing is held or \
+             delivered",
+        remedy: "Correct --namesrv or --data-dir. To move the messages to this cluster, start \
+             once with --adopt-store.",
+    }
+    NoBroker = "no-broker" {
+        severity: Page,
+        title: "The name servers list no master broker",
+        remedy: "Start the brokers, or correct --namesrv.",
+    }
+    BrokerUnreachable = "broker-unreachable" {
+        severity: Page,
+        title: "Broker {broker} is unreachable",
+        remedy: "Start it, or make its brokerIP1 reachable from the proxy. If it will not return, \
+             use `redirect`.",
+    }
+    BrokerFailing = "broker-failing" {
+        severity: Page,
+        title: "Deliveries to broker {broker} fail",
+        remedy: "Check its load, disk and log, or use `redirect` to deliver to another broker.",
+    }
+    BrokerSettings = "broker-settings" {
+        severity: Ticket,
+        title: "The release or settings of broker {broker} need attention",
+        remedy: "Run `check` for a full report.",
+    }
+    AclBypassed = "acl-bypassed" {
+        severity: Ticket,
+        title: "A broker skips its ACL because this proxy's address is on its IP whitelist",
+        remedy: "Remove the address from that whitelist; the log names the broker.",
+    }
+    AccountRejected = "account-rejected" {
+        severity: Page,
+        title: "A broker rejects the proxy's account",
+        remedy: "Correct --access-key and --secret-key-file, or add the account to the broker \
+             that the log names.",
+    }
+    TopicNotWritable = "topic-not-writable" {
+        severity: Page,
+        title: "Topic {topic} is not writable on broker {broker}",
+        remedy: "Restore its write permission or write queues.",
+    }
+    MessagesRejected = "messages-rejected" {
+        severity: Page,
+        title: "Broker {broker} rejects messages of topic {topic}",
+        remedy: "Fix the cause, usually a deleted topic or a missing permission. They are \
+             retried, and parked after --park-after.",
+    }
+    MessagesParked = "messages-parked" {
+        severity: Ticket,
+        title: "Messages of topic {topic} for broker {broker} are parked",
+        remedy: "`parked` shows the reason. Fix it, then run `redrive` or wait for the hourly \
+             retry.",
+    }
+    MessagesLate = "messages-late" {
+        severity: Page,
+        title: "Messages of topic {topic} for broker {broker} are late",
+        remedy: "Check the topic's rate limit, and the load of the broker and the proxy.",
+    }
+    TopicPaused = "topic-paused" {
+        severity: Info,
+        title: "Topic {topic} is paused",
+        remedy: "`resume` ends the pause.",
+    }
+    RateLimited = "rate-limited" {
+        severity: Info,
+        title: "A rate limit delays topic {topic}",
+        remedy: "`rate` changes or removes the limit.",
+    }
+    PeerUnreachable = "peer-unreachable" {
+        severity: Ticket,
+        title: "Peer {peer} gives no valid response",
+        remedy: "Start it, and check its --admin address and its tokens. If it is gone for good, \
+             use `peers --remove`.",
+    }
+    JournalStarting = "journal-starting" {
+        severity: Ticket,
+        title: "The proxy has not recovered its journal yet",
+        remedy: "Wait; `journal` shows the state of each queue.",
+    }
+    JournalTakenOver = "journal-taken-over" {
+        severity: Info,
+        title: "The messages of proxy {journal} are delivered by its standby",
+        remedy: "Start that proxy, and it gets them back automatically.",
+    }
+    JournalUnavailable = "journal-unavailable" {
+        severity: Page,
+        title: "Journal {journal} on broker {broker} cannot be written",
+        remedy: "Keep the data directory, and fix the cause. If the broker is lost for good, use \
+             `redirect --force`.",
+    }
+    JournalStandbyBlocked = "journal-standby-blocked" {
+        severity: Ticket,
+        title: "A standby cannot take over journal {journal} on broker {broker}",
+        remedy: "Fix the cause, or the messages are late when their owner fails.",
+    }
+    JournalCheckBlocked = "journal-check-blocked" {
+        severity: Page,
+        title: "Messages that journal {journal} on broker {broker} lacks wait for the peers",
+        remedy: "Start the proxy or broker that gives no result.",
+    }
+    JournalLoadPaused = "journal-load-paused" {
+        severity: Page,
+        title: "Journal {journal} on broker {broker} cannot be loaded",
+        remedy: "Fix the cause, usually disk space or --near-memory; the load then continues.",
+    }
+    JournalCompactionPaused = "journal-compaction-paused" {
+        severity: Ticket,
+        title: "Journal {journal} on broker {broker} is not compacted",
+        remedy: "Fix the cause, usually the broker's disk usage, before old entries expire.",
+    }
+    JournalEntriesExpired = "journal-entries-expired" {
+        severity: Page,
+        title: "Broker {broker} has deleted entries of journal {journal}",
+        remedy: "Keep the data directory. Free space on the broker's disk, or raise its \
+             fileReservedTime.",
+    }
+    JournalSlaveDown = "journal-slave-down" {
+        severity: Page,
+        title: "The slave or the disk of broker {broker} is down or slow",
+        remedy: "Restore it. Until then, new messages would not survive the loss of both the \
+             master and their proxy.",
+    }
+    JournalNotReplicated = "journal-not-replicated" {
+        severity: Ticket,
+        title: "Broker {broker} does not replicate the journal synchronously",
+        remedy: "Run it as a SYNC_MASTER with a slave, or with DLedger.",
+    }
+    JournalUnprotected = "journal-unprotected" {
+        severity: Page,
+        title: "Journal {journal} on broker {broker} lacks messages, which depend on one disk",
+        remedy: "Keep the data directory until this ends. It is expected for a while after \
+             --journal is enabled.",
+    }
+    JournalLag = "journal-lag" {
+        severity: Ticket,
+        title: "Journal {journal} on broker {broker} is more than 5 s behind",
+        remedy: "Check the broker, the network and the proxy's disk.",
+    }
+    JournalLoss = "journal-loss" {
+        severity: Page,
+        title: "Journal {journal} on broker {broker} has lost entries, so messages may be \
+             missing",
+        remedy: "Start a proxy on the former owner's data directory, or import a backup. Then run \
+             `journal --acknowledge-loss {journal}`.",
+    }
+    JournalNotRecovered = "journal-not-recovered" {
+        severity: Page,
+        title: "Messages of journal {journal} on broker {broker} are not recovered",
+        remedy: "Start their broker, or use `redirect` if it was renamed.",
+    }
+    JournalOrphaned = "journal-orphaned" {
+        severity: Ticket,
+        title: "Journal {journal} on broker {broker} has no owner",
+        remedy: "Start its proxy, add its name to --standby-for, or give it up with `journal \
+             --drop`.",
+    }
+    JournalInvalidEntries = "journal-invalid-entries" {
+        severity: Ticket,
+        title: "Journal {journal} on broker {broker} has foreign, forged or unreadable entries",
+        remedy: "Check who writes to its topic, then run `journal --compact {journal}`.",
+    }
+    JournalClockSkew = "journal-clock-skew" {
+        severity: Ticket,
+        title: "The clocks of the owner and a standby of journal {journal} differ",
+        remedy: "Run NTP on both machines.",
+    }
+    JournalRedirected = "journal-redirected" {
+        severity: Info,
+        title: "Broker {broker} is redirected, but journal {journal} still has messages on it",
+        remedy: "Keep the broker until `journal` shows none.",
+    }
+    JournalSetAside = "journal-set-aside" {
+        severity: Page,
+        title: "Messages that another proxy may have delivered or cancelled are set aside",
+        remedy: "Restore those that are missing from journal/set-aside/ with `import --again`, \
+             then delete the files.",
+    }
+    Other = "other" {
+        severity: Ticket,
+        title: "A peer of another release reports a problem",
+        remedy: "Run `status` at that peer.",
+    }
+}

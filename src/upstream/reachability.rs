@@ -1,0 +1,58 @@
+//! Whether a master responds at its current address, as seen by [`super::config_poller`].
+
+use std::time::Duration;
+
+use super::UpstreamError;
+
+const SILENCE_LIMIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Reachability {
+    has_connected: bool,
+    connect_error: Option<String>,
+    /// When the first request since the last response was made.
+    silent_since: Option<Duration>,
+}
+
+impl Reachability {
+    pub(super) fn on_connect(&mut self, error: Option<&UpstreamError>) {
+        self.has_connected |= error.is_none();
+        self.connect_error = error.map(ToString::to_string);
+    }
+
+    pub(super) fn on_request(&mut self, now: Duration) {
+        self.silent_since.get_or_insert(now);
+    }
+
+    pub(super) fn on_response(&mut self) {
+        self.silent_since = None;
+    }
+
+    pub(crate) fn problem(&self, now: Duration) -> Option<String> {
+        let is_silent = self.silent_since.is_some_and(|since| now >= since + SILENCE_LIMIT);
+        let silence = || is_silent.then(|| "it does not respond to requests".to_owned());
+        self.connect_error.clone().or_else(silence)
+    }
+
+    /// Whether every attempt to connect has failed, so the address may be wrong.
+    pub(crate) fn has_always_failed(&self) -> bool {
+        self.connect_error.is_some() && !self.has_connected
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_response_ends_a_silence() {
+        let mut broker = Reachability::default();
+        broker.on_request(Duration::ZERO);
+        assert_eq!(broker.problem(SILENCE_LIMIT / 2), None);
+        broker.on_connect(None);
+        broker.on_request(SILENCE_LIMIT / 2);
+        assert!(broker.problem(SILENCE_LIMIT).is_some() && !broker.has_always_failed());
+        broker.on_response();
+        assert_eq!(broker.problem(SILENCE_LIMIT), None);
+    }
+}
