@@ -9,20 +9,30 @@ use axum::http::StatusCode;
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
-use crate::api::NoQuery;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
     Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
 };
+use crate::api::{Merge, NoQuery};
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
+use crate::peers::{Extent, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";
 
-pub(crate) async fn status(State(api): Api, mut call: ApiCall) -> Reply<Status> {
+/// A silent peer is not missing once standbys have all of its messages, and count them.
+async fn gather_counts<T: Merge>(
+    call: &ApiCall,
+    local: impl Future<Output = Result<T, Problem>>,
+) -> Responses<T> {
+    let mut peers = call.peers.clone().for_messages(Extent::AllMessages);
+    peers.gather(&call.request, local).await.only_missing(peers.unanswered())
+}
+
+pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     call.query::<NoQuery>()?;
-    let all = call.peers.gather(&call.request, async { Ok(api.status.status().await?) }).await;
+    let all = gather_counts(&call, async { Ok(api.status.status().await?) }).await;
     let excluded: Vec<_> =
         all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
     let mut merged = all.merge()?;
@@ -30,9 +40,9 @@ pub(crate) async fn status(State(api): Api, mut call: ApiCall) -> Reply<Status> 
     Ok(Json(merged))
 }
 
-pub(crate) async fn topics(State(api): Api, mut call: ApiCall) -> Reply<Topics> {
+pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
     call.query::<NoQuery>()?;
-    let all = call.peers.gather(&call.request, async { Ok(api.status.topics().await?) }).await;
+    let all = gather_counts(&call, async { Ok(api.status.topics().await?) }).await;
     let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
         topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
     };
@@ -54,9 +64,9 @@ pub(crate) async fn topics(State(api): Api, mut call: ApiCall) -> Reply<Topics> 
     Ok(Json(merged))
 }
 
-pub(crate) async fn brokers(State(api): Api, mut call: ApiCall) -> Reply<Brokers> {
+pub(crate) async fn brokers(State(api): Api, call: ApiCall) -> Reply<Brokers> {
     call.query::<NoQuery>()?;
-    call.run_on_all(async { Ok(api.status.brokers().await?) }).await
+    gather_counts(&call, async { Ok(api.status.brokers().await?) }).await.merge().map(Json)
 }
 
 pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Forecast> {
@@ -83,7 +93,8 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
     };
     // All proxies use the same bars.
     call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
-    call.run_on_all(async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) }).await
+    let local = async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) };
+    gather_counts(&call, local).await.merge().map(Json)
 }
 
 pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activity> {
