@@ -153,7 +153,7 @@ async fn own_level_table_applies_and_the_difference_is_reported() {
     hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
     clock.advance(7_000);
     proxy.delivered(1).await;
-    let expected = r#"broker broker-a: its messageDelayLevel is "1d", but --delay-levels is "7s""#;
+    let expected = r#"attention: its messageDelayLevel is "1d", but --delay-levels is "7s""#;
     assert!(warnings(&proxy).await.contains(expected), "{}", warnings(&proxy).await);
     assert_eq!(proxy.json("/api/v1/config").await.1.get("brokerDelayLevels"), None);
     proxy.stop().await;
@@ -294,7 +294,11 @@ async fn size_probe_that_cannot_be_signed_is_not_sent() {
 async fn delayed_transaction_needs_a_broker_that_is_known_to_check_back() {
     for (version, name, warning) in [
         (V4_2_0, "RocketMQ 4.2.0", ""),
-        (999, "version code 999", "broker broker-a: version code 999 is not a supported release"),
+        (
+            999,
+            "version code 999",
+            "broker-a need attention: version code 999 is not a supported release",
+        ),
     ] {
         let broker = Broker::start(version, "").await;
         let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;

@@ -1,5 +1,7 @@
 //! The health, metrics and stats endpoints reflect the actual traffic.
 
+mod conditions;
+
 use std::time::Duration;
 
 use rocketmq_timer_proxy::remoting::command::Command;

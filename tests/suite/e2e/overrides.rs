@@ -143,15 +143,18 @@ async fn redirect_delivers_the_backlog_of_a_dead_broker() {
     let _producer = proxy.client().await;
     clock.advance(600_000);
     let is_reported = |status: &Value| {
-        status["causes"][0]["broker"] == "broker-a" && status["closed"] == json!(["broker-a"])
+        status["causes"][0]["broker"] == "broker-a"
+            && status["closed"] == json!(["broker-a"])
+            && status["conditions"][0]["code"] == "broker-unreachable"
     };
     let status = status_when(&proxy, "the broker to be reported down", is_reported).await;
     let summary = status["says"].as_str().unwrap();
     assert!(
-        summary.starts_with("2 messages are late, the oldest by 9m59s; broker-a: "),
+        summary.starts_with(
+            "broker broker-a is unreachable; 2 messages are late, the oldest by 9m59s"
+        ),
         "{summary}"
     );
-    assert!(summary.contains("; producers cannot connect to broker-a; "), "{summary}");
     let (_, late) = proxy.json("/api/v1/timers?key=order-1").await;
     let why = late["messages"][0]["why"].as_str().unwrap();
     assert!(why.starts_with("broker-a: "), "{why}");

@@ -1,0 +1,80 @@
+//! The status, `/ready` and the metrics name the same cause.
+
+use std::sync::Arc;
+
+use rocketmq_timer_proxy::config::Config;
+
+use super::*;
+use crate::e2e::address_server::until_json;
+use crate::e2e::harness::namesrv_for;
+use crate::support::peer::without_acl;
+
+const STATUS: &str = "/api/v1/status";
+
+fn pages(status: &Value) -> Vec<&str> {
+    let all = status["conditions"].as_array().into_iter().flatten();
+    let roots = all.filter(|it| it["severity"] == "page" && it["causedBy"].is_null());
+    roots.map(|it| it["code"].as_str().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_send_below_min_free_is_counted_and_has_one_cause() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let change = |config: &mut Config| config.min_free = 1 << 60;
+    let mut proxy =
+        Proxy::with_config(dir, vec![namesrv.address()], TestClock::new(), change).await;
+    proxy.ready().await;
+    let response = proxy.client().await.call(delayed("TIMER_DELAY_SEC", 60), 1).await;
+    assert_eq!(response.header.code, 2);
+    assert_eq!(pages(&proxy.json(STATUS).await.1), ["disk-full"]);
+    let (_, metrics) = proxy.get("/metrics").await;
+    assert!(metrics.contains(r#"store_failed_sends_total{why="disk_space"} 1"#), "{metrics}");
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_that_has_never_reached_a_broker_is_not_ready() {
+    let mut broker = ScriptedPeer::broker().await;
+    broker.stop().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let status = until_json(&proxy, STATUS, |it| pages(it) == ["broker-unreachable"]).await;
+    assert!(status["says"].as_str().unwrap().starts_with("broker broker-a is unreachable"));
+    let (code, ready) = proxy.json("/ready").await;
+    assert_eq!((code, &ready["missing"]), (503, &json!(["broker"])));
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parked_messages_are_parked_again_after_a_restart() {
+    let reject = |_: &_| Act::Reply(Reply::code(13).remark("too large"));
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let clock = TestClock::new();
+    let start = async |park_after| {
+        let change = |config: &mut Config| config.park_after = park_after;
+        let servers = vec![namesrv.address()];
+        let mut proxy = Proxy::with_config(Arc::clone(&dir), servers, clock.clone(), change).await;
+        proxy.ready().await;
+        proxy
+    };
+    let proxy = start(Duration::ZERO).await;
+    let sends = vec![delayed("TIMER_DELAY_SEC", 1), delayed("TIMER_DELAY_SEC", 7_200)];
+    hold_all(&mut proxy.client().await, sends).await;
+    broker.script(without_acl(reject));
+    clock.advance(3_600_000);
+    until("parked.json", || dir.path().join("data/parked.json").exists()).await;
+    proxy.stop().await;
+
+    let proxy = start(Duration::from_secs(900)).await;
+    let status = until_json(&proxy, STATUS, |it| it["parked"] == 1).await;
+    assert!(status["late"] == 0 && pages(&status).is_empty(), "{status}");
+    // A message that has never been parked gets all of its retries.
+    let retries = proxy.retries("refused");
+    clock.advance(3_600_000);
+    until("three retries", || proxy.retries("refused") >= retries + 3).await;
+    assert_eq!(proxy.metrics.dispatch_parked.get(), 1);
+    proxy.stop().await;
+}
