@@ -144,13 +144,17 @@ fetch_validators() {
         bash -c 'python3 -m venv "$1" && "$1/bin/pip" install --quiet kubernetes-validate' _ "$CACHE/validators" || exit 1
 }
 
-# fetch_promtool: out of its package, which as a whole would start a server.
-fetch_promtool() {
-    [[ ! -x $CACHE/promtool/usr/bin/promtool ]] || return 0
-    apt_offers prometheus || fail "no package has promtool: put it to $CACHE/promtool/usr/bin/promtool, then run this again"
+# fetch_prometheus: unpacks the server and promtool, because installing their package would start a service.
+fetch_prometheus() {
+    [[ ! -x $CACHE/promtool/usr/bin/promtool || ! -x $CACHE/promtool/usr/bin/prometheus ]] || return 0
+    apt_offers prometheus || fail "no package has Prometheus: put prometheus and promtool into $CACHE/promtool/usr/bin, then run this again"
     mkdir -p "$CACHE/promtool"
-    quietly "$CACHE/logs/promtool.log" "Fetching promtool" \
+    quietly "$CACHE/logs/promtool.log" "Fetching Prometheus" \
         bash -c 'cd "$1" && apt-get download prometheus && dpkg-deb -x prometheus_*.deb . && rm prometheus_*.deb' _ "$CACHE/promtool" || exit 1
+}
+
+fetch_promtool() {
+    fetch_prometheus
 }
 
 # at_least HAVE WANT: compares dotted versions.
