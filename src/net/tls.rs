@@ -4,6 +4,7 @@
 mod handshake_errors;
 mod no_verifier;
 mod pem_files;
+mod pinned;
 
 use std::fmt;
 use std::io;
