@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use super::{App, AppContext};
 use crate::acl::Acl;
 use crate::admin::tokens::Tokens;
-use crate::config::Settings;
+use crate::config::{Invalid, Settings};
 use crate::net::tls::Tls;
 use crate::session;
 use crate::session::local_requests::LocalRequests;
@@ -24,14 +24,17 @@ pub(super) struct AppCredentials {
     pub(super) acl: Acl,
 }
 
+/// The result for each kind of file, so that `check` can report all failures.
+pub(crate) struct LoadedCredentials {
+    pub(crate) tokens: anyhow::Result<Option<Tokens>>,
+    pub(crate) tls: Result<Tls, Invalid>,
+    pub(crate) acl: Result<Acl, Invalid>,
+}
+
 impl AppCredentials {
     pub(super) fn read(settings: &Settings) -> anyhow::Result<Self> {
-        let tokens = settings.admin_token_file.as_deref().map(Tokens::read).transpose();
-        Ok(Self {
-            tokens: tokens.context("--admin-token-file")?.map(Arc::new),
-            tls: Tls::read(&settings.tls)?,
-            acl: Acl::read(&settings.acl)?,
-        })
+        let LoadedCredentials { tokens, tls, acl } = App::load_credentials(settings);
+        Ok(Self { tokens: tokens?.map(Arc::new), tls: tls?, acl: acl? })
     }
 
     /// Has no account, because name servers do not check ACL.
@@ -61,6 +64,15 @@ impl AppContext {
 }
 
 impl App {
+    pub(crate) fn load_credentials(settings: &Settings) -> LoadedCredentials {
+        let tokens = settings.admin_token_file.as_deref().map(Tokens::read).transpose();
+        LoadedCredentials {
+            tokens: tokens.context("--admin-token-file"),
+            tls: Tls::read(&settings.tls),
+            acl: Acl::read(&settings.acl),
+        }
+    }
+
     /// Keeps certificates, ACL files and the brokers' configurations up to date.
     pub(super) fn spawn_reloaders(&mut self, context: &AppContext) {
         let brokers = Arc::clone(&context.brokers);

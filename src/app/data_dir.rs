@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use rustix::process::geteuid;
 
+use super::App;
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::disk::filesystem_type::FilesystemType;
@@ -16,7 +17,14 @@ use crate::disk::state_file::survey::{DamagedStateFile, find_damaged};
 use crate::dispatch::attempt_bound::{AttemptBound, last_write_lead_ms};
 use crate::journal::JournalSetup;
 use crate::metrics::Metrics;
-use crate::store::{OpenError, Opening, Options, Store};
+use crate::store::{DirectoryState, OpenError, Opening, Options, Store};
+
+impl App {
+    /// Fails as a start would if the directory cannot be opened, but changes nothing.
+    pub(crate) fn probe_data_dir(dir: &Path) -> anyhow::Result<DirectoryState> {
+        DirectoryState::of(dir).map_err(|err| explain_open_error(err, dir))
+    }
+}
 
 /// Whether the directory certainly has no messages. Call it before [`open_store`].
 pub(super) fn has_no_timerlog(config: &Config) -> bool {

@@ -17,6 +17,11 @@ const EXPECTED_SYNTAX: &str = "expected comma-separated entries NAME:ID=PORT wit
 pub struct BrokerMap(BTreeMap<(String, i64), u16>);
 
 impl BrokerMap {
+    /// The broker name, id and port of each entry.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, i64, u16)> {
+        self.0.iter().map(|((name, id), port)| (name.as_str(), *id, *port))
+    }
+
     /// The port pinned for this broker.
     pub fn port(&self, name: &str, id: i64) -> Option<u16> {
         self.0.get(&(name.to_owned(), id)).copied()

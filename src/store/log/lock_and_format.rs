@@ -109,6 +109,30 @@ pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirLock>, OpenError> {
     }
 }
 
+/// What a start would find in a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DirectoryState {
+    New,
+    Stopped,
+    InUse { store_id: u64 },
+}
+
+impl DirectoryState {
+    /// Changes nothing.
+    pub(crate) fn of(dir: &Path) -> Result<Self, OpenError> {
+        let store_id = match read(dir) {
+            Err(OpenError::NoStore(_)) => {
+                return reject_orphaned_log(dir, &dir.join("FORMAT")).map(|()| Self::New);
+            }
+            format => format?.store_id,
+        };
+        match lock_shared(dir) {
+            Err(OpenError::Serving(_)) => Ok(Self::InUse { store_id }),
+            lock => lock.map(|_| Self::Stopped),
+        }
+    }
+}
+
 /// Reads the FORMAT file of an existing store.
 pub(crate) fn read(dir: &Path) -> Result<Format, OpenError> {
     let path = dir.join("FORMAT");
