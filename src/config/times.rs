@@ -71,7 +71,7 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
     utc_offset(zone).and_then(|offset| rfc3339(&format!("{local}{offset}"))).ok_or_else(invalid)
 }
 
-fn rfc3339(text: &str) -> Option<EpochMs> {
+pub(crate) fn rfc3339(text: &str) -> Option<EpochMs> {
     let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     time.unix_timestamp_nanos().div_euclid(1_000_000).try_into().ok()
 }

@@ -16,10 +16,10 @@ use anyhow::{Context, bail};
 use bytes::{Buf, Bytes};
 
 use crate::acl::{Grant, ProxyAccount};
+use crate::cli::text::Text;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::Policy;
 use crate::config::address_server::parse_namesrv;
-use crate::config::times::stamp;
 use crate::config::units::Millis;
 use crate::intercept::delay::RequestedDelay;
 use crate::metrics::Metrics;
@@ -148,7 +148,10 @@ fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
     for (client, early) in &findings.early {
         let EarlyMessages { messages, by_ms, last_ms, example } = early;
         let by = Millis(i128::from(*by_ms));
-        say!("{client}  {messages} early, by up to {by}  last at {}: {example}", stamp(*last_ms));
+        say!(
+            "{client}  {messages} early, by up to {by}  last at {}: {example}",
+            Text::time(*last_ms)
+        );
     }
     match findings.early.is_empty() {
         true => {

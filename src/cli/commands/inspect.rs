@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::clock::{Clock, SystemClock};
+use crate::cli::text::{Text, escaped};
+use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::utc;
 use crate::store::{Damaged, Depth, InspectReport, Pending, survey};
 
@@ -116,15 +117,16 @@ fn write_slots(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> {
     if report.slots.is_empty() {
         return Ok(());
     }
+    let width = Text::time(0).len();
     let line = |out: &mut dyn Write, cells: [&str; 6]| {
         let [file, level, from, size, held, pending] = cells;
-        writeln!(out, "{file:<20} {level:<7} {from:<24} {size:>10} {held:>10} {pending:>10}")
+        writeln!(out, "{file:<20} {level:<7} {from:<width$} {size:>10} {held:>10} {pending:>10}")
     };
     line(out, ["slot file", "level", "from", "MiB", "held", "pending"])?;
     for slot in &report.slots {
         let file = slot.file.file_name().unwrap_or_default().to_string_lossy();
         let [held, pending] = [slot.held, slot.pending].map(|count| count.to_string());
-        let (level, from, size) = (slot.level.to_string(), utc(slot.start_ms), mib(slot.bytes));
+        let (level, from, size) = (slot.level.to_string(), time(slot.start_ms), mib(slot.bytes));
         line(out, [&file, &level, &from, &size, &held, &pending])?;
     }
     writeln!(out)
@@ -145,18 +147,20 @@ fn write_pending(report: &InspectReport, out: &mut dyn Write) -> io::Result<()> 
         let key = (lane.topic.escape_ascii().to_string(), lane.broker_name());
         topics.entry(key).and_modify(|all| *all = all.and(*pending)).or_insert(*pending);
     }
+    let width = Text::time(0).len();
     let line = |out: &mut dyn Write, cells: [&str; 6]| {
         let [count, size, first, last, topic, broker] = cells;
-        let line = format!("{count:>10} {size:>10}  {first:<24}  {last:<24}  {topic} {broker}");
+        let line =
+            format!("{count:>10} {size:>10}  {first:<width$}  {last:<width$}  {topic} {broker}");
         writeln!(out, "{}", line.trim_end())
     };
     line(out, ["pending", "MiB", "first due", "last due", "topic", "broker"])?;
     let row = |out: &mut dyn Write, all: &Pending, topic: &str, broker: &str| {
         let (count, size) = (all.count.to_string(), mib(all.bytes));
-        line(out, [&count, &size, &utc(all.first_ms), &utc(all.last_ms), topic, broker])
+        line(out, [&count, &size, &time(all.first_ms), &time(all.last_ms), topic, broker])
     };
     for ((topic, broker), all) in &topics {
-        row(out, all, topic, broker)?;
+        row(out, all, topic, &escaped(broker))?;
     }
     match topics.values().copied().reduce(Pending::and) {
         Some(all) => row(out, &all, "all", ""),
@@ -172,6 +176,10 @@ fn write_regions(kind: &str, regions: &[Damaged], out: &mut dyn Write) -> io::Re
         }
     }
     Ok(())
+}
+
+fn time(at_ms: EpochMs) -> String {
+    Text::time_with(utc, at_ms)
 }
 
 fn mib(bytes: u64) -> String {

@@ -15,9 +15,11 @@ use crate::api::overrides::{PauseSet, RateSet, RedirectSet, Redriven, Resumed};
 use crate::api::peers::{PeerList, PeerRemoved};
 use crate::api::status::{Brokers, Forecast, Live, Observations, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus};
-use crate::config::times::stamp;
+use crate::cli::text::{Text, truncated};
 use crate::timers::MAX_MESSAGES;
 
+/// For the keys and the tag in a list. A single message and `--json` have all of them.
+const MAX_KEY_COLUMNS: usize = 64;
 const UNCONFIRMED: &str =
     "INCOMPLETE: not confirmed by the proxies listed above; retry when they respond";
 
@@ -32,78 +34,6 @@ pub(crate) trait Render: DeserializeOwned {
     fn partial_notice(&self) -> &'static str {
         UNCONFIRMED
     }
-}
-
-/// Lines in which control characters are escaped.
-#[derive(Default)]
-pub(crate) struct Text(pub(super) String);
-
-impl Text {
-    pub(super) fn line(&mut self, line: impl Display) {
-        self.0 += &escaped(&line.to_string());
-        self.0.push('\n');
-    }
-
-    /// Appends `name: value`, unless the value is empty.
-    pub(super) fn field(&mut self, name: &str, value: impl Display) {
-        named(&format!("{name}:"), Some(value)).into_iter().for_each(|line| self.line(line));
-    }
-
-    fn optional(&mut self, name: &str, value: Option<impl Display>) {
-        value.into_iter().for_each(|value| self.field(name, value));
-    }
-
-    /// An aligned table with headings. Columns without any value are left out.
-    fn table<T, const N: usize>(
-        &mut self,
-        headings: [&str; N],
-        items: &[T],
-        cells: impl Fn(&T) -> [Option<String>; N],
-    ) {
-        if items.is_empty() {
-            return self.line("none");
-        }
-        let printable =
-            |cell: Option<String>| cell.filter(|it| !it.is_empty()).map(|it| escaped(&it));
-        let mut rows: Vec<_> = items.iter().map(|item| cells(item).map(printable)).collect();
-        let used: Vec<_> = (0..N).filter(|at| rows.iter().any(|row| row[*at].is_some())).collect();
-        rows.insert(0, headings.map(cell));
-        let widths: [usize; N] = std::array::from_fn(|at| {
-            rows.iter().flat_map(|row| &row[at]).map(|it| it.chars().count()).max().unwrap_or(0)
-        });
-        for row in &rows {
-            let pad =
-                |at: &usize| format!("{:1$}  ", row[*at].as_deref().unwrap_or("-"), widths[*at]);
-            self.line(used.iter().map(pad).collect::<String>().trim_end());
-        }
-    }
-
-    /// One line per item, for cells that carry their own labels. Missing cells are left out.
-    fn rows<T, const N: usize>(&mut self, items: &[T], cells: impl Fn(&T) -> [Option<String>; N]) {
-        if items.is_empty() {
-            self.line("none");
-        }
-        for item in items {
-            let cells = cells(item)
-                .into_iter()
-                .flatten()
-                .map(|it| if it.is_empty() { "-".into() } else { it });
-            self.line(cells.collect::<Vec<_>>().join("  "));
-        }
-    }
-}
-
-/// Escapes control characters, so that user-supplied text cannot control the terminal.
-pub(crate) fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() {
-            out.extend(character.escape_unicode())
-        } else {
-            out.push(character)
-        }
-    }
-    out
 }
 
 fn cell(value: impl Display) -> Option<String> {
@@ -136,13 +66,13 @@ impl Render for Message {
         for (name, value) in [
             ("id", Some(it.id)),
             ("state", state(self)),
-            ("completed", it.ended),
+            ("completed", it.ended.map(Text::date)),
             ("delivered", delivered),
             ("rejections", nonzero(it.refusals).and_then(cell)),
             ("reason", it.why),
-            ("due", it.due),
+            ("due", it.due.map(Text::date)),
             ("dueMs", it.due_ms.and_then(cell)),
-            ("accepted", it.accepted),
+            ("accepted", it.accepted.map(Text::date)),
             ("client", it.client),
             ("broker", it.broker),
             ("topic", it.topic),
@@ -169,11 +99,11 @@ impl Render for Messages {
             [
                 Some(it.id),
                 state(message),
-                it.ended,
-                it.due,
+                it.ended.map(Text::date),
+                it.due.map(Text::date),
                 it.topic,
-                it.tag,
-                it.keys,
+                it.tag.map(|tag| truncated(&tag, MAX_KEY_COLUMNS)),
+                it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
                 it.why,
                 it.proxy,
             ]
@@ -207,7 +137,7 @@ impl Render for Changed {
             [
                 cell(&it.id),
                 cell(it.outcome.as_str()),
-                it.at.clone(),
+                it.at.as_ref().map(Text::date),
                 it.why.clone(),
                 it.proxy.clone(),
                 Some(it.copies.join(" ")).filter(|ids| !ids.is_empty()),
@@ -241,15 +171,20 @@ impl Render for Topics {
         text.rows(&self.topics, |it| {
             let paused = it.paused.as_ref().map(|it| {
                 let reason = named(", reason", Some(&it.reason)).unwrap_or_default();
-                format!("paused since {}, until {}{reason}, by {}", it.since, it.until, it.by)
+                format!(
+                    "paused since {}, until {}{reason}, by {}",
+                    Text::date(&it.since),
+                    Text::date(&it.until),
+                    it.by
+                )
             });
             [
                 cell(&it.topic),
                 named("pending", Some(it.pending)),
                 named("overdue", Some(it.overdue)),
                 named("parked", nonzero(it.parked)),
-                named("oldest", it.oldest_ms.map(stamp)),
-                named("next about", it.next_due.as_ref()),
+                named("oldest", it.oldest_ms.map(Text::time)),
+                named("next about", it.next_due.as_ref().map(Text::date)),
                 named("delivered per second", nonzero(it.per_second)),
                 named("limit", it.limit),
                 named("NOT LIMITED at", Some(it.not_limited_at.join(", "))),
@@ -268,8 +203,8 @@ impl Render for Brokers {
                 it.address.clone(),
                 named("overdue", Some(it.overdue)),
                 named("parked", nonzero(it.parked)),
-                named("oldest", it.oldest_ms.map(stamp)),
-                named("failing since", it.failing_since.as_ref()),
+                named("oldest", it.oldest_ms.map(Text::time)),
+                named("failing since", it.failing_since.as_ref().map(Text::date)),
                 named("reason", it.why.as_ref()),
                 named("redirected to", it.redirected_to.as_ref()),
                 it.forced.then(|| "forced".to_owned()),
@@ -288,7 +223,7 @@ impl Render for Observations {
                 cell(&it.by),
                 named("messages", Some(it.messages)),
                 named("longest delay", Some(&it.longest_delay)),
-                named("last", Some(stamp(it.last_ms))),
+                named("last", Some(Text::time(it.last_ms))),
                 named("remark", Some(&it.remark)),
                 named("proxy", it.proxy.as_ref()),
             ]
@@ -302,7 +237,7 @@ impl Render for Forecast {
         let bars: Vec<_> = self.bars.iter().filter(|it| it.due > 0).collect();
         text.rows(&bars, |it| {
             [
-                Some(stamp(it.from_ms)),
+                Some(Text::time(it.from_ms)),
                 named("due", Some(it.due)),
                 named("paused", nonzero(it.paused)),
             ]
@@ -321,7 +256,7 @@ impl Render for Live {
 impl Render for PauseSet {
     fn render(&self, text: &mut Text) {
         text.field("topic", &self.topic);
-        text.field("paused until", &self.paused_until);
+        text.field("paused until", Text::date(&self.paused_until));
         text.optional("pending", self.pending);
         text.optional("warning", self.warning.as_ref());
     }
@@ -382,7 +317,7 @@ impl Render for HandoffStatus {
     fn render(&self, text: &mut Text) {
         text.field("in doubt at this proxy", self.in_doubt);
         text.optional("target", self.to.as_ref());
-        text.optional("since", self.since.as_ref());
+        text.optional("since", self.since.as_ref().map(Text::date));
         text.optional("last error", self.why.as_ref());
     }
 }
