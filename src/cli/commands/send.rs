@@ -10,11 +10,11 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 
 use self::producer::Producer;
+use crate::cli::text::escaped;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::parse_time;
 use crate::remoting::properties::name;
 use crate::timers::export_format::ExportRecord;
-use crate::upstream::UpstreamError;
 
 /// What to send, and where.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,17 +62,11 @@ pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
     let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
     {
         Ok((outcome, description)) => {
-            say!("{description}");
+            say!("{}", escaped(&description));
             outcome
         }
         Err(err) => {
-            let is_closed = matches!(err.downcast_ref(), Some(UpstreamError::Closed { .. }));
-            let hint = if is_closed && !options.tls {
-                " (if the proxy requires TLS, add --tls)"
-            } else {
-                ""
-            };
-            note!("error: {location}{err:#}{hint}");
+            note!("error: {location}{}", escaped(&format!("{err:#}")));
             SendOutcome::Failed
         }
     };

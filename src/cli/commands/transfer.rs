@@ -21,10 +21,11 @@ use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
 use crate::api::{header, path};
-use crate::cli::commands::admin::{AdminOptions, escaped};
+use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
+use crate::cli::text::{Text, escaped};
+use crate::cli::utf16_input::to_utf8;
 use crate::clock::{Clock, SystemClock};
-use crate::config::times::stamp;
 use crate::timers::export_format::ExportEntry;
 use crate::util::line_reader::LineReader;
 use crate::util::text::plural;
@@ -84,7 +85,7 @@ impl TransferProgress {
         if self.last_report > last_report && remaining > 0 {
             let seconds = remaining as f64 / self.rate().max(1.0);
             let done_ms = self.clock.wall_ms() + (seconds * 1e3) as i64;
-            note!("{remaining} remaining, estimated completion at {}", stamp(done_ms));
+            note!("{remaining} remaining, estimated completion at {}", Text::time(done_ms));
         }
     }
 }
@@ -197,7 +198,7 @@ async fn import(
 ) -> anyhow::Result<ExitCode> {
     let request = Request::new(Method::POST, path::IMPORT).query(query);
     let (mut counts, mut progress) = (ImportCounts::default(), TransferProgress::new());
-    let mut pages = ImportPager::new(file);
+    let mut pages = ImportPager::new(to_utf8(file).with_context(|| name.to_owned())?);
     {
         let responses = stream::iter(std::iter::from_fn(|| pages.next().transpose()));
         let responses = responses.map(|page| async {
@@ -298,11 +299,11 @@ impl ImportCounts {
             match outcome {
                 ImportOutcome::Held(new) => {
                     self.held += 1;
-                    say!("{id} {new}");
+                    say!("{} {new}", escaped(&id));
                 }
                 ImportOutcome::Known(Some(new)) => {
                     self.known += 1;
-                    say!("{id} {new}");
+                    say!("{} {new}", escaped(&id));
                 }
                 ImportOutcome::Known(None) => self.skipped += 1,
                 ImportOutcome::Refused(cause) => self.reject(*number, &cause),

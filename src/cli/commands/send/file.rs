@@ -11,6 +11,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 
 use super::SendOutcome;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
+use crate::cli::utf16_input::to_utf8;
 use crate::clock::EpochMs;
 use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
@@ -81,7 +82,7 @@ fn trailer(messages: usize) -> String {
 
 /// Checks every line, and that no export in the file is truncated.
 fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
-    let mut lines = LineReader::new(file);
+    let mut lines = LineReader::new(to_utf8(file)?);
     let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {
         match parse(number, line, now_ms)? {
@@ -120,7 +121,8 @@ async fn send_lines(
         let written = file.and_then(|mut file| file.write_all(&[line, b"\n"].concat()));
         written.with_context(|| rest.display().to_string())
     };
-    let (mut lines, mut needs_trailer) = (LineReader::new(file), false);
+    let mut lines = LineReader::new(to_utf8(file)?);
+    let mut needs_trailer = false;
     while let Some((number, line)) = lines.next_line()? {
         let (record, is_export) = match parse(number, line, now_ms)? {
             ExportEntry::Export(record) => (record, true),

@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 
 use super::{SendOptions, SendOutcome};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
+use crate::cli::text::Text;
 use crate::clock::EpochMs;
-use crate::config::times::stamp;
 use crate::intercept::delay::Kind;
 use crate::metrics::Metrics;
 use crate::net::tls::UpstreamConnector;
@@ -21,10 +21,10 @@ use crate::remoting::route::{BrokerId, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
-use crate::upstream::address_server;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::upstream::{UpstreamError, address_server};
 
 /// A message that is due this soon may be due by the time it arrives.
 const EARLY_TOLERANCE_MS: i64 = 5_000;
@@ -55,6 +55,17 @@ struct SendDestination {
     is_substitute: bool,
 }
 
+impl SendDestination {
+    /// The route lookup has succeeded with the same TLS setting, so that is not the cause.
+    fn explain(&self, err: &UpstreamError) -> anyhow::Error {
+        anyhow!(
+            "{err} (the proxy returned a route, but may be unable to reach broker {}; run \
+             `rocketmq-timer-proxy status` for the cause)",
+            self.broker
+        )
+    }
+}
+
 impl Producer {
     pub(super) async fn new(options: &SendOptions) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
@@ -74,21 +85,22 @@ impl Producer {
         record: ExportRecord,
         now_ms: EpochMs,
     ) -> anyhow::Result<(SendOutcome, String)> {
-        let (to, due_ms) = (self.destination(&record).await?, record.due_ms);
+        let to = self.destination(&record).await.map_err(|err| self.explain_lookup(err))?;
+        let due_ms = record.due_ms;
         let client = match self.connections.remove(&to.address).filter(Client::is_open) {
             Some(client) => client,
-            None => {
-                Client::connect_with(
-                    &to.address,
-                    REQUEST_TIMEOUT,
-                    &self.metrics,
-                    &self.connect_options,
-                )
-                .await?
-            }
+            None => Client::connect_with(
+                &to.address,
+                REQUEST_TIMEOUT,
+                &self.metrics,
+                &self.connect_options,
+            )
+            .await
+            .map_err(|err| to.explain(&err))?,
         };
         let request = client.sign(request(record, &to)?, Some(Grant::for_operator()));
-        let response = client.request(request, REQUEST_TIMEOUT).await?;
+        let response =
+            client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))?;
         self.connections.insert(to.address, client);
         if !STORED_CODES.contains(&response.header.code) {
             bail!("rejected with code {}: {}", response.header.code, response.remark());
@@ -103,7 +115,7 @@ impl Producer {
         }
         Ok(match due_ms {
             Some(due_ms) if message_id::decode(&id).is_some() => {
-                (SendOutcome::Sent, format!("held until {}  id {id}", stamp(due_ms)))
+                (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
             }
             Some(due_ms) if due_ms > now_ms + EARLY_TOLERANCE_MS => {
                 let why = "--namesrv must be the --listen of a timer proxy that holds this topic \
@@ -112,6 +124,17 @@ impl Producer {
             }
             _ => (SendOutcome::Sent, format!("sent at once  id {id}")),
         })
+    }
+
+    fn explain_lookup(&self, err: anyhow::Error) -> anyhow::Error {
+        match err.downcast_ref() {
+            Some(UpstreamError::Closed { .. }) if self.connect_options.tls.is_none() => {
+                anyhow!(
+                    "{err:#} (run `rocketmq-timer-proxy status`; if the proxy requires TLS, add --tls)"
+                )
+            }
+            _ => err,
+        }
     }
 
     /// The record's own broker and queue if they are writable, and otherwise another.
