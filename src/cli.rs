@@ -4,8 +4,13 @@
 
 pub(crate) mod commands;
 mod compat;
+mod group;
 mod help;
 mod run;
+mod settings_file;
+mod sources;
+mod text;
+mod utf16_input;
 mod value_parsers;
 
 use std::ffi::{OsStr, OsString};
@@ -15,7 +20,7 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::bench::{Options, Scenario};
@@ -34,6 +39,7 @@ use self::commands::serve::ServeArgs;
 use self::commands::transfer::flags::TransferSubcommand;
 pub use self::compat::{Task, parse};
 pub use self::run::main;
+use self::sources::Sources;
 
 /// The exit code for a usage error (`EX_USAGE`).
 pub const EXIT_USAGE: u8 = 64;
@@ -75,29 +81,57 @@ pub(crate) enum Action {
     BenchCopy(SocketAddr, Option<Identity>),
 }
 
-/// Parses the arguments and the environment. `--help` and `--version` also return `Err`; see
-/// [`exit_code`].
-fn parse_action<I>(args: I) -> Result<Action, clap::Error>
+/// Parses the arguments, the environment and the settings file. `--help` and `--version` also
+/// return `Err`; see [`exit_code`].
+fn parse_action<I>(args: I) -> Result<(Action, Sources), clap::Error>
 where
     I: IntoIterator<Item = OsString>,
 {
-    let matches = command().try_get_matches_from(join_negative(args))?;
+    let args = join_negative(args);
+    let subcommand = args.get(1).cloned().unwrap_or_default();
+    let to_error = |invalid| usage_error_in(&subcommand, invalid);
+    let command = command();
+    let sources = Sources::read(&command, &args).map_err(to_error)?;
+    // A misspelled variable is the likely cause of a missing setting.
+    let with_warnings = |Invalid(cause)| {
+        let lines = [vec![cause], sources.systemd_problems(), sources.file_warnings()];
+        to_error(Invalid(lines.concat().join("\n  tip: ")))
+    };
+    let args = match sources.complete(args.clone()) {
+        Ok(args) => args,
+        // The sources lack the flags that follow an invalid one, so that is reported first.
+        Err(invalid) => match command.try_get_matches_from(args) {
+            Err(error) if error.kind() != ErrorKind::MissingRequiredArgument => return Err(error),
+            _ => return Err(with_warnings(invalid)),
+        },
+    };
+    let matches = command.try_get_matches_from(args).map_err(|error| sources.explain(error))?;
+    let parsed = Cli::from_arg_matches(&matches)?.command;
+    let action = into_action(parsed, &matches, &sources).map_err(with_warnings)?;
+    Ok((action, sources))
+}
+
+fn into_action(
+    command: Command,
+    matches: &ArgMatches,
+    sources: &Sources,
+) -> Result<Action, Invalid> {
     let settings_of = |serve: ServeArgs| {
         let source = matches.subcommand().and_then(|(_, flags)| flags.value_source("delay_levels"));
         let has_own_levels = source != Some(ValueSource::DefaultValue);
         Ok(Box::new(Settings { has_own_levels, ..serve.into_settings()? }))
     };
-    let action = match Cli::from_arg_matches(&matches)?.command {
+    match command {
         Command::Serve(serve) => settings_of(*serve).map(Action::Serve),
         Command::Inspect(DataDirArgs { dir }) => Ok(Action::Inspect(dir)),
         Command::Verify(DataDirArgs { dir }) => Ok(Action::Verify(dir)),
         Command::Admin(admin) => {
             let (proxy, command) = admin.into_command();
-            Ok(Action::Admin(proxy, Box::new(command)))
+            Ok(Action::Admin(proxy.with_host_settings(sources)?, Box::new(command)))
         }
         Command::Transfer(transfer) => {
             let (proxy, request) = transfer.into_command();
-            Ok(Action::Transfer(proxy, request))
+            Ok(Action::Transfer(proxy.with_host_settings(sources)?, request))
         }
         Command::Send(send) => Ok(Action::Send(send.into_options())),
         Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
@@ -106,13 +140,12 @@ where
         Command::Completions { shell } => Ok(Action::Completions(shell)),
         Command::Man => Ok(Action::Man),
         Command::BenchChild(child) => child.into_action(),
-    };
-    action.map_err(serve_error)
+    }
 }
 
 /// The clap definition of the command line, for shell completions and man pages.
 pub fn command() -> clap::Command {
-    help::group_commands(Cli::command())
+    help::group_commands(Cli::command().mut_subcommands(sources::add_flags))
 }
 
 /// Rewrites `--flag -1s` to `--flag=-1s`. Clap would parse `-1s` as short flags, and its error
@@ -138,13 +171,13 @@ fn is_bare_flag(arg: &OsStr) -> bool {
     bytes.len() > 2 && bytes.starts_with(b"--") && !bytes.contains(&b'=')
 }
 
-/// Builds an error that ends with the usage of `serve`, like clap's own errors.
-fn serve_error(invalid: Invalid) -> clap::Error {
-    let mut command = Cli::command();
+/// Builds an error that ends with the usage of a subcommand, like clap's own errors.
+fn usage_error_in(subcommand: impl AsRef<OsStr>, invalid: Invalid) -> clap::Error {
+    let mut command = command();
     // Without this, a subcommand's usage line lacks the binary name.
     command.build();
-    match command.find_subcommand_mut("serve") {
-        Some(serve) => serve.error(ErrorKind::ValueValidation, invalid),
+    match command.find_subcommand_mut(subcommand) {
+        Some(subcommand) => subcommand.error(ErrorKind::ValueValidation, invalid),
         None => command.error(ErrorKind::ValueValidation, invalid),
     }
 }
@@ -157,7 +190,7 @@ pub fn exit_code(error: &clap::Error) -> u8 {
 /// Returns the variables that start with [`ENV_PREFIX`] but match no flag, and so may be typos.
 /// Excludes those that Kubernetes sets for a service of this name, and those used by our scripts.
 pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
-    let command = Cli::command();
+    let command = command();
     let known: Vec<_> = command
         .get_subcommands()
         .flat_map(clap::Command::get_arguments)
@@ -172,6 +205,10 @@ pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
             })
         })
         .collect()
+}
+
+fn stray_environment() -> Vec<String> {
+    stray_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
 }
 
 /// Delayed messages with any delivery time for stock RocketMQ 4.x.
@@ -219,10 +256,12 @@ enum Command {
     ///
     /// Exit codes: 0 all messages were held or sent, 1 a message failed or was delivered early.
     Send(SendArgs),
-    /// Check the configuration and environment before the first start.
+    /// Check the settings and the environment, before a start or a restart.
     ///
-    /// Takes the same flags as `serve` and changes nothing. Checks certificates, ACL files, name
-    /// servers, brokers, clock skew, ports, the open file limit, free space and sync latency.
+    /// Takes the same flags as `serve`, changes nothing, and works while the proxy runs. Without
+    /// --namesrv, it checks the packaged service, as that service's user. It loads every file as
+    /// `serve` does, reports settings that have no effect, and checks the data directory, name
+    /// servers, brokers, peers, clock skew, ports, the open file limit, free space and sync latency.
     ///
     /// Exit codes: 0 the proxy can run (possibly with warnings), 1 a check failed.
     Check(Box<ServeArgs>),
@@ -245,7 +284,8 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct DataDirArgs {
-    /// Data directory (--data-dir) of a stopped proxy, or a snapshot of one.
+    /// Data directory (--data-dir) of a stopped proxy, or a snapshot of one. It can be left out if
+    /// the settings name it.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use super::{Action, parse_action, serve_error};
+use super::{Action, parse_action, usage_error_in};
 use crate::bench::Options;
 use crate::bench::child::Role;
 use crate::config::{Config, Invalid, Settings};
@@ -32,7 +32,7 @@ where
     I: IntoIterator<Item = OsString>,
 {
     let to_config = |settings: Box<Settings>| Config::try_from(*settings).map(Box::new);
-    let task = match parse_action(args)? {
+    let task = match parse_action(args)?.0 {
         Action::Serve(settings) => to_config(settings).map(Task::Serve),
         Action::Inspect(dir) => Ok(Task::Inspect(dir)),
         Action::Verify(dir) => Ok(Task::Verify(dir)),
@@ -50,5 +50,5 @@ where
         }
         Action::BenchCopy(to, _) => Ok(Task::BenchChild(Role::Copy(to))),
     };
-    task.map_err(serve_error)
+    task.map_err(|invalid| usage_error_in("serve", invalid))
 }

@@ -5,7 +5,7 @@ use crate::bench::child::Role;
 /// Parses `serve` with a fixed `--namesrv` and these arguments.
 fn serve(args: &[&str]) -> Result<Settings, clap::Error> {
     let all = ["rocketmq-timer-proxy", "serve", "--namesrv", "10.0.0.1:9876"];
-    match parse_action(all.iter().chain(args).map(OsString::from))? {
+    match parse_action(all.iter().chain(args).map(OsString::from))?.0 {
         Action::Serve(settings) => Ok(*settings),
         other => panic!("{other:?}"),
     }
@@ -19,7 +19,7 @@ fn usage_error(args: &[&str]) -> String {
 
 #[test]
 fn clap_definition_is_valid() {
-    Cli::command().debug_assert();
+    command().debug_assert();
 }
 
 #[test]

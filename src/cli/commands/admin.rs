@@ -1,29 +1,23 @@
 //! The commands that send one request to a running proxy's admin API, and print the response.
 
+pub(super) mod connection;
 pub(crate) mod flags;
+mod host_settings;
 mod render;
 
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use hyper::{Method, StatusCode};
-use tokio::net::lookup_host;
 
-use self::render::Text;
-pub(crate) use self::render::{Render, escaped};
-use crate::api::client::{AdminClient, ClientError, Request, Response};
+pub(crate) use self::connection::AdminOptions;
+pub(crate) use self::render::Render;
+use crate::api::client::{Request, Response};
 use crate::api::messages::Messages;
 use crate::api::problem::Problem;
 use crate::api::{Merged, path};
-use crate::net::tls::UpstreamConnector;
-
-/// Generous, because listing many millions of messages takes seconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+use crate::cli::text::Text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -34,18 +28,6 @@ pub(crate) enum Exit {
     TooLate = 3,
     NotFound = 4,
     Usage = 64,
-}
-
-/// Connection and output options for a proxy's admin API.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AdminOptions {
-    /// Its `--admin`, as `HOST:PORT`.
-    pub(crate) admin: String,
-    pub(crate) token_file: Option<PathBuf>,
-    /// Without a CA, the connection is not encrypted.
-    pub(crate) admin_ca: Option<PathBuf>,
-    /// Print the response as JSON.
-    pub(crate) json: bool,
 }
 
 type Rendered = Result<(String, Exit), Problem>;
@@ -127,55 +109,6 @@ fn as_flags(detail: &str) -> String {
     detail
         .replace("repeat it with confirm=", "repeat it with --confirm ")
         .replace("repeat it with expect=", "repeat it with --expect ")
-}
-
-impl AdminOptions {
-    pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
-        let read = |file: &PathBuf| {
-            std::fs::read_to_string(file)
-                .with_context(|| format!("cannot read --token-file {}", file.display()))
-        };
-        let request = request
-            .token(self.token_file.as_ref().map(read).transpose()?.as_deref().map(str::trim));
-        let tls =
-            self.admin_ca.clone().map(UpstreamConnector::for_peers).transpose()?.map(Arc::new);
-        let name = self
-            .admin
-            .parse()
-            .map_or_else(|_| self.admin.clone(), |it| connect_address(it).to_string());
-        let mut error = anyhow!("the host name resolves to no address");
-        for address in
-            lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))?
-        {
-            match (AdminClient { address, name: name.clone(), tls: tls.clone() })
-                .send(&request, REQUEST_TIMEOUT)
-                .await
-            {
-                Err(ClientError::NoEffect(err)) => error = err,
-                result => return result.with_context(|| self.no_response()),
-            }
-        }
-        Err(error.context(self.no_response()))
-    }
-
-    fn no_response(&self) -> String {
-        let hint =
-            if self.admin_ca.is_none() { "; if it requires TLS, set --admin-ca" } else { "" };
-        format!(
-            "no response from {} (check that a proxy is running with this --admin address{hint})",
-            self.admin
-        )
-    }
-}
-
-/// A proxy that listens on all addresses is reached on loopback.
-fn connect_address(admin: SocketAddr) -> SocketAddr {
-    let ip = match admin.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
-    SocketAddr::new(ip, admin.port())
 }
 
 #[cfg(test)]

@@ -76,7 +76,20 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ),
     ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal"]),
     ("bench", &["remoting", "store", "journal", "app"]),
-    ("cli", &["remoting", "store", "upstream", "intercept", "timers", "journal", "app", "bench"]),
+    (
+        "cli",
+        &[
+            "remoting",
+            "store",
+            "upstream",
+            "intercept",
+            "timers",
+            "journal",
+            "admin",
+            "app",
+            "bench",
+        ],
+    ),
 ];
 
 /// Other modules may import these without listing them. These list all their own imports.

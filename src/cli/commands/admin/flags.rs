@@ -18,7 +18,7 @@ const DEFAULT_BODY: &str = "test message";
 /// How to connect to the admin API.
 #[derive(Debug, Args)]
 pub(crate) struct ConnectionArgs {
-    /// Admin address of the running proxy.
+    /// Admin address of the running proxy, unless the settings file gives it.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -29,7 +29,8 @@ pub(crate) struct ConnectionArgs {
     )]
     admin: String,
 
-    /// File that contains only your admin token. Required if the proxy has --admin-token-file.
+    /// File with only your admin token, or a proxy's token file, whose first "full" token is used
+    /// [default: the --admin-token-file of the settings, for their own admin address].
     #[arg(
         long,
         value_name = "FILE",
@@ -52,7 +53,7 @@ pub(crate) struct ConnectionArgs {
 impl ConnectionArgs {
     pub(crate) fn into_options(self, json: bool) -> AdminOptions {
         let Self { admin, token_file, admin_ca } = self;
-        AdminOptions { admin, token_file, admin_ca, json }
+        AdminOptions { admin, token_file, admin_ca, json, ..AdminOptions::default() }
     }
 }
 

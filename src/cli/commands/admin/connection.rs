@@ -1,0 +1,103 @@
+//! Connects and authenticates to a proxy's admin API.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use hyper::StatusCode;
+use tokio::net::lookup_host;
+
+use crate::admin::tokens::read_client_token;
+use crate::api::client::{AdminClient, ClientError, Request, Response};
+use crate::config::Invalid;
+use crate::net::tls::UpstreamConnector;
+
+/// Generous, because listing many millions of messages takes seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Connection and output options for a proxy's admin API.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct AdminOptions {
+    /// Its `--admin`, as `HOST:PORT`.
+    pub(crate) admin: String,
+    pub(crate) token_file: Option<PathBuf>,
+    /// From the host's settings. It may be unreadable, because not every request needs a token.
+    pub(crate) host_token_file: Option<PathBuf>,
+    pub(crate) admin_ca: Option<PathBuf>,
+    /// The proxy's own certificate. Without it or a CA, the connection is not encrypted.
+    pub(crate) pinned_cert: Option<PathBuf>,
+    /// Why the host's settings were not applied, which may explain a failure.
+    pub(crate) unused_settings: Option<Invalid>,
+    /// Print the response as JSON.
+    pub(crate) json: bool,
+}
+
+impl AdminOptions {
+    pub(crate) async fn send(&self, request: Request) -> anyhow::Result<Response> {
+        let mut hint = self.unused_settings.as_ref().map(Invalid::to_string);
+        let token = match (&self.token_file, &self.host_token_file) {
+            (Some(file), _) => Some(read_client_token(file).context("cannot read --token-file")?),
+            (None, Some(file)) => read_client_token(file)
+                .inspect_err(|err| hint = Some(format!("cannot take the token from {err:#}")))
+                .ok(),
+            (None, None) => None,
+        };
+        let result = self.exchange(request.token(token.as_deref())).await;
+        let is_accepted = result.as_ref().is_ok_and(|it| it.0.status() != StatusCode::UNAUTHORIZED);
+        if let Some(hint) = hint.filter(|_| !is_accepted) {
+            note!("note: {hint}");
+        }
+        result
+    }
+
+    async fn exchange(&self, request: Request) -> anyhow::Result<Response> {
+        let tls = match (&self.admin_ca, &self.pinned_cert) {
+            (Some(ca), _) => Some(Arc::new(UpstreamConnector::for_peers(ca.clone())?)),
+            (None, Some(cert)) => Some(Arc::new(UpstreamConnector::pinned(cert)?)),
+            (None, None) => None,
+        };
+        let name = connect_name(&self.admin);
+        let mut error = anyhow!("the host name resolves to no address");
+        for address in
+            lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))?
+        {
+            let client = AdminClient { address, name: name.clone(), tls: tls.clone() };
+            match client.send(&request, REQUEST_TIMEOUT).await {
+                Err(ClientError::NoEffect(err)) => error = err,
+                result => return result.with_context(|| self.no_response()),
+            }
+        }
+        Err(error.context(self.no_response()))
+    }
+
+    pub(super) fn no_response(&self) -> String {
+        let is_plain = self.admin_ca.is_none() && self.pinned_cert.is_none();
+        let hint = if is_plain { "; if it requires TLS, set --admin-ca" } else { "" };
+        format!(
+            "no response from {} (check that a proxy is running with this --admin address{hint})",
+            self.admin
+        )
+    }
+}
+
+/// Like [`connect_address`], for `HOST:PORT`.
+pub(super) fn connect_name(admin: &str) -> String {
+    admin.parse().map_or_else(|_| admin.to_owned(), |it| connect_address(it).to_string())
+}
+
+/// A proxy that listens on all addresses is reached on loopback.
+pub(crate) fn connect_address(admin: SocketAddr) -> SocketAddr {
+    let ip = match admin.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    SocketAddr::new(ip, admin.port())
+}
+
+/// Whether this machine has the address. Sends nothing.
+pub(crate) fn is_local(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
+}
