@@ -7,7 +7,7 @@ use crate::upstream::broker_config::DelayLevels;
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 
-/// [`super::check_broker`] reports connection errors.
+/// The caller reports connection errors.
 pub(super) async fn check_settings(
     report: &CheckReport,
     name: &str,

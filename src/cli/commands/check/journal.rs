@@ -24,14 +24,13 @@ const EXAMPLE_BYTES: f64 = 1.5e9;
 const DAY_SECS: f64 = 86_400.0;
 
 pub(super) async fn check_journal(
-    report: &mut CheckReport,
+    report: &CheckReport,
     settings: &Settings,
     masters: &BTreeMap<String, String>,
     options: &ConnectOptions,
 ) {
-    if let Err(err) = JournalSetup::new(settings, options.account.clone()) {
-        report.fail("journal", format!("{err:#}"));
-    }
+    let setup = || JournalSetup::new(settings, options.account.clone());
+    report.require("journal", report.with_logged_warnings("journal", setup));
     for (name, address) in masters.iter().filter(|_| settings.journal.is_enabled) {
         let subject = format!("journal on broker {name}");
         if let Err(err) = check_broker(report, &subject, settings, address, options).await {
@@ -41,7 +40,7 @@ pub(super) async fn check_journal(
 }
 
 async fn check_broker(
-    report: &mut CheckReport,
+    report: &CheckReport,
     subject: &str,
     settings: &Settings,
     address: &str,

@@ -1,0 +1,111 @@
+//! Checks an existing data directory: its files, and the cluster that it belongs to.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::CheckReport;
+use super::running_proxy::RunningProxy;
+use crate::config::Config;
+use crate::disk::state_file::survey::{Consequence, find_damaged};
+use crate::disk::{Disk, DiskOp, Fault};
+use crate::metrics::Metrics;
+use crate::store::{Depth, survey};
+use crate::upstream::cluster::{Cluster, ClusterSettings};
+use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::util::text::plural;
+
+const SUBJECT: &str = "--data-dir";
+pub(super) const NOTHING_TO_ADOPT: &str =
+    "has no effect, because --data-dir has no other cluster's messages; remove it";
+
+/// Returns whether the directory may have pending messages.
+pub(super) fn check_contents(
+    report: &CheckReport,
+    dir: &Path,
+    running: Option<&RunningProxy>,
+) -> bool {
+    if let Some(running) = running {
+        check_state_files(report, dir);
+        return running.stats.as_ref().is_none_or(|stats| stats.pending > 0);
+    }
+    let Some(found) = report.require(SUBJECT, survey(dir, Depth::Index, &mut |_, _| ())) else {
+        return true;
+    };
+    if let Some(first) = found.damaged.first() {
+        let count = plural(found.damaged.len(), "problem");
+        let detail = format!("{}: {}; `inspect` lists {count}", first.file.display(), first.why);
+        match found.refused {
+            true => report.fail(SUBJECT, detail),
+            false => report.warn(SUBJECT, detail),
+        }
+    }
+    !found.pending.is_empty()
+}
+
+/// These are replaced atomically, so they can be read while the proxy runs.
+fn check_state_files(report: &CheckReport, dir: &Path) {
+    for file in report.require(SUBJECT, find_damaged(dir)).unwrap_or_default() {
+        let detail =
+            format!("{}: {}; {}", file.path.display(), file.cause, file.consequence.describe());
+        match file.consequence {
+            Consequence::PreventsStart => report.fail(SUBJECT, detail),
+            _ => report.warn(SUBJECT, detail),
+        }
+    }
+}
+
+/// Fails every change to a file.
+struct ReadOnly;
+
+impl Fault for ReadOnly {
+    fn before(&self, _: DiskOp, _: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+}
+
+/// Identifies the cluster as `serve` does, without saving the result.
+pub(super) async fn check_binding(
+    report: &CheckReport,
+    config: &Config,
+    name_servers: &[String],
+    options: ConnectOptions,
+    has_messages: bool,
+) {
+    const UNKNOWN: &str = "its cluster is not checked, because no name server lists a broker";
+    if name_servers.is_empty() {
+        return report.warn(SUBJECT, UNKNOWN);
+    }
+    let cluster = Cluster::start_with_store(
+        &Disk::new(Arc::new(ReadOnly)),
+        NameServers::with_options(
+            name_servers,
+            NameServerSettings::default(),
+            Metrics::new(),
+            options,
+        ),
+        ClusterSettings::in_dir(&config.data_dir),
+        // Otherwise an empty directory would be rebound, and the difference not reported.
+        Arc::new(|| Some(true)),
+        async { !has_messages },
+    )
+    .await;
+    let Some(cluster) = report.require(SUBJECT, cluster) else { return };
+    cluster.refresh().await;
+    let binding = cluster.bound().borrow().clone();
+    let is_known = *cluster.answered().borrow() && !cluster.is_blank();
+    match binding.refusal("").filter(|_| binding.is_foreign()) {
+        Some(_) if !has_messages => {
+            report.warn(SUBJECT, "it was used with another cluster; it has no messages, so a start binds it to this one");
+        }
+        Some(_) if config.adopt_store => report.warn(
+            "--adopt-store",
+            "another cluster's messages will be delivered to this one; remove the flag after one start",
+        ),
+        Some(refusal) => report.fail(SUBJECT, refusal),
+        None if !is_known => report.warn(SUBJECT, UNKNOWN),
+        None if config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
+        None => report.pass(SUBJECT, "it belongs to this cluster"),
+    }
+}

@@ -1,0 +1,130 @@
+//! Checks this machine's ports, open file limit and disk.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use rustix::process::{Resource, getrlimit};
+use tokio::net::TcpListener;
+
+use super::CheckReport;
+use super::running_proxy::RunningProxy;
+use crate::clock::{Clock, SystemClock};
+use crate::config::broker_map::VIP;
+use crate::config::units::{Bytes, approximate_size};
+use crate::config::{BrokerPorts, Config};
+use crate::disk::Disk;
+use crate::disk::filesystem_type::FilesystemType;
+use crate::util::text::plural;
+
+const SYNC_SAMPLES: u32 = 20;
+/// Slower syncs cause a warning, because synchronous producers wait for each one.
+const SLOW_SYNC: Duration = Duration::from_millis(20);
+/// Enough file descriptors for a small producer group.
+const MIN_OPEN_FILES: u64 = 4_096;
+
+pub(super) fn check_open_files(report: &CheckReport) {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    match files {
+        MIN_OPEN_FILES.. => report.pass("open files", files),
+        _ => report.warn("open files", format!("only {files}; raise ulimit -n for many clients")),
+    }
+}
+
+pub(super) async fn check_ports(
+    report: &CheckReport,
+    config: &Config,
+    brokers: usize,
+    running: Option<&RunningProxy>,
+) {
+    let mut listeners = vec![("listen", config.listen), ("admin", config.admin)];
+    let mapped = config.broker_map.entries().flat_map(|(_, _, port)| [port, port - VIP]);
+    listeners.extend(mapped.map(|port| ("broker-map", SocketAddr::new(config.listen.ip(), port))));
+    for (flag, address) in listeners {
+        let subject = format!("--{flag} {address}");
+        let is_own = running.map_or(Some(false), |proxy| proxy.uses_port(address.port()));
+        match TcpListener::bind(address).await {
+            Ok(_) => report.pass(&subject, "free"),
+            Err(err) => match (err.kind(), is_own) {
+                (ErrorKind::AddrInUse, Some(true)) => report.pass(&subject, "used by the running proxy"),
+                (ErrorKind::AddrInUse, None) => report.warn(&subject, "in use, perhaps by the running proxy"),
+                (ErrorKind::AddrNotAvailable, _) => report.fail(
+                    &subject,
+                    "this machine does not have that address; with --group, check --name, and behind NAT use 0.0.0.0",
+                ),
+                _ => report.fail(&subject, err),
+            },
+        }
+    }
+    let BrokerPorts::Range(first, last) = config.broker_ports else { return };
+    let needed = 2 * brokers.max(1).saturating_sub(config.broker_map.entries().count());
+    let is_free = |port: &u16| std::net::TcpListener::bind((config.listen.ip(), *port)).is_ok();
+    let free = (first..=last).filter(is_free).take(needed).count();
+    let subject = format!("--broker-ports {first}-{last}");
+    match free >= needed {
+        true if brokers == 0 => report.pass(&subject, "has free ports"),
+        true => {
+            report.pass(&subject, format!("enough free ports for {}", plural(brokers, "broker")))
+        }
+        false if running.is_some() && (first..=last).len() >= needed => {
+            report.warn(
+                &subject,
+                format!("needs {needed} ports, and {free} are free while the proxy runs"),
+            );
+        }
+        false => report.fail(&subject, format!("needs {needed} free ports, but has {free}")),
+    }
+}
+
+pub(super) fn check_disk(report: &CheckReport, config: &Config) {
+    let measured = measure_disk(&config.data_dir, config.min_free);
+    let Some((dir, free, sync)) = report.require("disk", measured) else { return };
+    let subject = format!("disk of {}", dir.display());
+    let free_text = approximate_size(free);
+    if free < config.min_free {
+        report.fail(
+            &subject,
+            format!("{free_text} free, but --min-free is {}", Bytes(config.min_free)),
+        );
+    } else if FilesystemType::of(&dir).is_ok_and(|kind| kind != FilesystemType::Persistent) {
+        report.warn(&subject, "the storage is not persistent; use a disk or a volume");
+    } else if sync > SLOW_SYNC {
+        report.warn(
+            &subject,
+            format!("a sync takes {sync:.1?}, and every delayed send waits for one"),
+        );
+    } else {
+        report.pass(&subject, format!("{free_text} free, a sync takes {sync:.1?}"));
+    }
+}
+
+/// Returns `dir` or its nearest existing ancestor, its free bytes and its mean sync latency.
+fn measure_disk(dir: &Path, min_free: u64) -> anyhow::Result<(PathBuf, u64, Duration)> {
+    let existing = dir.ancestors().find(|dir| dir.as_os_str().is_empty() || dir.exists());
+    let existing = match existing {
+        Some(existing) if !existing.as_os_str().is_empty() => existing,
+        _ => Path::new("."),
+    };
+    let dir_name = || format!("{}", existing.display());
+    let free = Disk::default().free(existing).with_context(dir_name)?;
+    if free < min_free {
+        return Ok((existing.to_path_buf(), free, Duration::ZERO));
+    }
+    let path = existing.join(".rocketmq-timer-proxy-check");
+    let clock = SystemClock::new();
+    let timed = || {
+        let mut file = std::fs::File::create(&path)?;
+        let start = clock.monotonic();
+        for _ in 0..SYNC_SAMPLES {
+            std::io::Write::write_all(&mut file, &[1; 4096])?;
+            file.sync_data()?;
+        }
+        Ok::<_, std::io::Error>(clock.monotonic().saturating_sub(start) / SYNC_SAMPLES)
+    };
+    let latency = timed();
+    // The file may not have been created.
+    let _removed = std::fs::remove_file(&path);
+    Ok((existing.to_path_buf(), free, latency.with_context(dir_name)?))
+}

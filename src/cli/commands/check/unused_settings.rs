@@ -1,0 +1,136 @@
+//! Finds the settings that `serve` accepts, but that have no effect.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use rustix::process::geteuid;
+
+use super::CheckReport;
+use super::cluster::ClusterView;
+use crate::cli::sources::Sources;
+use crate::cli::stray_environment;
+use crate::config::adoption::Mode;
+use crate::config::{Config, Settings};
+
+/// `TimeoutStopSec` of the packaged unit.
+const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
+const JOURNAL_FLAGS: [&str; 5] =
+    ["journal-wait", "journal-lease", "journal-rate", "journal-max-disk", "journal-old-secrets"];
+
+pub(super) fn check_sources(report: &CheckReport, sources: &Sources) {
+    if let Some(file) = &sources.file {
+        report.pass(
+            "settings",
+            format!("read {}, checking as user {}", file.path.display(), geteuid().as_raw()),
+        );
+    }
+    sources.systemd_problems().iter().for_each(|problem| report.fail("settings", problem));
+    sources.file_warnings().iter().for_each(|warning| report.warn("settings", warning));
+    for variable in stray_environment() {
+        report.warn("environment", sources.describe_unknown(&variable));
+    }
+    for (flag, value) in &sources.environment {
+        if sources.flags.get(flag).is_some_and(|given| given != value) {
+            report.warn("environment", format!("--{flag} overrides its variable"));
+        }
+    }
+}
+
+pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sources: &Sources) {
+    let Settings { config, journal, .. } = settings;
+    if !journal.is_enabled {
+        let name = (!sources.is_set("group")).then_some("name");
+        for flag in JOURNAL_FLAGS.into_iter().chain(name).filter(|flag| sources.is_set(flag)) {
+            report.warn(&format!("--{flag}"), "has no effect without --journal");
+        }
+    }
+    if !journal.standby_for.is_empty() && journal.standby_for.iter().all(|it| *it == journal.name) {
+        report.warn("--standby-for", "names no other proxy");
+    } else if !journal.standby_for.is_empty() && settings.peers.is_empty() {
+        report.warn("--standby-for", "without --peers, a cancel or lookup covers only one proxy");
+    }
+    if settings.admin_token_file.is_none() {
+        check_without_tokens(report, settings, sources);
+    }
+    let is_remote = config.advertise.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());
+    if is_remote && config.listen.ip().is_loopback() {
+        report.warn(
+            "--advertise",
+            format!("clients cannot connect to it, because --listen is {}", config.listen),
+        );
+    }
+    if sources.is_packaged() && config.lame_duck + config.grace >= UNIT_STOP_TIMEOUT {
+        let limit = UNIT_STOP_TIMEOUT.as_secs();
+        report.warn(
+            "--lame-duck and --grace",
+            format!("systemd kills the proxy after {limit} s, unless you raise TimeoutStopSec"),
+        );
+    }
+    check_topics(report, settings);
+}
+
+fn check_without_tokens(report: &CheckReport, settings: &Settings, sources: &Sources) {
+    if sources.is_set("token-file") {
+        report.warn("--token-file", "is for commands; the proxy reads --admin-token-file");
+    }
+    if settings.config.admin.ip().is_loopback() {
+        return;
+    }
+    let cause = "it is not a loopback address, so without --admin-token-file it rejects";
+    match settings.peers.is_empty() {
+        true => report.warn("--admin", format!("{cause} commands and the console")),
+        false => report.fail("--admin", format!("{cause} the peers")),
+    }
+}
+
+fn check_topics(report: &CheckReport, settings: &Settings) {
+    let adoption = &settings.adoption;
+    if adoption.mode == Mode::Observe {
+        report.warn("--mode observe", "no new message is held, so delays have no effect");
+    }
+    let entries = |list: String| list.split_terminator(',').map(str::to_owned).collect::<Vec<_>>();
+    let is_name = |entry: &String| !entry.contains(['*', '?']);
+    for entry in entries(adoption.topics.to_string()) {
+        // Two wildcards, so that a ? in the other list does not count as covering a *.
+        if adoption.skipped.matches(entry.as_bytes())
+            && adoption.skipped.matches(entry.replace('*', "**").as_bytes())
+        {
+            report.warn("--hold-topics", format!("{entry} has no effect: --skip-topics covers it"));
+        }
+    }
+    for topic in entries(adoption.skipped.to_string()).into_iter().filter(is_name) {
+        if !adoption.topics.matches(topic.as_bytes()) {
+            report.warn(
+                "--skip-topics",
+                format!("{topic} has no effect: it is not in --hold-topics"),
+            );
+        }
+    }
+    for topic in
+        entries(settings.config.policy.ordered_topics.to_string()).into_iter().filter(is_name)
+    {
+        if !adoption.concerns(topic.as_bytes()) {
+            report.warn(
+                "--ordered-topics",
+                format!("{topic} has no effect: its messages are not held"),
+            );
+        }
+    }
+}
+
+pub(super) fn check_against_brokers(report: &CheckReport, config: &Config, cluster: &ClusterView) {
+    if cluster.brokers.is_empty() {
+        return;
+    }
+    for (name, id, _) in config.broker_map.entries() {
+        if !cluster.brokers.keys().any(|broker| broker.name == name && broker.id == id) {
+            report.warn(
+                "--broker-map",
+                format!("{name}:{id} has no effect: no such broker is registered"),
+            );
+        }
+    }
+    if config.failover_after.is_enabled() && cluster.masters().len() == 1 {
+        report.warn("--failover-after", "has no effect while the cluster has only one master");
+    }
+}
