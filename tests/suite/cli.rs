@@ -1,5 +1,10 @@
 //! Tests the binary's exit codes, messages and output streams.
 
+mod check;
+mod host;
+mod messages;
+mod settings;
+
 use std::process::{Command, Output, Stdio};
 
 const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";

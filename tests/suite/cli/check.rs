@@ -1,0 +1,103 @@
+//! What `check` reports.
+
+use super::ENV_PREFIX;
+use super::host::{Host, expect};
+use crate::support::peer::{Act, Reply};
+use crate::support::{TEST_TIMEOUT, refusing_address};
+
+#[test]
+fn reports_what_serve_would_reject_or_log() {
+    let host = Host::new();
+    host.expect("check --admin-token-file missing", 1, "bad   tokens: --admin-token-file: missing");
+    let account = |secret| format!("- accessKey: shop-key\n  secretKey: {secret}\n");
+    host.write(
+        "plain_acl.yml",
+        format!("accounts:\n{}{}", account("first-secret"), account("second-secret")),
+    );
+    host.expect("check --acl file --acl-dir .", 0, "accessKey shop-key is also defined");
+
+    host.write("plain_acl.yml", format!("accounts:\n{}", account("first-secret")));
+    let signed = "check --acl file --acl-dir . --access-key shop-key --secret-key-file secret";
+    host.write("secret", "second-secret");
+    host.expect(signed, 0, "another secret");
+    host.write("secret", "first-secret");
+    assert!(!host.expect(signed, 0, "0 failures").contains("another secret"));
+
+    std::fs::create_dir(host.path("data")).unwrap();
+    host.write("data/FORMAT", r#"{"format":99}"#);
+    host.expect("check", 1, "bad   --data-dir");
+}
+
+#[test]
+fn reports_settings_without_effect() {
+    let host = Host::new();
+    host.broker.script(|_| Act::Reply(Reply::body("messageDelayLevel=1s 2s\n")));
+    assert!(!host.expect("check", 0, "0 failures").contains("no effect"));
+    for (args, warning) in [
+        ("--delay-levels=5s", r#"its messageDelayLevel is "1s 2s""#),
+        ("--journal-lease=5s", "--journal-lease: has no effect without --journal"),
+        ("--name=a", "--name: has no effect"),
+        ("--adopt-store", "--adopt-store: has no effect"),
+        ("--acl=probe", "--acl probe: has no effect"),
+        ("--failover-after=1m", "--failover-after: has no effect"),
+        ("--hold-topics=pay-* --skip-topics=p*", "pay-* has no effect"),
+        ("--hold-topics=pay --ordered-topics=mail", "mail has no effect"),
+    ] {
+        host.expect(&format!("check {args}"), 0, warning);
+    }
+    let suggestion = "did you mean ROCKETMQ_TIMER_PROXY_MAX_DELAY?";
+    expect(host.command("check").env(format!("{ENV_PREFIX}MAXDELAY"), "1d"), 0, suggestion);
+    host.set("MAX_DELAI", "1d");
+    host.expect("check", 0, suggestion);
+}
+
+#[test]
+fn recognizes_the_running_proxy_and_another_clusters_directory() {
+    let host = Host::new();
+    let mut proxy = host.start();
+    host.expect("send --topic Orders --delay 1h", 0, "held until");
+    host.expect("check", 0, &format!("--admin {}: used by the running proxy", proxy.admin));
+    host.expect("check --grace=3s", 0, r#"--grace "3s" (now "10s")"#);
+    host.expect("check --data-dir=second", 1, "bad   --admin");
+
+    let other = Host::new();
+    let foreign = format!("check --namesrv {}", other.namesrv.address());
+    host.expect(&foreign, 1, "bad   --data-dir: the messages held here belong to");
+    proxy.terminate();
+    proxy.exit_within(TEST_TIMEOUT);
+    host.set("LISTEN", "127.0.0.1:0");
+    host.set("ADMIN", "127.0.0.1:0");
+    let files = || {
+        ["data/cluster.json", "data/brokers.json"].map(|it| std::fs::read(host.path(it)).unwrap())
+    };
+    let before = files();
+    host.expect(&foreign, 1, "bad   --data-dir: the messages held here belong to");
+    host.expect(&format!("{foreign} --adopt-store"), 0, "will be delivered to this one");
+    assert_eq!(files(), before);
+    host.expect("check", 0, "ok    --data-dir: it belongs to this cluster");
+}
+
+#[test]
+fn reports_peers_that_are_unreachable_or_reject_the_token() {
+    let host = Host::with_tokens();
+    let (closed, _reserved) = refusing_address();
+    host.expect(
+        &format!("check --peers {closed}"),
+        0,
+        &format!("warn  peer {closed}: unreachable"),
+    );
+
+    let other = Host::with_tokens();
+    let peer = other.start();
+    host.set("PEERS", &peer.admin);
+    let output = host.expect("check", 0, &format!("ok    peer {}", peer.admin));
+    assert!(output.contains("it has no --peers"), "{output}");
+    for (tokens, cause) in [
+        ("operators full 0000000000000000", "it rejects this proxy"),
+        ("operators full 6f1c0a0e5d7b4f0f", "read-only there"),
+        ("viewer read 6f1c0a0e5d7b4f0f", "peers need a token"),
+    ] {
+        host.write("tokens", tokens);
+        host.expect("check", 1, cause);
+    }
+}

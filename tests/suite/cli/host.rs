@@ -1,0 +1,106 @@
+//! A proxy's host: a directory with a settings file, in front of a scripted cluster.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use tokio::runtime::Runtime;
+
+use super::{ENV_PREFIX, proxy, text};
+use crate::e2e::harness::cluster_body;
+use crate::support::peer::ScriptedPeer;
+use crate::support::process::{ProxyProcess, Settings};
+
+pub(super) const TOKEN: &str = "9b2d4e8c7a615f30";
+
+pub(super) struct Host {
+    dir: tempfile::TempDir,
+    pub(super) namesrv: ScriptedPeer,
+    pub(super) broker: ScriptedPeer,
+    pub(super) runtime: Runtime,
+}
+
+impl Host {
+    pub(super) fn new() -> Self {
+        let runtime = Runtime::new().unwrap();
+        let broker = runtime.block_on(ScriptedPeer::broker());
+        let address = broker.address();
+        let route = format!(
+            r#"{{"brokerDatas":[{{"brokerAddrs":{{0:"{address}"}},"brokerName":"broker-a","cluster":"DefaultCluster"}}],"filterServerTable":{{}},"queueDatas":[{{"brokerName":"broker-a","perm":6,"readQueueNums":4,"topicSysFlag":0,"writeQueueNums":4}}]}}"#
+        );
+        let cluster = cluster_body(&[("broker-a", 0, &address)], "");
+        let namesrv = runtime.block_on(ScriptedPeer::name_server(&route, &cluster));
+        let host = Self { dir: tempfile::tempdir().unwrap(), namesrv, broker, runtime };
+        host.write("settings", "");
+        host.set("NAMESRV", &host.namesrv.address());
+        host.set_path("DATA_DIR", "data");
+        host.set("LISTEN", "127.0.0.1:0");
+        host.set("ADMIN", "127.0.0.1:0");
+        host.set("BROKER_PORTS", "0");
+        host.set("MIN_FREE", "0B");
+        host
+    }
+
+    pub(super) fn with_tokens() -> Self {
+        let host = Self::new();
+        host.write("tokens", format!("viewer read 6f1c0a0e5d7b4f0f\noperators full {TOKEN}\n"));
+        host.set_path("ADMIN_TOKEN_FILE", "tokens");
+        host
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(super) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        std::fs::write(self.path(name), contents).unwrap();
+    }
+
+    pub(super) fn set(&self, name: &str, value: &str) {
+        let start = format!("{ENV_PREFIX}{name}=");
+        let old = std::fs::read_to_string(self.path("settings")).unwrap();
+        let kept: String =
+            old.split_inclusive('\n').filter(|line| !line.starts_with(&start)).collect();
+        self.write("settings", format!("{kept}{start}'{value}'\n"));
+    }
+
+    pub(super) fn set_path(&self, name: &str, file: &str) {
+        self.set(name, self.path(file).to_str().unwrap());
+    }
+
+    /// Starts a proxy on free ports, and writes them to the settings.
+    pub(super) fn start(&self) -> ProxyProcess {
+        let settings = Settings::new(crate::BINARY, self.namesrv.address(), self.dir.path());
+        let proxy = ProxyProcess::start(
+            settings.flags(&["--settings", self.path("settings").to_str().unwrap()]),
+        );
+        self.set("LISTEN", &proxy.namesrv);
+        self.set("ADMIN", &proxy.admin);
+        proxy
+    }
+
+    /// `line` has arguments that are separated by spaces.
+    pub(super) fn command(&self, line: &str) -> Command {
+        let mut command = proxy(&line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&self.dir).env(format!("{ENV_PREFIX}SETTINGS"), "settings");
+        command
+    }
+
+    #[track_caller]
+    pub(super) fn expect(&self, line: &str, code: i32, expected: &str) -> String {
+        expect(&mut self.command(line), code, expected)
+    }
+}
+
+/// Asserts the exit code and a part of the output, and returns stdout followed by stderr.
+#[track_caller]
+pub(super) fn expect(command: &mut Command, code: i32, expected: &str) -> String {
+    let output = command.output().unwrap();
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {printed}");
+    assert!(printed.contains(expected), "{command:?}: expected {expected:?} in {printed}");
+    printed
+}
+
+pub(super) fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
+}

@@ -1,0 +1,65 @@
+//! How commands print messages, and read files of them.
+
+use super::host::{Host, expect, utf16};
+use super::text;
+
+#[test]
+fn tables_are_aligned_and_bounded_for_any_key() {
+    let host = Host::new();
+    let _proxy = host.start();
+    let long = "\u{7}".repeat(14_000);
+    for (tag, key) in
+        [("关闭订单", "wide"), ("close", "a\u{202e}b\u{200b}\u{3164}"), ("long", &long)]
+    {
+        host.expect(&format!("send --topic Orders --delay 1h --tag {tag} --keys {key}"), 0, "held");
+    }
+    let table = host.expect("list", 0, "  关闭订单  wide\n");
+    assert!(table.contains(r"  close     a\u{202e}b\u{200b}\u{3164}"), "{table}");
+    assert!(table.contains(&format!("  long      {}...\n", r"\u{7}".repeat(12))), "{table}");
+    host.expect("list --json", 0, &r"\u0007".repeat(14_000));
+}
+
+#[test]
+fn local_time_has_the_offset_of_each_date() {
+    let host = Host::new();
+    host.set("MAX_DELAY", "3660d");
+    let _proxy = host.start();
+    let held = host.expect("send --topic Orders --delay 800d", 0, "held until ");
+    let year = &held["held until ".len()..][..4];
+    let in_zone = |line: &str, expected: &str| {
+        expect(host.command(line).env("TZ", "NST3:30NDT,M3.2.0,M11.1.0"), 0, expected)
+    };
+    for (utc, local) in [
+        ("01-15T12:00:00.250Z", "01-15T08:30:00.250-03:30"),
+        ("07-15T01:00:00.000Z", "07-14T22:30:00.000-02:30"),
+    ] {
+        in_zone(&format!("send --topic Orders --local-time --delay {year}-{utc}"), local);
+        in_zone("list --local-time", local);
+        in_zone("list", utc);
+        in_zone("list --local-time --json", utc);
+    }
+}
+
+#[test]
+fn an_export_in_utf16_is_read_unless_its_text_may_have_changed() {
+    let host = Host::new();
+    let _proxy = host.start();
+    host.expect("send --topic Orders --delay 1h --keys plain", 0, "held");
+    let export = text(&host.command("export").output().unwrap().stdout).replace('\n', "\r\n");
+    host.write("saved", utf16(&export));
+    host.expect("import saved", 0, "1 already held");
+    host.expect("send --from saved", 0, "1 sent");
+    host.write("changed", utf16(&export.replace("plain", "璁㈠崟")));
+    for line in ["import changed", "send --from changed"] {
+        host.expect(line, 1, "line 1: the file is UTF-16 and has non-ASCII text");
+    }
+}
+
+#[test]
+fn send_points_to_status_if_the_proxy_cannot_reach_the_broker() {
+    let mut host = Host::new();
+    host.runtime.block_on(host.broker.stop());
+    let _proxy = host.start();
+    let output = host.expect("send --topic Orders", 1, "run `rocketmq-timer-proxy status`");
+    assert!(!output.to_lowercase().contains("tls"), "{output}");
+}
