@@ -81,6 +81,8 @@ install_files() {
     for dir in docs/{guide,reference,design} deploy/{container,kubernetes,monitoring,systemd}; do
         install -D -m 0644 -t "$docs/$dir" "$ROOT/$dir"/*
     done
+    # Minimal systems do not install share/doc.
+    install -D -m 0644 -t "$share/$NAME/monitoring" "$ROOT"/deploy/monitoring/{prometheus.yml,alerts.yml,grafana.json}
     install -D -m 0644 "$ROOT/LICENSE" "$docs/copyright"
     ! is_static "$binary" || install_library_licenses "$docs/libraries"
     "$binary" man | gzip -9n | install -D -m 0644 /dev/stdin "$share/man/man1/$NAME.1.gz"

@@ -1,8 +1,7 @@
 # Two proxies that stand by for each other, in front of a stock RocketMQ 4.9.7 master and slave.
 # See docs/guide/high-availability.md. After deploy/package.sh --image, copy this file to an empty
 # directory and run there:
-#   mkdir -p secrets && openssl rand -hex 16 >secrets/token
-#   echo "operators full $(cat secrets/token)" >secrets/tokens
+#   mkdir -p secrets && echo "operators full $(openssl rand -hex 16)" >secrets/tokens
 #   export COMPOSE_FILE=compose-journal.yml
 #   docker compose up --detach
 # Clients in this network use proxy-a:9877;proxy-b:9877 as their name server. To see a takeover:
@@ -36,12 +35,8 @@ x-proxy: &proxy
 
 x-proxy-environment: &proxy-environment
   ROCKETMQ_TIMER_PROXY_NAMESRV: namesrv:9876
-  ROCKETMQ_TIMER_PROXY_LISTEN: 0.0.0.0:9877
-  ROCKETMQ_TIMER_PROXY_JOURNAL: "true"
-  ROCKETMQ_TIMER_PROXY_STANDBY_FOR: a,b
-  ROCKETMQ_TIMER_PROXY_LAME_DUCK: 40s
+  ROCKETMQ_TIMER_PROXY_GROUP: a=proxy-a,b=proxy-b
   ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE: /etc/rocketmq-timer-proxy/tokens
-  ROCKETMQ_TIMER_PROXY_TOKEN_FILE: /etc/rocketmq-timer-proxy/token
 
 services:
   namesrv:
@@ -70,16 +65,12 @@ services:
     environment:
       <<: *proxy-environment
       ROCKETMQ_TIMER_PROXY_NAME: a
-      ROCKETMQ_TIMER_PROXY_ADVERTISE: proxy-a
-      ROCKETMQ_TIMER_PROXY_PEERS: proxy-b:9878
 
   proxy-b:
     <<: *proxy
     environment:
       <<: *proxy-environment
       ROCKETMQ_TIMER_PROXY_NAME: b
-      ROCKETMQ_TIMER_PROXY_ADVERTISE: proxy-b
-      ROCKETMQ_TIMER_PROXY_PEERS: proxy-a:9878
 
 volumes:
   master: {}

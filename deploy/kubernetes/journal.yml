@@ -13,9 +13,8 @@ kind: Secret
 metadata:
   name: timer-proxy-tokens
 stringData:
-  # Admin API token, at least 16 characters. Replace it in both lines.
+  # Admin API token, at least 16 characters. Replace it.
   tokens: operators full change-me-to-something-long
-  token: change-me-to-something-long
 ---
 apiVersion: v1
 kind: Service
@@ -102,8 +101,6 @@ spec:
               value: timer-proxy:9878
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE
               value: /etc/rocketmq-timer-proxy/tokens
-            - name: ROCKETMQ_TIMER_PROXY_TOKEN_FILE
-              value: /etc/rocketmq-timer-proxy/token
           ports:
             - name: namesrv
               containerPort: 9877

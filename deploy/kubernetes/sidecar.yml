@@ -11,7 +11,6 @@ metadata:
 stringData:
   # 16 characters at least. Put another one here.
   tokens: operators full change-me-to-something-long
-  token: change-me-to-something-long
 ---
 apiVersion: v1
 kind: Service
@@ -51,8 +50,6 @@ spec:
               value: rocketmq-namesrv:9876
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE
               value: /etc/rocketmq-timer-proxy/tokens
-            - name: ROCKETMQ_TIMER_PROXY_TOKEN_FILE
-              value: /etc/rocketmq-timer-proxy/token
           ports:
             - name: admin
               containerPort: 9878

@@ -11,7 +11,6 @@ metadata:
 stringData:
   # 16 characters at least. Put another one here.
   tokens: operators full change-me-to-something-long
-  token: change-me-to-something-long
 ---
 apiVersion: v1
 kind: Service
@@ -90,8 +89,6 @@ spec:
               value: timer-proxy:9878
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE
               value: /etc/rocketmq-timer-proxy/tokens
-            - name: ROCKETMQ_TIMER_PROXY_TOKEN_FILE
-              value: /etc/rocketmq-timer-proxy/token
           ports:
             - name: namesrv
               containerPort: 9877

@@ -31,7 +31,7 @@ if [ -d /run/systemd/system ]; then
     systemctl try-restart %{name}.service
 fi
 if [ "$1" = 1 ]; then
-    echo "Set ROCKETMQ_TIMER_PROXY_NAMESRV in /etc/default/%{name}, then: systemctl enable %{name} && systemctl start %{name}"
+    echo "Set ROCKETMQ_TIMER_PROXY_NAMESRV in /etc/default/%{name}, then: %{name} check && systemctl enable %{name} && systemctl start %{name}"
 fi
 
 %preun
@@ -50,6 +50,7 @@ fi
 /usr/lib/systemd/system/%{name}.service
 /usr/share/bash-completion/completions/%{name}
 /usr/share/zsh/site-functions/_%{name}
+/usr/share/%{name}
 %doc /usr/share/doc/%{name}
 %doc /usr/share/man/man1/%{name}.1.gz
 %config(noreplace) /etc/default/%{name}

@@ -74,6 +74,13 @@ fn packages_and_systemd_unit_are_valid() {
         assert!(root.join("usr/share").join(file).metadata().unwrap().len() > 1_000, "{file}");
     }
 
+    for file in ["prometheus.yml", "alerts.yml", "grafana.json"] {
+        assert!(
+            root.join("usr/share/rocketmq-timer-proxy/monitoring").join(file).is_file(),
+            "{file}"
+        );
+    }
+
     // Verify the packaged unit with only the binary's path changed.
     let unit = root.join("lib/systemd/system/rocketmq-timer-proxy.service");
     let text = std::fs::read_to_string(&unit).unwrap();
@@ -169,16 +176,38 @@ fn assert_is_one_of_a_pair(log: &str, name: &str, pair: &str) {
     }
 }
 
+/// The proxy's variables after a shell has run `script`, which must print nothing.
+fn variables_after(script: &str, dir: &Path) -> Variables {
+    let script = format!("set -ae; {script}; env | grep ^ROCKETMQ_TIMER_PROXY_");
+    let output = run(Command::new("/bin/sh").args(["-c", &script]).env_clear().current_dir(dir));
+    let pairs = output.lines().map(|line| line.split_once('=').expect(line));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 #[test]
-fn proxy_accepts_the_settings_of_the_systemd_pair() {
-    for name in ["a", "b"] {
-        let file = format!("systemd/proxy-{name}.default");
-        let text = std::fs::read_to_string(deploy().join(&file)).unwrap();
-        let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-        let pairs = lines.map(|line| line.split_once('=').unwrap());
-        let variables: Variables = pairs.map(|(key, it)| (key.to_owned(), it.to_owned())).collect();
-        let log = assert_accepted(&file, &["serve".to_owned()], &variables);
+fn systemd_a_shell_and_the_proxy_read_the_shipped_settings_alike() {
+    // This generator has the parser of EnvironmentFile, and runs without a service manager.
+    const SYSTEMD: &str = "eval \"$(XDG_CONFIG_HOME=$PWD \
+        /usr/lib/systemd/user-environment-generators/30-systemd-environment-d-generator | grep ^ROCKETMQ)\"";
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("environment.d/proxy.conf");
+    std::fs::create_dir(copy.parent().unwrap()).unwrap();
+    let flags =
+        |log: &str| log.lines().find_map(|line| line.split_once("flags=")).unwrap().1.to_owned();
+    for (file, name) in [
+        ("systemd/proxy-a.default", "a"),
+        ("systemd/proxy-b.default", "b"),
+        ("debian/default", "a"),
+    ] {
+        let text = std::fs::read_to_string(deploy().join(file)).unwrap();
+        std::fs::write(&copy, text.replace("#ROCKETMQ", "ROCKETMQ").replace("'observe'", "'hold'"))
+            .unwrap();
+        let variables = variables_after(SYSTEMD, dir.path());
+        assert_eq!(variables_after(". environment.d/proxy.conf", dir.path()), variables);
+        let log = assert_accepted(file, &["serve".to_owned()], &variables);
         assert_is_one_of_a_pair(&log, name, "a,b");
+        let args = ["serve".to_owned(), format!("--settings={}", copy.display())];
+        assert_eq!(flags(&assert_accepted(file, &args, &Variables::new())), flags(&log));
     }
 }
 
