@@ -29,7 +29,7 @@ fn both_readmes_have_the_same_links_and_commands() {
         let mut items: Vec<_> = links(&text).filter(|it| !it.starts_with("README")).collect();
         let commands = text.lines().filter(|line| line.starts_with("    "));
         items.extend(commands.filter_map(|line| line.split(" #").next()).map(str::trim));
-        items.into_iter().map(str::to_owned).collect::<Vec<_>>()
+        items.into_iter().map(|item| item.replace(".zh-CN", "")).collect::<Vec<_>>()
     };
     assert_eq!(outline("README.zh-CN.md"), outline("README.md"));
 }
