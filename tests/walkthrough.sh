@@ -1,0 +1,171 @@
+#!/usr/bin/env bash
+# Runs the commands of docs/guide/production.md as written, with the Debian package, stock RocketMQ and Prometheus.
+# Each host has its own network and mount namespace. Only systemctl and scp are substitutes. Needs root.
+# Usage: tests/walkthrough.sh [BINARY]; the default is a debug build.
+set -euo pipefail
+shopt -s extglob
+
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+for part in report cache install jars processes cluster; do
+    # shellcheck source=/dev/null
+    source "$ROOT/deploy/lib/$part.sh"
+done
+
+readonly NAME=rocketmq-timer-proxy RELEASE=4.9.7
+readonly A=10.0.0.7 B=10.0.0.8 MONITOR=10.0.0.9
+readonly SETTINGS=/etc/default/$NAME TOKENS=/etc/$NAME/tokens
+
+prepare() {
+    local binary=${1:-}
+    ((EUID == 0)) || fail "creating namespaces needs root"
+    trap clean_up EXIT
+    prepare_cache
+    install_java
+    hash ip curl openssl 2>/dev/null || apt_install iproute2 curl openssl
+    fetch_jars "$RELEASE"
+    fetch_prometheus
+    scratch_dir WORK
+    if [[ -z $binary ]]; then
+        install_compilers
+        claim_target
+        (cd "$ROOT" && unclaimed cargo build --locked)
+        binary=$WORK/binary
+        take_binary "$binary" debug
+    fi
+    "$ROOT/deploy/package.sh" --binary "$binary" --out "$WORK/packages"
+    # The upgrade installs the same files under a higher version.
+    mkdir "$WORK/packages/new"
+    dpkg-deb --raw-extract "$WORK"/packages/*.deb "$WORK/next"
+    sed -i '/^Version:/s/$/+next/' "$WORK/next/DEBIAN/control"
+    dpkg-deb -Znone --build "$WORK/next" "$WORK/packages/new" >/dev/null
+    # All processes, mounts and interfaces end with this one.
+    WORK=$WORK unshare --net --pid --fork --kill-child --mount-proc "$0" || {
+        save_logs
+        exit 1
+    }
+}
+
+start_rocketmq() {
+    ip link set lo up
+    ip link add lan type bridge
+    ip address add 10.0.0.1/24 dev lan
+    ip address add 10.0.0.2/24 dev lan
+    ip link set lan up
+    start_name_server "$RELEASE" "$WORK/namesrv" 9876
+    start_broker "$RELEASE" "$WORK/master" 10911 9876 broker-a brokerIP{1,2}=10.0.0.1 brokerRole=SYNC_MASTER
+    start_broker "$RELEASE" "$WORK/slave" 10921 9876 broker-a brokerIP{1,2}=10.0.0.1 brokerRole=SLAVE brokerId=1
+}
+
+# create_host ADDRESS: it sees this machine's programs, but its changes stay in its own directory.
+create_host() {
+    local dir=$WORK/$1 link=host${1##*.} pid
+    mkdir -p "$dir"/{home,{etc,usr}/{upper,work},var/{lib/apt/lists,cache/apt/archives,log/apt,tmp}}
+    cp -a /var/lib/dpkg "$dir/var/lib/"
+    read -r pid < <(unshare --net --mount "$ROOT/tests/walkthrough/boot" "$dir")
+    echo "$pid" >"$dir/pid"
+    ip link add "$link" type veth peer name eth0 netns "$pid"
+    ip link set "$link" master lan up
+    on "$1" "ip link set lo up; ip address add $1/24 dev eth0; ip link set eth0 up"
+}
+
+# on ADDRESS SCRIPT. The time limit only ends a wait that would never succeed.
+on() {
+    timeout 600 nsenter --target "$(<"$WORK/$1/pid")" --net --mount --wd \
+        env -i PATH=/usr/sbin:/usr/bin "HOME=$WORK/$1/home" "WORK=$WORK" bash -ec "$2" </dev/null 2>&1
+}
+
+# blocks_of NUMBER: the code blocks under that heading, each followed by a zero byte.
+blocks_of() {
+    local fence='```'
+    sed -n "/^## $1\\./,/^## /p" "$PAGE" | sed -n "/^${fence}sh/,/^$fence/p" | sed -z "s/${fence}sh\\n//g; s/$fence\\n/\\x00/g"
+}
+
+# run_step NUMBER: runs the blocks under that heading, and leaves what they print in $OUTPUT.
+run_step() {
+    local block hosts host
+    OUTPUT=$WORK/step-$1.log
+    while IFS= read -r -d '' block; do
+        hosts=${block%%$'\n'*}
+        for host in ${hosts//[#,]/}; do
+            say "Step $1 on $host, after $SECONDS s"
+            on "$host" "$block" | tee -a "$OUTPUT" || fail "these commands failed on $host: $block"
+        done
+    done < <(blocks_of "$1")
+    [[ -e $OUTPUT ]] || fail "step $1 has no commands"
+}
+
+expect() {
+    grep -Eq -- "$1" "$OUTPUT" || fail "expected '$1' in: $(<"$OUTPUT")"
+}
+
+# try ADDRESS SCRIPT EXIT_CODE PATTERN: restores the settings afterwards.
+try() {
+    local status=0
+    OUTPUT=$WORK/try.log
+    on "$1" "cp -p $SETTINGS settings.saved; cp -p $TOKENS tokens.saved"
+    on "$1" "$2" >"$OUTPUT" || status=$?
+    on "$1" "cp -p settings.saved $SETTINGS; cp -p tokens.saved $TOKENS"
+    ((status == $3)) || fail "'$2' exited with $status: $(<"$OUTPUT")"
+    expect "$4"
+}
+
+# What only an installed package on a network can show.
+check_packaged_settings() {
+    local unprivileged='setpriv --reuid nobody --regid nogroup --clear-groups'
+    say "Trying mistakes in the packaged settings"
+    try $A "chmod 600 $TOKENS; $NAME check" 1 '^bad +tokens: .*Permission denied'
+    try $A "echo ROCKETMQ_TIMER_PROXY_ADMIN=127.0.0.1:9878 >>$SETTINGS; $NAME check" 1 "^bad +peer $B.*loopback"
+    try $A "echo export ROCKETMQ_TIMER_PROXY_GRACE=5s >>$SETTINGS; $NAME check" 1 '^bad +settings: .*systemd ignores'
+    try $A "$NAME check --name b" 1 '^bad +--listen .*check --name'
+    try $A "$NAME check --namesrv 10.0.0.1:9876" 0 '--listen 127.0.0.1:9877: free'
+    try $A "$NAME serve" 64 '--namesrv'
+    try $A "$NAME status --admin $B:9878" 1 'a token is required'
+    try $A "$NAME peers --admin $B:9878 --token-file $TOKENS" 0 "$A:9878 +reachable"
+    try $A "$NAME audit Orders" 0 'no message was delivered early'
+    try $A "$unprivileged $NAME health" 0 'live: true'
+    try $A "$unprivileged $NAME status" 1 "$TOKENS: Permission denied"
+    try $A "chmod 600 $SETTINGS; $unprivileged $NAME health --admin $A:9878" 0 'live: true'
+}
+
+run_page() {
+    local host step
+    PAGE=$ROOT/docs/guide/production.md
+    [[ $(grep -c '^## ' "$PAGE") == 8 ]] || fail "the page no longer has the 8 steps that this test runs"
+    start_rocketmq
+    for host in $A $B $MONITOR; do
+        create_host "$host"
+        cp -al "$WORK"/packages/{*.deb,new} "$WORK/$host/home/"
+    done
+    on $MONITOR "cp -a '$CACHE'/promtool/{etc,usr} /; cp -a '$CACHE'/promtool/lib /usr/
+        id prometheus &>/dev/null || useradd --system prometheus; install -d -o prometheus /var/lib/prometheus"
+    SECONDS=0
+    for step in 1 2 3 4; do
+        run_step $step
+    done
+    expect "^warn +peer $B:9878: unreachable"
+    expect "^ok +peer $B:9878"
+    expect '^ok +running proxy'
+    run_step 5
+    expect '"outcome":"never"'
+    expect '"complete":true'
+    run_step 6
+    say "A monitored pair is running after $SECONDS s"
+    on $A "$NAME send --topic Orders --keys kept --delay 1d"
+    run_step 7
+    expect '^a .* b +owner'
+    run_step 8
+    for host in $A $B; do
+        try "$host" "dpkg-query --show $NAME" 0 '\+next$'
+        # A process of the old package would have "(deleted)" here.
+        try "$host" "readlink /proc/\$(cat /run/$NAME/pid)/exe" 0 "/$NAME\$"
+        try "$host" "$NAME find kept" 0 '^state +pending'
+    done
+    check_packaged_settings
+    say "The walkthrough works"
+}
+
+if [[ $$ == 1 && -d ${WORK:-}/packages ]]; then
+    run_page
+else
+    prepare "$@"
+fi
