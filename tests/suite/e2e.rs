@@ -4,15 +4,18 @@
 pub(crate) mod address_server;
 mod admin_tools;
 mod admission;
+mod application_tokens;
 mod backups;
 mod batches;
 mod binary;
 mod broker_faults;
 mod broker_settings;
 mod bursts;
+mod cancel_lists;
 mod cancel_outcomes;
 mod chained;
 pub(crate) mod cluster_binding;
+mod completed_messages;
 mod delivered_bytes;
 mod descriptors;
 mod failover;
