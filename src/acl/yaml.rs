@@ -121,6 +121,15 @@ fn first_tab_line(text: &str) -> Option<usize> {
     text.lines().position(has_tab_indent).map(|at| at + 1)
 }
 
+/// Names the first line with a space or colon from a web page or a Chinese keyboard.
+fn lookalike_hint(text: &str) -> String {
+    let mut code = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+    match code.position(|line| line.contains(['\u{a0}', '\u{3000}', '：'])) {
+        Some(at) => format!("; line {} has a non-ASCII space or colon, so type it again", at + 1),
+        None => String::new(),
+    }
+}
+
 /// A list or mapping whose end has not been read yet.
 struct OpenCollection {
     node: Node,
@@ -180,7 +189,9 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
             Some(line) => {
                 format!("line {line}: YAML does not allow tabs for indentation; use spaces")
             }
-            None => format!("line {}: {}", err.marker().line(), err.info()),
+            None => {
+                format!("line {}: {}{}", err.marker().line(), err.info(), lookalike_hint(&text))
+            }
         })?;
         let line = span.start.line();
         let at = |why: &str| format!("line {line}: {why}");

@@ -305,6 +305,12 @@ fn alias_expansion_is_bounded() {
 }
 
 #[test]
+fn a_syntax_error_names_a_no_break_space() {
+    let error = parse("accounts:\n- accessKey:\u{a0}shop\n  secretKey: secret\n").unwrap_err();
+    assert!(error.contains("line 2 has a non-ASCII space"), "{error}");
+}
+
+#[test]
 fn utf_16_is_decoded_and_other_encodings_are_reported() {
     let text = format!("\u{feff}{SAMPLE_ACL}");
     for encode in [u16::to_le_bytes, u16::to_be_bytes] {
