@@ -124,6 +124,9 @@ async fn check_format(
             let remedy = "a spreadsheet may have rounded it, so export the column as text";
             return Err(format_error(name, remedy, matched));
         }
+        if name.text.contains("\u{1b}[") {
+            return Err(format_error(name, "remove the terminal's color codes", matched));
+        }
         let readings: Vec<_> = name.other_readings().take(MAX_LOOKUPS + 1).collect();
         for reading in readings {
             lookups += 1;

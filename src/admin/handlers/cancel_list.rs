@@ -61,9 +61,10 @@ fn line_error(line: usize, cause: &str) -> Problem {
 pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedName>, Problem> {
     let text = decode_lines(body).map_err(|err| Problem::of("the body", err))?;
     let names = match query.delimiter() {
-        Some(delimiter) => {
-            read_column(Rows { rest: &text, line: 1, delimiter }, query.column.as_deref())?
-        }
+        Some(delimiter) => read_column(
+            Rows { rest: &text, line: 1, delimiter, width: None },
+            query.column.as_deref(),
+        )?,
         None if query.column.is_some() => {
             return Err(Problem::of("column", "cannot be combined with format=lines"));
         }
@@ -107,6 +108,13 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedNam
             let cause = "has several columns; choose one with column=NUMBER or column=HEADING";
             return Err(line_error(line, cause));
         }
+        let width = *rows.width.get_or_insert(cells.len());
+        if cells.iter().skip(width).any(|cell| !cell.is_empty()) {
+            // A separator inside a value has shifted the columns.
+            let cause =
+                "has more columns than the first row; quote values that contain a separator";
+            return Err(line_error(line, cause));
+        }
         let text = text.ok_or_else(|| line_error(line, "lacks the column; check the format"))?;
         if !text.is_empty() {
             names.push(ListedName { line, text });
@@ -120,6 +128,8 @@ struct Rows<'a> {
     rest: &'a str,
     line: usize,
     delimiter: char,
+    /// The number of cells in the heading or the first row.
+    width: Option<usize>,
 }
 
 impl Rows<'_> {
@@ -135,6 +145,7 @@ impl Rows<'_> {
             if found.next().is_some() {
                 return Err(Problem::of("column", "several have this heading; give a number"));
             }
+            self.width = Some(cells.len());
             return Ok(position);
         }
         Err(Problem::of("column", "no row has this heading; is the format csv, semicolon or tsv?"))
@@ -206,7 +217,7 @@ mod tests {
             ("", "\"a\"\nb,\n7,1", "\"a\" b, 7,1"),
             ("", "a\0\r\0\n\0b\0", "a b"),
             ("format=csv", "\"a\",\n b ,,\n,,\n\"7,1\"\n\"x\"\"y\"", "a b 7,1 x\"y"),
-            ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b;c\nx;", "a b"),
+            ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b;\nx;", "a b"),
             ("format=tsv&column=Order+key", "Report\n\nno\torder key\n1\ta", "a"),
         ] {
             assert_eq!(read(query, body).as_deref(), Ok(expected), "{query} {body:?}");
@@ -225,6 +236,8 @@ mod tests {
             ("format=csv", "\"a\"b", "line 1: has text after"),
             ("format=csv", "\"a\nb\"", "line 1: contains a space"),
             ("column=2", "\"x\ny\",a\nb", "line 3: lacks the column"),
+            ("column=key", "key\n7,1", "line 2: has more columns"),
+            ("column=2", "Ann,a\nLee, Bo,b", "line 2: has more columns"),
             ("column=0", "a", "the first is 1"),
             ("column=key", "key,KEY\na,b", "several have this heading"),
             ("column=key", "key;no\na;1", "no row has this heading"),

@@ -34,6 +34,8 @@ async fn a_line_cancels_only_what_it_names() {
         ("", "1.23457E+17", 400, "rounded", 7),
         ("", "7,2", 400, "Nothing was cancelled", 7),
         ("", &long, 400, "line 33", 7),
+        ("&column=key", "key\n7,1", 400, "more columns", 7),
+        ("", "\u{1b}[32ma\u{1b}[0m", 400, "color codes", 7),
         ("&format=lines", "7,2", 200, "unknown 7,2\n", 7),
         ("", "7,1\n\"7\"\n8,1", 200, "never 7,1\nnever \"7\"\nunknown 8,1\n", 5),
         ("", "a,\nb", 400, "(1) were processed", 4),
