@@ -68,7 +68,7 @@ main() {
     prepare_cache
     install_needed
     local version
-    for version in 4.3.0 4.7.1 4.8.0-broker 4.9.7 5.3.3 5.3.3-broker; do
+    for version in 4.3.0 4.7.1 4.8.0-broker 4.9.7 5.3.3 5.3.3-broker ${ROCKETMQ_TIMER_PROXY_TEST_MORE_JARS:-}; do
         fetch_jars "$version"
         export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//[.-]/_}=$(jars_dir "$version")"
     done
@@ -82,7 +82,7 @@ main() {
     export_clients
     install_browser
     ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER=$(command -v chromedriver)
-    fetch_promtool
+    fetch_prometheus
     fetch_validators
     export ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate
     export ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL=$CACHE/promtool/usr/bin/promtool

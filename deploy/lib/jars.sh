@@ -5,6 +5,7 @@
 readonly DEPENDENCY_PLUGIN=org.apache.maven.plugins:maven-dependency-plugin:3.6.1
 
 # pom_of VERSION: a VERSION such as 4.8.0-broker stands for the name server and broker of any release.
+# The VERSION openapi stands for openapi-generator.
 pom_of() {
     printf '%s/tests/clients/java/pom-%s.xml' "$ROOT" "${1/#*-broker/broker}"
 }
@@ -34,7 +35,7 @@ fetch_jars_locked() {
     [[ ! -d $place ]] || return 0
     part=$place.part
     rm -rf "$part"
-    quietly "$CACHE/logs/jars-$version.log" "Fetching the jars of RocketMQ $version (up to 70 MB, a minute)" \
+    quietly "$CACHE/logs/jars-$version.log" "Fetching the jars for $version (up to 70 MB, a minute)" \
         mvn --batch-mode --file "$(pom_of "$version")" "-Dmaven.repo.local=$CACHE/m2" "-Drocketmq.version=${version%-broker}" \
         "$DEPENDENCY_PLUGIN:copy-dependencies" "-DoutputDirectory=$part" || exit 1
     mv "$part" "$place"

@@ -136,3 +136,37 @@ async fn responses_match_the_openapi_document() {
     }
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operations_have_unique_ids_and_the_limits_that_the_proxy_enforces() {
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let (_, document) = proxy.json("/api/v1/openapi.json").await;
+    assert_eq!(document["info"]["license"]["identifier"], "Apache-2.0");
+    let mut ids = BTreeSet::new();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        for operation in methods.as_object().unwrap().values() {
+            assert!(ids.insert(operation["operationId"].as_str().expect(path)), "{path}");
+        }
+    }
+    for (method, path, query, name) in [
+        ("get", "timers", "", "limit"),
+        ("delete", "timers", "topic=a&key=b&", "expect"),
+        ("get", "export", "", "limit"),
+        ("get", "changes", "", "limit"),
+        ("get", "forecast", "", "count"),
+    ] {
+        let path = format!("/api/v1/{path}");
+        let parameters = document["paths"][&path][method]["parameters"].as_array().unwrap();
+        let schema = |name| parameters.iter().find(|it| it["name"] == name).map(|it| &it["schema"]);
+        assert!(schema("topic").is_none_or(|topic| topic["minLength"] == 1), "{path}");
+        let [min, max] =
+            ["minimum", "maximum"].map(|it| schema(name).unwrap()[it].as_i64().expect(&path));
+        for value in [min - 1, min, max, max + 1] {
+            let target = format!("{path}?{query}{name}={value}");
+            let (status, body) = proxy.http(&method.to_uppercase(), &target, "").await;
+            assert_eq!(status != 400, (min..=max).contains(&value), "{target}: {body}");
+        }
+    }
+    proxy.stop().await;
+}
