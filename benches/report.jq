@@ -23,14 +23,30 @@ def table($heading; $figure):
           | "| \($case) | \(join(" | ")) |"),
       "";
 
-def verdicts($heading; $passed; $failed):
-    "| Measurement | \($heading) | Result | Status |", "|---|---|---|---|",
-    (.[] | "| \(.what) | \(.bar) | \(.seen | short) | \(if .met then $passed else "**\($failed)**" end) |"), "";
+# The results of the checks that no other table has.
+def other_results:
+    [
+        "memory with all messages pending, MiB",
+        "startup after kill -9, s",
+        "p99 lookup by key, ms",
+        "exported messages per second",
+        "imported messages per second",
+        "bulk cancels per second",
+        "p99 lateness at 4.9.7, ms",
+        "p99 lateness of another topic during a burst, uniform, ms",
+        "time to drain a burst into 4.9.7, relative to 5.3.3's own timers",
+        "latency added by relaying, 1 in flight, us"
+    ] as $names
+    | "Other results, with a million messages pending where that matters:", "",
+      "| Measurement | Result |", "|---|---|",
+      ($names[] as $name | .[] | select(.what == $name) | "| \(.what) | \(.seen | short) |"), "";
 
-# Relayed send rates that are below those of a direct connection.
-def slower_relay:
-    .relay[] | select(.subject == "proxy + 4.9.7") | select(.figures.sends_per_s.ratio | . != null and . < 0.98)
-    | "- Plain sends, \(.case | split(",")[0]): \(.figures.sends_per_s.ratio | short) times the rate of a direct connection.";
+def relay:
+    "Plain sends to a stock 4.9.7, relative to the rate of a direct connection:", "",
+    "| In flight | Through the proxy |", "|---|---|",
+    (.[] | select(.subject == "proxy + 4.9.7" and .figures.sends_per_s.ratio != null)
+        | "| \(.case | split(" in flight")[0]) | \(.figures.sends_per_s.ratio | short) |"),
+    "";
 
 # The tables of the cancel scenario.
 def cancel:
@@ -75,17 +91,13 @@ def journal:
   ($parts.orders | table("Workload"; "accepted_per_s")),
   ($parts.cancel // empty | cancel),
   ($parts.journal // empty | journal),
-  "### Targets", "",
-  "Targets were set before the measurement.", "",
-  ($bars | map(select(.target)) | verdicts("Target"; "met"; "missed")),
-  "### Regression thresholds", "",
-  "Thresholds were fitted to results on two AMD EPYC cores, so a slower machine misses some. To confirm a regression, use `bench --against`.", "",
-  ($bars | map(select(.target | not)) | verdicts("Threshold"; "ok"; "not met")),
+  ($parts.relay | relay),
+  ($bars | other_results),
   "## Where the proxy is behind", "",
-  ($bars[] | select(.target and (.met | not)) | "- \(.what): \(.seen | short).\(if .why then " \(.why)" else "" end)"),
-  ($parts | slower_relay), "",
+  ($bars | map(select(.target and (.met | not)) | .why // empty) | distinct | "- \(.[])"),
+  "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
-  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`.", "",
+  "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`, which also prints its targets and regression thresholds.", "",
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
