@@ -18,7 +18,7 @@ mod classify;
 mod compat;
 mod connection;
 mod context;
-pub(crate) mod failed_sends;
+mod failed_sends;
 mod frame_tracker;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -52,6 +52,7 @@ use crate::config::adoption::Adoption;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
+use crate::metrics::health::FailedSend;
 use crate::namesrv::endpoints::Lease;
 use crate::net::connection_gate::{ClientPort, ConnectionGate};
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -137,7 +138,7 @@ pub struct SessionShared {
     level_warnings: TopicLogLimiter,
     /// The brokers whose proxy ports are closed because they refuse connections.
     closed_brokers: watch::Sender<BTreeSet<String>>,
-    last_failed_send: watch::Sender<Option<failed_sends::FailedSend>>,
+    last_failed_send: watch::Sender<Option<FailedSend>>,
     tls: Tls,
     acl: Acl,
     adoption: Arc<Adoption>,

@@ -1,10 +1,22 @@
 //! The metrics from which alerts are derived.
 
+use std::time::Duration;
+
 use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{ByWhy, Families, escape_label, help, why, zeroed_counters};
+
+/// A valid delayed send that the proxy could not hold.
+#[derive(Debug, Clone)]
+pub(crate) struct FailedSend {
+    /// The time since boot.
+    pub(crate) at: Duration,
+    /// The label of its metric.
+    pub(crate) why: &'static str,
+    pub(crate) remark: String,
+}
 
 /// The names and values of a condition's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -1,23 +1,12 @@
 //! Counts and reports the valid delayed sends that the proxy could not hold.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
 
 use super::SessionShared;
 use crate::clock::since_boot;
+use crate::metrics::health::FailedSend;
 use crate::metrics::{Why, why};
 use crate::store::HoldError;
-
-/// The latest such send.
-#[derive(Debug, Clone)]
-pub(crate) struct FailedSend {
-    /// On the [`since_boot`] clock.
-    pub(crate) at: Duration,
-    /// The label of its metric.
-    pub(crate) why: &'static str,
-    pub(crate) remark: String,
-}
 
 impl SessionShared {
     pub(crate) fn last_failed_send(&self) -> watch::Receiver<Option<FailedSend>> {
