@@ -12,7 +12,7 @@ use crate::api::status::ConditionCode::{
     JournalNotReplicated, JournalRedirected, JournalSlaveDown, JournalStandbyBlocked,
     JournalTakenOver, JournalUnavailable, JournalUnprotected,
 };
-use crate::api::status::{Condition, ConditionCode, ConditionParams};
+use crate::api::status::{Condition, ConditionCode, ConditionParams, Severity};
 use crate::clock::since_boot;
 use crate::config::times::stamp;
 use crate::dispatch::overrides::drop_command;
@@ -27,18 +27,10 @@ impl Journal {
         if report.role.is_owner() {
             all.extend(owner_problems(queue, report));
         }
+        all.extend(invalid_entries(queue, report));
         let mut add = |code, detail: &str| all.push(of_queue(code, queue).with_detail(detail));
         for cause in report.retry_check_problem.iter().chain(&report.presence_problem) {
             add(JournalCheckBlocked, cause);
-        }
-        if report.invalid_entries > 0 {
-            let detail = format!(
-                "{} foreign, forged or unreadable entries were skipped: check who writes to {}. \
-                 A compaction clears this warning",
-                report.invalid_entries,
-                queue.topic()
-            );
-            add(JournalInvalidEntries, &detail);
         }
         if let Some(ms) = report.skew_ms {
             let detail = format!(
@@ -139,6 +131,23 @@ fn blockage(queue: &Queue, report: &Report) -> Option<Condition> {
     let code = if is_standby { JournalStandbyBlocked } else { JournalUnavailable };
     let condition = of_queue(code, queue).with_count(report.totals.messages);
     Some(condition.with_detail(format!("{cause}. {consequence}")))
+}
+
+fn invalid_entries(queue: &Queue, report: &Report) -> Option<Condition> {
+    if report.invalid_entries == 0 {
+        return None;
+    }
+    let mut condition = of_queue(JournalInvalidEntries, queue).with_detail(format!(
+        "{} foreign, forged or unreadable entries were skipped: check who writes to {}. \
+         A compaction clears this warning",
+        report.invalid_entries,
+        queue.topic()
+    ));
+    // The blocked takeover is reported, and has the remedy that applies.
+    if report.has_obstacle {
+        condition.severity = Severity::Info;
+    }
+    Some(condition)
 }
 
 fn owner_problems(queue: &Queue, report: &Report) -> Vec<Condition> {

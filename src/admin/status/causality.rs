@@ -2,12 +2,12 @@
 
 use crate::api::status::ConditionCode::{
     AccountRejected, AddressServer, BrokerFailing, BrokerUnreachable, CommitsOpen, Damage,
-    DiskFull, DiskLow, JournalCheckBlocked, JournalCompactionPaused, JournalEntriesExpired,
-    JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside,
-    JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
-    JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
-    NoBroker, NoNameServer, PeerUnreachable, SendsRejected, SlotsSetAside, Starting, StoreFailed,
-    TopicNotWritable, WrongCluster,
+    DiskFull, DiskLow, DiskSlow, JournalCheckBlocked, JournalCompactionPaused,
+    JournalEntriesExpired, JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered,
+    JournalSetAside, JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver,
+    JournalUnavailable, JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate,
+    MessagesParked, MessagesRejected, NoBroker, NoNameServer, PeerUnreachable, SendsRejected,
+    SlotsSetAside, Starting, StoreFailed, TopicNotWritable, WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
 
@@ -20,9 +20,18 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         BrokerFailing => &[BrokerUnreachable, WrongCluster],
         DiskLow | KeyIndexFailed => &[StoreFailed, DiskFull],
         SlotsSetAside => &[Damage],
-        SendsRejected | CommitsOpen => &[
+        SendsRejected => &[
+            WrongCluster,
+            Starting,
+            AccountRejected,
+            KeyIndexFailed,
+            BrokerUnreachable,
+            JournalUnavailable,
+        ],
+        CommitsOpen => &[
             StoreFailed,
             DiskFull,
+            DiskSlow,
             MemoryFull,
             WrongCluster,
             Starting,
@@ -43,6 +52,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalCheckBlocked,
             TopicNotWritable,
             MessagesRejected,
+            DiskSlow,
         ],
         JournalUnavailable => &[
             BrokerUnreachable,
@@ -50,13 +60,21 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             AccountRejected,
             StoreFailed,
             DiskFull,
+            DiskSlow,
             BrokerFailing,
         ],
-        JournalStandbyBlocked => {
-            &[BrokerUnreachable, WrongCluster, AccountRejected, StoreFailed, DiskFull, MemoryFull]
-        }
+        JournalStandbyBlocked => &[
+            BrokerUnreachable,
+            WrongCluster,
+            AccountRejected,
+            StoreFailed,
+            DiskFull,
+            DiskSlow,
+            MemoryFull,
+            JournalUnavailable,
+        ],
         JournalCheckBlocked => &[BrokerUnreachable, JournalUnavailable, PeerUnreachable],
-        JournalLoadPaused => &[StoreFailed, DiskFull, MemoryFull],
+        JournalLoadPaused => &[StoreFailed, DiskFull, DiskSlow, MemoryFull],
         JournalCompactionPaused => &[BrokerUnreachable, JournalEntriesExpired],
         JournalSlaveDown | JournalNotRecovered => &[BrokerUnreachable],
         JournalUnprotected | JournalLag => &[
@@ -67,6 +85,8 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalEntriesExpired,
             JournalCheckBlocked,
             JournalCompactionPaused,
+            StoreFailed,
+            DiskSlow,
         ],
         JournalStarting => &[Starting, JournalUnavailable, JournalLoadPaused, JournalCheckBlocked],
         JournalSetAside => &[JournalLoss],
@@ -80,6 +100,10 @@ fn have_same_subject(cause: &Condition, effect: &Condition) -> bool {
     // A peer's journal identifies only its own takeover.
     if cause.code == PeerUnreachable && effect.code != JournalTakenOver {
         return true;
+    }
+    // A broker that fails this proxy's own journal also fails those that it follows.
+    if cause.code == JournalUnavailable && effect.code == JournalStandbyBlocked {
+        return cause.params.broker == effect.params.broker;
     }
     let differs = |(name, value)| effect.params.pairs().any(|it| it.0 == name && it.1 != value);
     !cause.params.pairs().any(differs)
@@ -123,6 +147,14 @@ mod tests {
             codes.dedup();
         }
         assert_eq!(codes, []);
+    }
+
+    /// It would take the severity of its effect, and no alert selects it.
+    #[test]
+    fn no_informational_code_is_a_cause() {
+        for cause in ConditionCode::ALL.iter().copied().flat_map(possible_causes) {
+            assert_ne!(cause.definition().severity, Severity::Info, "{cause:?}");
+        }
     }
 
     #[test]

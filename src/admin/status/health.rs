@@ -1,6 +1,6 @@
 //! Collects the conditions of this proxy, and derives `/ready` from them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
@@ -16,8 +16,8 @@ use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
 
-/// Limits the size of a status, and the number of series.
-const MAX_CONDITIONS: usize = 200;
+/// Limits the size of a status, and the number of series. Many topics must not displace another code.
+const MAX_CONDITIONS_PER_CODE: usize = 50;
 /// How long a failed send is reported.
 const FAILED_SEND_WINDOW: Duration = Duration::from_secs(60);
 /// How long a rejected client is reported.
@@ -80,7 +80,7 @@ impl StatusService {
         consolidate(&mut all);
         causality::link(&mut all);
         consolidate(&mut all);
-        all.truncate(MAX_CONDITIONS);
+        limit(&mut all);
         all
     }
 
@@ -163,10 +163,27 @@ impl StatusService {
         let code = match last.why {
             why::MEMORY => ConditionCode::MemoryFull,
             why::DISK_SPACE => ConditionCode::DiskFull,
+            why::DISK_ERROR => ConditionCode::DiskSlow,
             _ => ConditionCode::SendsRejected,
         };
         Some(code.condition().with_detail(format!("within the last minute: {}", last.remark)))
     }
+}
+
+/// Keeps the first conditions of each code, and no effect without its cause. Causes come first.
+fn limit(conditions: &mut Vec<Condition>) {
+    let mut counts = BTreeMap::new();
+    let mut kept = HashSet::new();
+    conditions.retain(|it| {
+        let count = counts.entry(it.code).or_insert(0);
+        let lacks_cause = it.caused_by.as_ref().is_some_and(|id| !kept.contains(id));
+        if lacks_cause || *count == MAX_CONDITIONS_PER_CODE {
+            return false;
+        }
+        *count += 1;
+        kept.insert(it.id.clone());
+        true
+    });
 }
 
 /// For a library user's admin server, which has no status service.
@@ -235,4 +252,28 @@ fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
 
 fn present<const N: usize>(codes: [(ConditionCode, bool); N]) -> Vec<Condition> {
     codes.iter().filter(|(_, is_present)| *is_present).map(|(code, _)| code.condition()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::ConditionParams;
+
+    #[test]
+    fn many_topics_displace_no_other_cause() {
+        let mut all = vec![ConditionCode::DiskLow.condition()];
+        for number in 0..300 {
+            let params =
+                ConditionParams { topic: Some(format!("{number:03}")), ..Default::default() };
+            all.push(ConditionCode::MessagesRejected.about(params.clone()));
+            all.extend((number >= 40).then(|| ConditionCode::MessagesLate.about(params)));
+        }
+        causality::link(&mut all);
+        consolidate(&mut all);
+        limit(&mut all);
+        let count = |code| all.iter().filter(|it| it.code == code).count();
+        assert_eq!(count(ConditionCode::DiskLow), 1);
+        assert_eq!(count(ConditionCode::MessagesRejected), 50);
+        assert_eq!(count(ConditionCode::MessagesLate), 10);
+    }
 }

@@ -116,6 +116,11 @@ condition_codes! {
         remedy: "Enlarge the volume or delete other data. Never delete files in the data \
              directory.",
     }
+    DiskSlow = "disk-slow" {
+        severity: Page,
+        title: "Delayed sends time out because the disk is slow",
+        remedy: "Reduce the other load on that disk, or move the data directory to a faster one.",
+    }
     MemoryFull = "memory-full" {
         severity: Page,
         title: "Delayed sends are rejected because --near-memory is full",
