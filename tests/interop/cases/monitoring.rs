@@ -24,14 +24,12 @@ fn alerts_and_dashboard_use_only_exported_metrics() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/monitoring");
     let promtool = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL")
         .expect("run this test through tests/run.sh, which provides promtool");
-    for (subcommand, file) in [("check", "alerts.yml"), ("test", "alerts.test.yml")] {
-        let output = Command::new(&promtool)
-            .args([subcommand, "rules", file])
-            .current_dir(&dir)
-            .output()
-            .unwrap();
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "promtool {subcommand} rules {file}: {stdout}");
+    for (subcommand, file) in
+        [(["check", "config"], "prometheus.yml"), (["test", "rules"], "alerts.test.yml")]
+    {
+        let output =
+            Command::new(&promtool).args(subcommand).arg(file).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{file}: {output:?}");
     }
     let harness = harness::lock();
     // The metrics of journal queues have no series without a journal.
@@ -43,7 +41,10 @@ fn alerts_and_dashboard_use_only_exported_metrics() {
     let send = Send::new(&topic, "x").property("TIMER_DELAY_SEC", 3_600);
     assert_held(&harness.producer(&proxy.namesrv).must_send(&send), &proxy);
     // Per-topic metrics appear only after a message is held.
-    let of_topic = || Some(proxy.admin_get("/metrics")).filter(|page| page.contains(&topic));
+    // The broker has no slave, which is a condition.
+    let is_complete =
+        |page: &String| page.contains(&topic) && page.contains("journal-not-replicated");
+    let of_topic = || Some(proxy.admin_get("/metrics")).filter(is_complete);
     let page = poll_until(METRICS_TIMEOUT, || "per-topic metrics".to_owned(), of_topic);
     let exported = metric_names(&page);
     for file in ["alerts.yml", "grafana.json"] {
