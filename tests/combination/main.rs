@@ -11,7 +11,7 @@
 //! `runner`, record what its response promises in the `ledger`, and give it a weight in
 //! `generator`. Documented limits belong in `contract`. Features that involve a second proxy belong
 //! in `pair`, which has its own steps. `journal` runs proxies that lose their machines,
-//! and `console` drives a browser.
+//! `console` drives a browser, and `alerts` a Prometheus.
 //!
 //! `generator::store` adds clock steps, tiny budgets, compaction, imports and corrupt files to a
 //! scenario. `timeouts` is a workload with producer retries and mass cancels, which runs there, in
@@ -36,6 +36,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes run on the real clock")]
 
 mod accounts;
+mod alerts;
 mod backend;
 #[path = "../interop/browser.rs"]
 #[allow(dead_code, reason = "shared with the interop tests")]

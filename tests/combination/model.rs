@@ -36,6 +36,8 @@ struct State {
     setup: Setup,
     name: &'static str,
     address: SocketAddr,
+    /// The address in routes.
+    advertised: SocketAddr,
     is_registered: bool,
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
@@ -76,6 +78,7 @@ impl Model {
             setup,
             name: "broker-a",
             address,
+            advertised: address,
             is_registered: true,
             other_broker: None,
             other_role: OtherRole::Master,
@@ -150,6 +153,27 @@ impl Model {
     /// Makes the name server list no broker.
     pub(crate) fn unregister(&self) {
         self.state().is_registered = false;
+    }
+
+    /// Lists the broker under the address of a relay.
+    pub(crate) fn advertise(&self, address: SocketAddr) {
+        self.state().advertised = address;
+    }
+
+    /// Makes the name server list only `broker-b`.
+    pub(crate) fn leave_only_other_broker(&self) {
+        let mut state = self.state();
+        state.advertised = state.other_broker.take().unwrap();
+        state.name = "broker-b";
+    }
+
+    /// Skips the ACL check, although the configuration still enables it.
+    pub(crate) fn whitelist_all(&self) {
+        self.state().setup.broker_acl = false;
+    }
+
+    pub(crate) fn delete_topic(&self, topic: &str) {
+        self.state().broker.topics.remove(topic);
     }
 
     pub(crate) fn remove_other_broker(&self) {
@@ -354,7 +378,7 @@ impl State {
             Role::NameServer => {
                 return namesrv::handle(
                     request,
-                    (self.name, self.address),
+                    (self.name, self.advertised),
                     self.other_broker,
                     &self.broker.topics,
                     self.other_role,

@@ -1,0 +1,174 @@
+//! Faults of a proxy's disk and data directory.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use test_support::tmpfs::Tmpfs;
+
+use super::deployment::Deployment;
+use super::{A, TOPICS};
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::cluster::from_env;
+use crate::model::Model;
+use crate::proxy::metric_of;
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind, Setup};
+
+const DISK_FULL: &str = "TimerProxyDiskFull page disk-full";
+
+/// Returns the marker file for a variable of `failing_disk.c`.
+fn install_fault(test: &mut Deployment, variable: &'static str) -> PathBuf {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/combination/alerts/failing_disk.c");
+    // The temporary directory may not allow executables.
+    let library = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{variable}.so"));
+    let status = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
+    assert!(status.unwrap().success());
+    let marker = test.path(A, "fault");
+    test.settings[A].env.push(("LD_PRELOAD", library.into()));
+    test.settings[A].env.push((variable, marker.clone().into()));
+    marker
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn failed_sync() {
+    let mut test = Deployment::new();
+    let marker = install_fault(&mut test, "TEST_SYNC_FAILS");
+    let mut test = test.pair();
+    test.hold_everywhere(HOUR);
+    test.hold_everywhere(10_000);
+    fs::write(&marker, "").unwrap();
+    test.traffic_delay_ms = Some(1_000);
+    test.expect("TimerProxyStoreFailed page store-failed");
+    test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="disk_error"} > 45"#);
+    fs::remove_file(marker).unwrap();
+    test.start(A);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn slow_sync() {
+    let mut test = Deployment::new();
+    let marker = install_fault(&mut test, "TEST_SYNC_IS_SLOW");
+    let mut test = test.pair();
+    test.hold_everywhere(HOUR);
+    fs::write(&marker, "").unwrap();
+    test.traffic_delay_ms = Some(1_000);
+    test.expect("TimerProxyDiskSlow page disk-slow");
+    fs::remove_file(marker).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn recovery_hangs() {
+    let mut test = Deployment::new();
+    let marker = install_fault(&mut test, "TEST_READ_HANGS");
+    test.start(A);
+    test.hold_everywhere(HOUR);
+    fs::write(&marker, "").unwrap();
+    test.respawn(A);
+    test.monitor();
+    test.expect("TimerProxyStarting ticket starting");
+    fs::remove_file(marker).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn volume_shrinks_below_min_free() {
+    let volume = tempfile::tempdir().unwrap();
+    let _mount = Tmpfs::mount(volume.path(), 20 << 10);
+    let resize = |size: &str| {
+        let option = format!("remount,size={size}");
+        let status = Command::new("mount").args(["-o", &option]).arg(volume.path()).status();
+        assert!(status.unwrap().success());
+    };
+    let mut test = Deployment::new();
+    test.settings[A].data_dir = volume.path().join("data");
+    test.settings[A].min_free = "10GiB".into();
+    let mut test = test.pair();
+    resize("12g");
+    test.expect("TimerProxyDiskLow ticket disk-low");
+    resize("9g");
+    test.traffic_delay_ms = Some(HOUR);
+    test.expect(DISK_FULL);
+    test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="disk_space"} > 0"#);
+    test.await_series("sum(rocketmq_timer_proxy_health_ready) == 1");
+    resize("20g");
+    test.expect_recovery();
+}
+
+/// Starts `a` with a corrupt record, and Prometheus only after the proxy has found it.
+fn start_damaged(test: &mut Deployment) {
+    const KEY: &[u8] = b"order-";
+    test.start(A);
+    test.hold(A, TOPICS[0], Kind::Single, 20_000);
+    test.hold_everywhere(20_000);
+    test.kill(A);
+    for entry in fs::read_dir(test.settings[A].data_dir.join("timerlog")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(KEY.len()).position(|it| it == KEY) {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    test.start(A);
+    let damaged = || metric_of(test.proxy(A), "store_damaged_total").filter(|it| *it > 0);
+    poll_until(TIMEOUT, || "the damage to be found".into(), damaged);
+    test.monitor();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn corruption_before_the_first_scrape() {
+    let mut test = Deployment::new();
+    start_damaged(&mut test);
+    test.expect("TimerProxyDamage page damage");
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn corruption_at_an_earlier_release() {
+    let mut test = Deployment::new();
+    test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    start_damaged(&mut test);
+    test.expect_alerts(&["TimerProxyDamage page damage", "TimerProxyOutdated ticket"]);
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn key_index_cannot_be_created() {
+    let test = Deployment::new();
+    let index = test.settings[A].data_dir.join("keys");
+    crate::proxy::create_store(&test.settings[A].data_dir, 1);
+    fs::write(&index, "not a directory").unwrap();
+    // The proxy would move the file to the first of these names that is free.
+    for number in 1..=100 {
+        fs::write(index.with_extension(format!("foreign-{number}")), "").unwrap();
+    }
+    let mut test = test.single();
+    test.hold_everywhere(HOUR);
+    test.expect("TimerProxyKeyIndexFailed page key-index-failed");
+    fs::remove_file(index).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn directory_of_another_cluster() {
+    let mut test = Deployment::new();
+    test.start(A);
+    let other = Model::start(Setup::default());
+    other.restart_as_clone("stranger");
+    test.hold_everywhere(HOUR);
+    test.hold_everywhere(10_000);
+    test.settings[A].upstream = other.namesrv();
+    test.respawn(A);
+    test.monitor();
+    test.expect("TimerProxyWrongCluster page wrong-cluster");
+}

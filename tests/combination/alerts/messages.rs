@@ -1,0 +1,163 @@
+//! Messages that are rejected, late or undecided.
+
+use std::fs;
+
+use super::deployment::{Deployment, GROUP};
+use super::{A, B, TOPICS};
+use crate::accounts::Sender;
+use crate::backend::Backend;
+use crate::child_guard::{ChildGuard, now_ms};
+use crate::client::Transaction;
+use crate::clock::Clock;
+use crate::cluster::scratch_dir;
+use crate::pair::relay::{Mode, Relay};
+use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::wire::request::VIEW;
+use crate::wire::response::BUSY;
+use crate::wire::{Packet, offset_of};
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn near_memory_is_full() {
+    let mut test = Deployment::new();
+    test.flag(A, "--near-memory=64KiB");
+    let mut test = test.single();
+    let is_rejected =
+        |kind| test.send(A, TOPICS[0], kind, 110_000).is_some_and(|it| it.code == BUSY);
+    test.hold_everywhere(HOUR);
+    assert!((0..100).any(|_| is_rejected(Kind::Batch)));
+    assert!((0..200).any(|_| is_rejected(Kind::Single)));
+    test.expect("TimerProxyMemoryFull page memory-full");
+    test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="memory"} > 0"#);
+    test.expect_recovery();
+}
+
+fn delete_topics(test: &Deployment) {
+    test.with_due_messages(|| {
+        test.broker.configure(|it| it.creates_topics = false);
+        TOPICS.iter().for_each(|topic| test.broker.delete_topic(topic));
+    });
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn deleted_topics() {
+    let mut test = Deployment::new().pair();
+    delete_topics(&test);
+    test.expect("TimerProxyMessagesRejected page messages-rejected");
+    test.expect_explained_lateness();
+    TOPICS.iter().for_each(|topic| test.broker.create_topic(topic));
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn restart_with_parked_messages() {
+    const PARKED: &str = "TimerProxyMessagesParked ticket messages-parked";
+    let mut test = Deployment::new();
+    test.flag(A, "--park-after=1s");
+    let mut test = test.single();
+    delete_topics(&test);
+    test.expect(PARKED);
+    // With the default --park-after, and a Prometheus that remembers no alert.
+    test.settings[A].flags.clear();
+    test.start(A);
+    test.monitor();
+    test.expected.clear();
+    test.expect(PARKED);
+    TOPICS.iter().for_each(|topic| test.broker.create_topic(topic));
+    test.command(A, &["redrive"]);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn rate_limit_is_too_low() {
+    let mut test = Deployment::new().single();
+    test.hold_everywhere(HOUR);
+    for topic in TOPICS {
+        test.command(A, &["rate", topic, "1"]);
+        for _ in 0..4 {
+            test.hold(A, topic, Kind::Batch, 1_000);
+        }
+    }
+    test.expect("TimerProxyMessagesLate page messages-late");
+    for topic in TOPICS {
+        test.command(A, &["rate", topic, "off"]);
+    }
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn a_busy_pair_with_a_paused_topic_raises_nothing() {
+    let mut test = Deployment::new().pair();
+    test.command(A, &["pause", TOPICS[1]]);
+    test.hold_everywhere(1_000);
+    test.traffic_delay_ms = Some(1_000);
+    test.expect_explained_lateness();
+    test.expect_recovery();
+}
+
+/// Sends a half message to `a`, and returns its commit.
+fn prepare(test: &Deployment) -> Packet {
+    let response = test.hold(A, TOPICS[0], Kind::Half, HOUR);
+    let key = test.broker.open_halves().pop().unwrap();
+    let offset = offset_of(response.get("msgId")).to_string();
+    let mut transaction = Transaction::new(GROUP, Sender::Publisher, Decision::Commit);
+    transaction.report(&key, &offset, response.get("queueOffset"))
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn half_message_cannot_be_read() {
+    let mut test = Deployment::new().single();
+    let commit = prepare(&test);
+    test.broker.inject(&[VIEW], Fault::Reject(BUSY));
+    test.call(A, commit);
+    test.expect("TimerProxyCommitsOpen page commits-open");
+    test.broker.heal();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn commit_waits_a_day_for_a_peer() {
+    let mut test = Deployment::new();
+    let (mut clock, mut timeline) = Clock::install(&mut test.settings[A], 0);
+    let offset_ms = timeline.now() - now_ms();
+    clock.step(&mut timeline, -offset_ms);
+    test.flag(A, format!("--peers={}", test.settings[B].admin));
+    test.start(A);
+    let mut commit = prepare(&test);
+    commit.ext.insert("fromTransactionCheck".into(), "true".into());
+    test.call(A, commit);
+    test.monitor();
+    test.expect("TimerProxyPeerUnreachable page peer-unreachable");
+    clock.step(&mut timeline, 25 * HOUR);
+    test.await_series("rocketmq_timer_proxy_transactions_set_aside > 0");
+    test.flag(B, format!("--peers={}", test.settings[A].admin));
+    test.start(B);
+    test.expect("TimerProxyCommitsSetAside page commits-set-aside");
+    fs::remove_dir_all(test.settings[A].data_dir.join("undecided-commits")).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn interrupted_evacuation() {
+    let mut test = Deployment::new().single();
+    test.start(B);
+    let target = test.proxies[B].take().unwrap();
+    let relay = Relay::start();
+    relay.attach(&target.admin);
+    relay.set_mode(Mode::DropImports);
+    test.hold_everywhere(HOUR);
+    // The command keeps retrying.
+    let evacuate =
+        [crate::BINARY, "evacuate", "--admin", &test.proxy(A).admin, "--to", &relay.address];
+    let _command = ChildGuard::spawn(&evacuate.map(String::from), &[], scratch_dir("evacuate"));
+    test.expect("TimerProxyHandoffInDoubt page handoff-in-doubt");
+    relay.set_mode(Mode::Open);
+    test.expect_recovery();
+}

@@ -1,0 +1,96 @@
+//! Faults of a proxy's process, its connections and its scraping.
+
+use std::fs;
+use std::net::TcpStream;
+
+use super::deployment::Deployment;
+use super::prometheus::Files;
+use super::{A, B};
+use crate::certificates::TestCa;
+use crate::pair::relay::{Mode, Relay};
+use crate::scenario::HOUR;
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn dead_proxy_of_a_pair() {
+    let mut test = Deployment::new().pair();
+    test.hold_everywhere(HOUR);
+    test.hold_everywhere(10_000);
+    test.kill(B);
+    test.traffic_delay_ms = Some(1_000);
+    test.expect_alerts(&["TimerProxyDown page"]);
+    test.await_series(r#"rocketmq_timer_proxy_health_condition{code="journal-taken-over"}"#);
+    test.expect_status(&["ticket peer-unreachable"]);
+    let status = test.command(A, &["status"]).to_lowercase();
+    assert!(!status.contains("not counted") && !status.contains("incomplete"), "{status}");
+    test.start(B);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn peers_cannot_reach_each_other() {
+    let mut test = Deployment::new();
+    let relays = [Relay::start(), Relay::start()];
+    for (at, other) in [(A, B), (B, A)] {
+        relays[other].attach(&test.settings[other].admin);
+        relays[other].set_mode(Mode::DropAll);
+        test.flag(at, format!("--peers={}", relays[other].address));
+        test.start(at);
+    }
+    test.monitor();
+    test.expect("TimerProxyPeerUnreachable ticket peer-unreachable");
+    relays.iter().for_each(|it| it.set_mode(Mode::Open));
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn too_many_clients() {
+    let mut test = Deployment::new();
+    test.settings[A].open_files = Some(512);
+    let mut test = test.single();
+    let connect = |_| TcpStream::connect(&test.proxy(A).namesrv).ok();
+    let _clients: Vec<_> = (0..400).filter_map(connect).collect();
+    test.expect("TimerProxyTooManyClients page too-many-clients");
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn expired_certificate() {
+    let mut test = Deployment::new();
+    let authority = TestCa::new(&test.path(A, ""), "authority");
+    let expired = authority.issue_expired("localhost");
+    test.flag(A, "--tls=permissive");
+    test.flag(A, format!("--tls-cert={}", expired.cert.display()));
+    test.flag(A, format!("--tls-key={}", expired.key.display()));
+    let mut test = test.single();
+    test.expect("TimerProxyCertificateOld ticket certificate-expiring");
+    let renewed = authority.issue("localhost");
+    fs::rename(renewed.key, expired.key).unwrap();
+    fs::rename(renewed.cert, expired.cert).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn job_has_another_name() {
+    let mut test = Deployment::new();
+    let mut files = Files::accelerated();
+    files.config = files.config.replace("job_name: rocketmq-timer-proxy", "job_name: timers");
+    test.start(A);
+    test.monitor_with(&files);
+    test.expect_alerts(&["TimerProxyNotScraped ticket"]);
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn rules_do_not_know_a_code() {
+    let mut test = Deployment::new();
+    let mut files = Files::accelerated();
+    files.rules = files.rules.replace("broker-settings", "unused");
+    test.flag(A, "--delay-levels=1s 2s");
+    test.start(A);
+    test.monitor_with(&files);
+    test.expect("TimerProxyOtherCondition ticket broker-settings");
+}
