@@ -115,6 +115,18 @@ fn the_hosts_token_goes_only_to_its_own_proxy() {
 }
 
 #[test]
+fn health_does_not_depend_on_the_certificate_if_tls_is_optional() {
+    let host = Host::new();
+    let own = TestCa::new(&host.path(""), "own").issue("proxy.example");
+    host.set("ADMIN_TLS", "permissive");
+    host.set("TLS_CERT", own.cert.to_str().unwrap());
+    host.set("TLS_KEY", own.key.to_str().unwrap());
+    let _proxy = host.start();
+    std::fs::write(own.cert, "being renewed").unwrap();
+    host.expect("health", 0, "live: true");
+}
+
+#[test]
 fn commands_accept_only_the_certificate_of_the_settings() {
     let host = Host::with_tokens();
     let own = TestCa::new(&host.path(""), "own").issue("proxy.example");

@@ -42,7 +42,7 @@ impl AdminOptions {
             values.retain(|flag, _| flag == "admin-ca" && sources.is_given("settings"));
         }
         // The variable for --admin also selects other hosts' proxies.
-        if host_admin == target && address(&target).is_ok_and(|it| is_local(it.ip())) {
+        if host_admin == target && self.is_on_this_machine() {
             values.extend(sources.environment.clone());
         }
         self.apply_credentials(&values);
@@ -56,6 +56,10 @@ impl AdminOptions {
         Ok(())
     }
 
+    fn is_on_this_machine(&self) -> bool {
+        address(&self.admin).is_ok_and(|admin| is_local(admin.ip()))
+    }
+
     fn apply_credentials(&mut self, values: &FlagValues) {
         let path = |flag| values.get(flag).map(PathBuf::from);
         self.host_token_file = path("token-file").or_else(|| path("admin-token-file"));
@@ -66,6 +70,8 @@ impl AdminOptions {
                 self.admin_ca = path("admin-ca");
                 self.pinned_cert = path("tls-cert");
             }
+            // Nothing leaves the machine, and `health` must not fail while a certificate is renewed.
+            Some("permissive") if self.is_on_this_machine() => {}
             Some("required" | "permissive") => self.pinned_cert = readable_cert,
             // In a proxy's settings, the CA is for its peers.
             _ if values.contains_key("namesrv") => {}
