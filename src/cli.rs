@@ -207,8 +207,16 @@ pub fn stray_variables(names: impl Iterator<Item = String>) -> Vec<String> {
         .collect()
 }
 
+/// Like [`stray_variables`], for this process, and with those whose prefix is misspelled.
 fn stray_environment() -> Vec<String> {
-    stray_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
+    let names = || std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let has_misspelled_prefix = |name: &String| {
+        let prefix = name.get(..ENV_PREFIX.len()).unwrap_or_default();
+        prefix != ENV_PREFIX && strsim::levenshtein(&prefix.to_ascii_uppercase(), ENV_PREFIX) <= 2
+    };
+    let mut stray = stray_variables(names());
+    stray.extend(names().filter(has_misspelled_prefix));
+    stray
 }
 
 /// Delayed messages with any delivery time for stock RocketMQ 4.x.

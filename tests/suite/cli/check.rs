@@ -47,6 +47,7 @@ fn reports_settings_without_effect() {
     }
     let suggestion = "did you mean ROCKETMQ_TIMER_PROXY_MAX_DELAY?";
     expect(host.command("check").env(format!("{ENV_PREFIX}MAXDELAY"), "1d"), 0, suggestion);
+    expect(host.command("check").env("rocketmq_time_proxy_max_delay", "1d"), 0, suggestion);
     host.set("MAX_DELAI", "1d");
     host.expect("check", 0, suggestion);
 }
