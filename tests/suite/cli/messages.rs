@@ -49,6 +49,8 @@ fn an_export_in_utf16_is_read_unless_its_text_may_have_changed() {
     host.write("saved", utf16(&export));
     host.expect("import saved", 0, "1 already held");
     host.expect("send --from saved", 0, "1 sent");
+    host.write("empty", "");
+    host.expect("send --from empty", 0, "may have failed");
     host.write("changed", utf16(&export.replace("plain", "璁㈠崟")));
     for line in ["import changed", "send --from changed"] {
         host.expect(line, 1, "line 1: the file is UTF-16 and has non-ASCII text");

@@ -65,6 +65,9 @@ pub(super) async fn send_all(
         return result.map(|()| false);
     }
     result.with_context(|| format!("{sent} sent, none after line {last_sent}"))?;
+    if metadata.len() == 0 {
+        note!("warning: {name} is empty; the export that wrote it may have failed");
+    }
     match unsent {
         0 => say!("{sent} sent"),
         _ => note!("{sent} sent, {unsent} not sent; retry with send --from {}", rest.display()),
