@@ -1,0 +1,217 @@
+// The Simplified Chinese texts of the conditions in src/api/status/codes.rs, by code.
+
+/** @type {Record<string, {title: string, remedy: string}>} */
+export const zhConditions = {
+  starting: {
+    title: "代理正在启动",
+    remedy: "请等待它读完消息；进度见日志。",
+  },
+  stopping: {
+    title: "代理正在关闭",
+    remedy: "其客户端会切换到其他代理。",
+  },
+  "observe-mode": {
+    title: "由于 --mode observe，代理不暂存任何消息",
+    remedy: "延迟消息会被立即转发。如需延迟投递，请使用 --mode hold 重启。",
+  },
+  "too-many-clients": {
+    title: "连接数过多，客户端被拒绝",
+    remedy: "请将打开文件数上限提高到日志中给出的值，或增加代理。",
+  },
+  "certificate-expiring": {
+    title: "TLS 证书将在 14 天内过期，或已经过期",
+    remedy: "请更新 --tls-cert 或 --upstream-tls-cert 中的证书；无需重启即可生效。",
+  },
+  "store-failed": {
+    title: "磁盘写入失败，延迟消息的发送被拒绝",
+    remedy: "请修复或更换磁盘，然后重启代理。",
+  },
+  "disk-full": {
+    title: "磁盘空间不足，延迟消息的发送被拒绝",
+    remedy: "请扩容磁盘、删除其他数据，或调低 --min-free。切勿删除数据目录中的文件。",
+  },
+  "disk-low": {
+    title: "磁盘剩余空间已接近 --min-free",
+    remedy: "请扩容磁盘或删除其他数据。切勿删除数据目录中的文件。",
+  },
+  "disk-slow": {
+    title: "磁盘过慢，延迟消息发送超时",
+    remedy: "请降低该磁盘的其他负载，或将数据目录迁移到更快的磁盘。",
+  },
+  "memory-full": {
+    title: "--near-memory 已满，延迟消息的发送被拒绝",
+    remedy: "请调大 --near-memory 后重启代理，或增加代理。",
+  },
+  "sends-rejected": {
+    title: "最近一分钟内有合法的延迟消息发送失败",
+    remedy: "请排除最近一次失败的原因；其他失败见日志。",
+  },
+  "key-index-failed": {
+    title: "Key 索引故障，查询、取消和延迟事务消息被拒绝",
+    remedy: "请根据日志排除故障。索引会自动重建，投递不受影响。",
+  },
+  damage: {
+    title: "磁盘上发现损坏的记录",
+    remedy: "文件名见日志。请停止代理，运行 `verify`，并将数据目录迁移到另一块磁盘。",
+  },
+  "slots-set-aside": {
+    title: "无法确定部分消息是否已取消，这些消息已被隔离",
+    remedy: "请恢复所指出的文件，然后重启代理。",
+  },
+  "commits-open": {
+    title: "有事务提交尚未完成",
+    remedy: "请根据日志排除故障；提交会自动重试。",
+  },
+  "commits-set-aside": {
+    title: "已提交但可能已取消的消息被隔离",
+    remedy: "请用 `send --from FILE` 逐个恢复 undecided-commits/ 中的文件，或将其删除。",
+  },
+  "handoff-in-doubt": {
+    title: "迁移被中断，相关消息暂不投递",
+    remedy: "请启动目标代理；如果它已永久丢失，请使用 `handoff` 命令。",
+  },
+  "no-name-server": {
+    title: "所有 NameServer 均无响应",
+    remedy: "请检查 --namesrv 中的服务器。在此期间，客户端获得的是最后已知的路由。",
+  },
+  "address-server": {
+    title: "地址服务器未返回可用的 NameServer 列表",
+    remedy: "请检查 --namesrv 中的 URL。",
+  },
+  "wrong-cluster": {
+    title: "数据目录可能属于另一个集群，因此不暂存也不投递消息",
+    remedy: "请更正 --namesrv 或 --data-dir。如需将这些消息迁入本集群，请带 --adopt-store 启动一次。",
+  },
+  "no-broker": {
+    title: "NameServer 中没有任何 Broker 主节点",
+    remedy: "请启动 Broker，或更正 --namesrv。",
+  },
+  "broker-unreachable": {
+    title: "无法连接 Broker {broker}",
+    remedy: "请启动它，或确保代理能访问它的 brokerIP1。如果它不再恢复，请使用 `redirect` 重定向。",
+  },
+  "broker-failing": {
+    title: "向 Broker {broker} 投递失败",
+    remedy: "请检查它的负载、磁盘和日志，或使用 `redirect` 改投到其他 Broker。",
+  },
+  "broker-settings": {
+    title: "Broker {broker} 的版本或配置需要关注",
+    remedy: "运行 `check` 可查看完整报告。",
+  },
+  "acl-bypassed": {
+    title: "代理的地址在某个 Broker 的 IP 白名单中，该 Broker 因此跳过 ACL 检查",
+    remedy: "请从白名单中移除该地址；Broker 名称见日志。",
+  },
+  "account-rejected": {
+    title: "有 Broker 拒绝代理的账号",
+    remedy: "请更正 --access-key 和 --secret-key-file，或在日志指出的 Broker 上添加该账号。",
+  },
+  "topic-not-writable": {
+    title: "主题 {topic} 在 Broker {broker} 上不可写",
+    remedy: "请恢复它的写权限或写队列。",
+  },
+  "messages-rejected": {
+    title: "Broker {broker} 拒绝主题 {topic} 的消息",
+    remedy: "请排除故障，常见原因是主题被删除或缺少权限。这些消息会被重试，超过 --park-after 后被搁置。",
+  },
+  "messages-parked": {
+    title: "主题 {topic} 发往 Broker {broker} 的消息已搁置",
+    remedy: "`parked` 可显示原因。排除后运行 `redrive`，或等待每小时一次的重试。",
+  },
+  "messages-late": {
+    title: "主题 {topic} 发往 Broker {broker} 的消息延误",
+    remedy: "请检查该主题的限流，以及 Broker 和代理的负载。",
+  },
+  "topic-paused": {
+    title: "主题 {topic} 已暂停",
+    remedy: "`resume` 可结束暂停。",
+  },
+  "rate-limited": {
+    title: "主题 {topic} 因限流而延误",
+    remedy: "`rate` 可修改或解除限流。",
+  },
+  "peer-unreachable": {
+    title: "对等代理 {peer} 未返回有效响应",
+    remedy: "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请使用 `peers --remove`。",
+  },
+  "journal-starting": {
+    title: "代理尚未恢复其复制日志",
+    remedy: "请等待；`journal` 可显示每个队列的状态。",
+  },
+  "journal-taken-over": {
+    title: "代理 {journal} 的消息正由其备用代理投递",
+    remedy: "启动该代理后，它会自动收回这些消息。",
+  },
+  "journal-unavailable": {
+    title: "Broker {broker} 上的复制日志 {journal} 无法写入",
+    remedy: "请保留数据目录并排除故障。如果该 Broker 已永久丢失，请使用 `redirect --force`。",
+  },
+  "journal-standby-blocked": {
+    title: "备用代理无法接管 Broker {broker} 上的复制日志 {journal}",
+    remedy: "请排除故障，否则所有者故障时消息会延误。",
+  },
+  "journal-check-blocked": {
+    title: "Broker {broker} 上的复制日志 {journal} 所缺的消息正在等待对等代理确认",
+    remedy: "请启动未返回结果的代理或 Broker。",
+  },
+  "journal-load-paused": {
+    title: "Broker {broker} 上的复制日志 {journal} 无法加载",
+    remedy: "请排除故障，常见原因是磁盘空间或 --near-memory 不足；之后加载会继续。",
+  },
+  "journal-compaction-paused": {
+    title: "Broker {broker} 上的复制日志 {journal} 已停止压缩",
+    remedy: "请在旧条目过期前排除故障，常见原因是 Broker 的磁盘使用率过高。",
+  },
+  "journal-entries-expired": {
+    title: "Broker {broker} 已删除复制日志 {journal} 的部分条目",
+    remedy: "请保留数据目录。释放该 Broker 的磁盘空间，或调大它的 fileReservedTime。",
+  },
+  "journal-slave-down": {
+    title: "Broker {broker} 的从节点或磁盘故障或过慢",
+    remedy: "请将其恢复。在此之前，如果主节点和代理同时丢失，新消息也会丢失。",
+  },
+  "journal-not-replicated": {
+    title: "Broker {broker} 未对复制日志做同步复制",
+    remedy: "请以带从节点的 SYNC_MASTER 或 DLedger 方式运行它。",
+  },
+  "journal-unprotected": {
+    title: "Broker {broker} 上的复制日志 {journal} 缺少部分消息，它们只存在于一块磁盘上",
+    remedy: "在此状况结束前请保留数据目录。刚启用 --journal 后短时间内出现属于正常现象。",
+  },
+  "journal-lag": {
+    title: "Broker {broker} 上的复制日志 {journal} 滞后超过 5 秒",
+    remedy: "请检查 Broker、网络和代理的磁盘。",
+  },
+  "journal-loss": {
+    title: "Broker {broker} 上的复制日志 {journal} 丢失了条目，消息可能缺失",
+    remedy: "请用原所有者的数据目录启动代理，或导入备份。然后运行 `journal --acknowledge-loss {journal}`。",
+  },
+  "journal-not-recovered": {
+    title: "Broker {broker} 上的复制日志 {journal} 中的消息尚未恢复",
+    remedy: "请启动该 Broker；如果它已改名，请使用 `redirect`。",
+  },
+  "journal-orphaned": {
+    title: "Broker {broker} 上的复制日志 {journal} 没有所有者",
+    remedy: "请启动它的代理、将其名称加入 --standby-for，或用 `journal --drop` 放弃它。",
+  },
+  "journal-invalid-entries": {
+    title: "Broker {broker} 上的复制日志 {journal} 含有外来、伪造或无法读取的条目",
+    remedy: "请检查谁在写入它的主题，然后运行 `journal --compact {journal}`。",
+  },
+  "journal-clock-skew": {
+    title: "复制日志 {journal} 的所有者与备用代理的时钟不一致",
+    remedy: "请在两台机器上运行 NTP。",
+  },
+  "journal-redirected": {
+    title: "Broker {broker} 已被重定向，但复制日志 {journal} 在其上仍有消息",
+    remedy: "请保留该 Broker，直到 `journal` 显示其上没有消息。",
+  },
+  "journal-set-aside": {
+    title: "可能已被其他代理投递或取消的消息已被隔离",
+    remedy: "请用 `import --again` 从 journal/set-aside/ 恢复缺失的消息，然后删除这些文件。",
+  },
+  other: {
+    title: "另一版本的对等代理报告了问题",
+    remedy: "请在该代理上运行 `status`。",
+  },
+};
