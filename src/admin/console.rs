@@ -18,10 +18,13 @@ const STYLE: &str = include_str!("console/style.css");
 const SCRIPTS: &[(&str, &str)] = scripts![
     "api",
     "audit-log",
+    "audit-sentences",
     "chart",
     "cluster",
+    "conditions",
     "dialog",
     "dom",
+    "focus",
     "format",
     "i18n",
     "main",
@@ -32,11 +35,14 @@ const SCRIPTS: &[(&str, &str)] = scripts![
     "overrides",
     "overview",
     "panel",
+    "parked",
     "route",
     "status",
+    "text",
     "time-input",
     "topics",
     "zh",
+    "zh-conditions",
 ];
 /// The content security policy: no external resources and no inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \

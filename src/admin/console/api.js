@@ -52,22 +52,50 @@ export function queryString(query) {
 /** @template {keyof Responses} Path @param {Path} path @param {Query} [query] @returns {Promise<Responses[Path]>} */
 export const get = (path, query = {}) => request("GET", path + queryString(query));
 
-/**
- * Prompts for a token until the proxy accepts one.
- * @template T @param {string} method @param {string} path @param {unknown} [body] @returns {Promise<T>}
- */
+/** @type {Promise<Responses["status"]> | null} */
+let sharedStatus = null;
+
+/** The sections that refresh together share one request, so they agree. */
+export function getStatus() {
+  queueMicrotask(() => (sharedStatus = null));
+  sharedStatus ??= get("status");
+  return sharedStatus;
+}
+
+/** @returns {never} */
+function failWithoutResponse() {
+  throw new ApiError(0, t("The proxy did not respond."));
+}
+
+/** @template T @param {string} method @param {string} path @param {unknown} [body] @returns {Promise<T>} */
 export async function request(method, path, body) {
+  const response = await send(method, path, JSON.stringify(body));
+  return response.json().catch(failWithoutResponse);
+}
+
+/** Returns the result of each id, and the proxies that gave none. @param {string[]} ids */
+export async function bulkCancel(ids) {
+  const response = await send("POST", "timers/cancel?format=lines", ids.join("\n"));
+  const text = await response.text().catch(failWithoutResponse);
+  const lines = [...text.matchAll(/^(\S+) (.+)$/gm)];
+  return {
+    results: new Map(lines.map(([, result, id]) => [id, result])),
+    missing: response.headers.get("x-timer-proxy-excludes") ?? "",
+  };
+}
+
+/** Prompts for a token until the proxy accepts one. @param {string} method @param {string} path @param {string} [body] */
+async function send(method, path, body) {
   for (;;) {
     const token = sessionStorage.getItem(TOKEN);
     const response = await fetch(`/api/v1/${path}`, {
       method,
       headers: token ? { authorization: `Bearer ${token}` } : {},
-      body: body === undefined ? undefined : JSON.stringify(body),
+      body,
       signal: AbortSignal.timeout(TIMEOUT_MS),
-    }).catch(() => null);
-    const json = await response?.json().catch(() => null);
-    if (!response || (response.ok && !json)) throw new ApiError(0, t("The proxy did not respond."));
-    if (response.ok) return json;
+    }).catch(failWithoutResponse);
+    if (response.ok) return response;
+    const json = await response.json().catch(() => null);
     if (response.status !== 401) {
       throw new ApiError(response.status, json?.detail ?? `HTTP ${response.status}`, json ?? {});
     }

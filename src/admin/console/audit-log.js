@@ -1,35 +1,81 @@
-// The latest changes that operators have made.
+// The latest changes that operators or applications have asked for.
 
 /** @import {AuditEntry, View} from "./types.js" */
 /** @import {Column} from "./dom.js" */
 
 import { get } from "./api.js";
-import { badge, dim, html, table } from "./dom.js";
-import { formatPrincipal, formatTime } from "./format.js";
+import { auditSentence, parseRequest } from "./audit-sentences.js";
+import { badge, dim, field, html, input, select, table, toolbar } from "./dom.js";
+import { formatProxy, formatTime } from "./format.js";
 import { t } from "./i18n.js";
 import { Panel } from "./panel.js";
+import { href, navigate } from "./route.js";
+import { shorten } from "./text.js";
 
-/** Newest first, without the copies that proxies forward to each other. @param {number} limit */
-export async function loadAuditLog(limit) {
-  const log = await get("changes", { limit: String(limit) });
-  return { ...log, changes: log.changes.filter((it) => !it.forwarded).sort((a, b) => b.at.localeCompare(a.at)) };
+const ENTRIES = 200;
+const MAX_REQUEST_LENGTH = 2_000;
+
+/** A forwarded request is also in its first proxy's log, unless it is a client's recall. @param {AuditEntry} entry */
+const isCopy = (entry) => entry.forwarded && parseRequest(entry).route !== "POST recall";
+
+/** Newest first. @param {"operators" | "applications"} kind @param {number} limit */
+export async function loadAuditLog(kind, limit) {
+  const log = await get("changes", { limit: String(limit), applications: kind === "applications" ? "true" : "" });
+  return { ...log, changes: log.changes.filter((it) => !isCopy(it)).sort((a, b) => b.at.localeCompare(a.at)) };
 }
 
-/** @returns {Column<AuditEntry>[]} */
-const columns = () => [
-  { label: t("Time"), kind: "time", cell: (it) => formatTime(it.at) },
-  { label: t("By"), cell: (it) => formatPrincipal(it.who) },
-  { label: t("Request"), cell: (it) => html("code", {}, `${it.request} ${it.body ?? ""}`) },
-  { label: t("Response"), cell: (it) => badge(it.status < 300 ? "neutral" : "bad", `HTTP ${it.status}`) },
-];
+/** @param {AuditEntry} entry */
+function result(entry) {
+  const { route, values } = parseRequest(entry);
+  const isPreview = route === "DELETE timers" && !values.key && !values.confirm && entry.status === 409;
+  if (entry.status < 300 || isPreview) return badge("neutral", t("Handled"));
+  if (entry.status === 404) return badge("warning", t("Not found"));
+  return badge("bad", entry.status < 500 ? t("Rejected") : t("Not confirmed"));
+}
 
-/** @returns {View} */
-export function auditView() {
+/** @param {AuditEntry} entry */
+function rawRequest({ request, body = "", status }) {
+  const text = shorten(`${request} ${body}`, MAX_REQUEST_LENGTH);
+  return html("div", { class: "dim" }, html("code", {}, `${text} → ${status}`));
+}
+
+/** @param {AuditEntry[]} changes @param {boolean} showsRequests */
+function changeTable(changes, showsRequests) {
+  /** @type {Column<AuditEntry>[]} */
+  const columns = [
+    { label: t("Time"), kind: "time", cell: (it) => formatTime(it.at) },
+    {
+      label: t("Request"),
+      kind: "text",
+      cell: (it) => html("div", {}, auditSentence(it), showsRequests && rawRequest(it)),
+    },
+    { label: t("Response"), cell: result },
+  ];
+  if (changes.some((it) => it.proxy)) columns.push({ label: t("Proxy"), cell: (it) => formatProxy(it.proxy) });
+  return table(columns, changes, (it) => it.at);
+}
+
+/** @param {Record<string, string>} query @returns {View} */
+export function auditView(query) {
+  const kind = query.by === "applications" ? "applications" : "operators";
+  const by = select(
+    "by",
+    [
+      ["operators", t("Operators")],
+      ["applications", t("Applications")],
+    ],
+    kind,
+  );
+  const raw = input("raw", "true", { type: "checkbox" });
+  const controls = toolbar(html("label", { class: "check" }, raw, t("Show HTTP requests")), field(t("Changes by"), by));
   const panel = new Panel({
     id: "audit",
-    heading: [html("h2", {}, t("Audit log"))],
-    load: () => loadAuditLog(200),
-    render: ({ changes }) => [changes.length ? table(columns(), changes) : dim(t("No changes yet."))],
+    heading: [html("h2", {}, t("Audit log")), controls],
+    partialText: "Without the changes that were made at {proxies}.",
+    load: () => loadAuditLog(kind, ENTRIES),
+    render: ({ changes }) => [changes.length ? changeTable(changes, raw.checked) : dim(t("No changes yet."))],
   });
+  by.addEventListener("change", () => navigate(href("audit", { by: by.value })));
+  raw.addEventListener("change", () => panel.redraw());
   return { nodes: [panel.element], refresh: (isPeriodic) => panel.refresh(isPeriodic) };
 }

@@ -1,13 +1,14 @@
 // The brokers, the proxies and their journals.
 
-/** @import {Broker, Journal, Peer, View} from "./types.js" */
+/** @import {Broker, Condition, Journal, Peer, Status, View} from "./types.js" */
 /** @import {Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
-import { get } from "./api.js";
-import { badge, dim, html, notice, table } from "./dom.js";
-import { formatDuration, formatNumber, formatTime } from "./format.js";
-import { t } from "./i18n.js";
+import { get, getStatus } from "./api.js";
+import { SEVERITIES, causesOf, concernsProxy } from "./conditions.js";
+import { badge, dim, html, prose, table } from "./dom.js";
+import { formatDuration, formatNumber, formatProxy, formatTime } from "./format.js";
+import { conditionTexts, t } from "./i18n.js";
 import { redirectButton, removeRedirectButton } from "./overrides.js";
 import { Panel } from "./panel.js";
 
@@ -24,24 +25,30 @@ const ROLES = {
 
 /** @param {Tone} tone @param {string} text @param {string | null} [details] */
 const health = (tone, text, details) =>
-  html("div", {}, badge(tone, text), details && html("div", { class: "dim" }, details));
+  html("div", {}, badge(tone, text), details && html("div", { class: "dim" }, prose(details)));
 
 /** @param {number | undefined} count */
 const formatKnown = (count) => (count === undefined ? "–" : formatNumber(count));
 
-/** @param {Broker} broker */
-function brokerHealth({ address, why, failingSince, parked }) {
-  if (failingSince) return health("bad", t("Failing since {time}", { time: formatTime(failingSince) }), why);
-  if (!address) return health("bad", t("No master"), why);
-  if (why) return health("bad", t("No lease"), why);
-  return parked > 0 ? health("warning", t("Rejects messages")) : health("good", t("No errors"));
+/** @param {Broker} broker @param {Condition[]} conditions */
+function brokerHealth({ broker, address, why, failingSince }, conditions) {
+  // A journal can also fail because of a proxy's disk.
+  const own = conditions.filter((it) => it.params.broker === broker && !(it.params.journal && it.causedBy));
+  const since = failingSince && t("Failing since {time}", { time: formatTime(failingSince) });
+  if (own.some((it) => it.code === "broker-unreachable")) return health("bad", t("Unreachable"), since);
+  if (!address) return health("bad", t("No master"), since);
+  const worst = own.find((it) => it.severity === "page") ?? own.find((it) => it.severity === "ticket");
+  if (since && worst?.severity !== "page") return health("bad", since, why);
+  if (!worst) return why ? health("warning", t("No lease"), why) : health("good", t("No errors"));
+  const { tone, label } = SEVERITIES[worst.severity];
+  return health(tone, t(label), conditionTexts(worst).title);
 }
 
-/** @returns {Column<Broker>[]} */
-const brokerColumns = () => [
+/** @param {Status} status @returns {Column<Broker>[]} */
+const brokerColumns = ({ conditions }) => [
   { label: t("Broker"), cell: (it) => it.broker },
   { label: t("Master"), kind: "time", cell: (it) => it.address },
-  { label: t("Health"), cell: brokerHealth },
+  { label: t("Health"), kind: "text", cell: (it) => brokerHealth(it, conditions) },
   { label: t("Overdue"), kind: "number", cell: (it) => formatNumber(it.overdue) },
   { label: t("Parked"), kind: "number", cell: (it) => formatNumber(it.parked) },
   { label: t("Oldest due"), kind: "time", cell: (it) => formatTime(it.oldestMs) },
@@ -49,20 +56,30 @@ const brokerColumns = () => [
   { label: "", kind: "actions", cell: (it) => (it.redirectedTo ? removeRedirectButton : redirectButton)(it.broker) },
 ];
 
-/** @param {Peer} proxy */
-function proxyHealth({ reachable, health: state }) {
-  if (!reachable) return health("bad", t("Unreachable"), t("Its messages are not listed or counted."));
-  if (!state) return health("warning", t("No status"));
-  if (state.refuses) return health("bad", t("Rejects messages"), state.refuses);
-  return state.missing.length > 0
-    ? health("bad", t("Not ready"), state.missing.join(", "))
-    : health("good", t("Ready"));
+/** What has become of an unreachable peer's messages. @param {string} address @param {Status} status */
+function describeAbsence(address, { conditions, unanswered = [] }) {
+  if (unanswered.some((it) => it.includes(address))) return t("Its messages are not listed or counted.");
+  const cause = conditions.find((it) => it.params.peer === address);
+  const isTakenOver = cause && conditions.some((it) => it.code === "journal-taken-over" && it.causedBy === cause.id);
+  return isTakenOver ? t("A standby delivers its messages.") : null;
 }
 
-/** @returns {Column<Peer>[]} */
-const proxyColumns = () => [
-  { label: t("Proxy"), cell: (it) => (it.health?.name ? `${it.health.name} · ${it.address}` : it.address) },
-  { label: t("Health"), cell: proxyHealth },
+/** @param {Peer} proxy @param {Status} status */
+function proxyHealth({ address, reachable, health: state }, status) {
+  if (!reachable) return health("bad", t("Unreachable"), describeAbsence(address, status));
+  if (!state) return health("warning", t("No status"));
+  const own = causesOf(status.conditions).filter((it) => it.proxies?.includes(address) ?? true);
+  const cause = own.find(concernsProxy);
+  const title = cause && conditionTexts(cause).title;
+  if (state.refuses) return health("bad", t("Rejects messages"), title);
+  if (state.missing.length > 0) return health("bad", t("Not ready"), title ?? state.missing.join(", "));
+  return cause?.severity === "page" ? health("bad", t("Urgent"), title) : health("good", t("Ready"), title);
+}
+
+/** @param {Status} status @returns {Column<Peer>[]} */
+const proxyColumns = (status) => [
+  { label: t("Proxy"), cell: (it) => [it.health?.name, formatProxy(it.address)].filter(Boolean).join(" · ") },
+  { label: t("Health"), kind: "text", cell: (it) => proxyHealth(it, status) },
   { label: t("Pending"), kind: "number", cell: (it) => formatKnown(it.health?.pending) },
   { label: t("Late"), kind: "number", cell: (it) => formatKnown(it.health?.late) },
   { label: t("Parked"), kind: "number", cell: (it) => formatKnown(it.health?.parked) },
@@ -74,12 +91,21 @@ function replication({ replication }) {
   return replication && (replication === "sync" ? "SYNC_MASTER" : "DLedger");
 }
 
-/** @returns {Column<Journal>[]} */
-const journalColumns = () => [
+/** @param {Journal} own @param {Journal[]} journals */
+function role(own, journals) {
+  const hasStandby = journals.some(
+    (it) => it.journal === own.journal && it.broker === own.broker && it.role === "standby",
+  );
+  const label = badge(ROLES[own.role][0], t(ROLES[own.role][1]));
+  return own.role === "owner" && !hasStandby ? html("span", {}, label, " ", badge("warning", t("No standby"))) : label;
+}
+
+/** @param {Journal[]} journals @returns {Column<Journal>[]} */
+const journalColumns = (journals) => [
   { label: t("Journal"), cell: (it) => it.journal },
   { label: t("Broker"), cell: (it) => it.broker },
   { label: t("Proxy"), cell: (it) => it.name },
-  { label: t("Role"), cell: (it) => badge(ROLES[it.role][0], t(ROLES[it.role][1])) },
+  { label: t("Role"), cell: (it) => role(it, journals) },
   { label: t("Owner"), cell: (it) => it.owner },
   { label: t("Broker replication"), cell: replication },
   { label: t("Lag"), kind: "number", cell: (it) => (it.lagMs === null ? "–" : formatDuration(it.lagMs)) },
@@ -95,21 +121,11 @@ const journalColumns = () => [
 /** @param {Journal[]} journals */
 function renderJournals(journals) {
   if (journals.length === 0) return [dim(t("No journal. Without --journal, each held message is on one disk only."))];
-  const problems = journals.flatMap(({ name, journal, broker, problems }) =>
-    problems.map((problem) =>
-      t("{name}, journal {journal} on {broker}: {problem}", { name, journal, broker, problem }),
-    ),
-  );
-  const hasStandby = (/** @type {Journal} */ own) =>
-    journals.some((it) => it.journal === own.journal && it.broker === own.broker && it.role === "standby");
-  const alone = [...new Set(journals.filter((it) => it.role === "owner" && !hasStandby(it)).map((it) => it.journal))];
-  return [
-    ...problems.map((it) => notice("bad", it)),
-    alone.length > 0 &&
-      notice("warning", t("No reachable standby follows these journals: {journals}", { journals: alone.join(", ") })),
-    table(journalColumns(), journals),
-  ];
+  return [table(journalColumns(journals), journals)];
 }
+
+/** @template Data @param {Promise<Data>} request */
+const withStatus = (request) => Promise.all([request, getStatus()]).then(([data, status]) => ({ ...data, status }));
 
 /** @returns {View} */
 export function clusterView() {
@@ -117,20 +133,23 @@ export function clusterView() {
     new Panel({
       id: "brokers",
       heading: [html("h2", {}, t("Brokers"))],
-      load: () => get("brokers"),
-      render: ({ brokers }) => [brokers.length ? table(brokerColumns(), brokers) : dim(t("No broker is known."))],
+      load: () => withStatus(get("brokers")),
+      render: ({ brokers, status }) => [
+        brokers.length ? table(brokerColumns(status), brokers, (it) => it.broker) : dim(t("No broker is known.")),
+      ],
     }),
     new Panel({
       id: "proxies",
       heading: [html("h2", {}, t("Proxies"))],
-      load: () => get("peers"),
-      render: ({ local, peers }) => [
-        table(proxyColumns(), [{ address: t("this proxy"), reachable: true, health: local }, ...peers]),
+      load: () => withStatus(get("peers")),
+      render: ({ local, peers, status }) => [
+        table(proxyColumns(status), [{ address: "here", reachable: true, health: local }, ...peers]),
       ],
     }),
     new Panel({
       id: "journals",
       heading: [html("h2", {}, t("Journals"))],
+      partialText: "Without the rows of {proxies}.",
       load: () => get("journal"),
       render: ({ journals }) => renderJournals(journals),
     }),

@@ -3,6 +3,7 @@
 /** @import {Child} from "./dom.js" */
 
 import { button, html, notice, present } from "./dom.js";
+import { focusedPlace, restoreFocus } from "./focus.js";
 import { t } from "./i18n.js";
 
 /**
@@ -21,6 +22,7 @@ export const errorText = (error) => (error instanceof Error ? error.message : St
 
 /** Resolves when the dialog has closed. @param {DialogOptions} options @returns {Promise<void>} */
 export function openDialog({ title, content, id, submitLabel, isDestructive, isRequired, submit }) {
+  const opener = focusedPlace();
   const body = html("div", { class: "content" }, ...content);
   const failure = html("div");
   const close = button(submit ? t("Back") : t("Close"), { "data-action": "close" }, () => dialog.close());
@@ -41,7 +43,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
       controls.disabled = false;
       if (!result?.length) return dialog.close();
       body.replaceChildren(...present(result));
-      heading.textContent = submitLabel ?? title;
+      if (submitLabel) heading.textContent = submitLabel;
       confirm.remove();
       close.textContent = t("Close");
       close.focus();
@@ -60,6 +62,7 @@ export function openDialog({ title, content, id, submitLabel, isDestructive, isR
   return new Promise((resolve) => {
     dialog.addEventListener("close", () => {
       dialog.remove();
+      restoreFocus(opener);
       resolve();
     });
   });

@@ -1,15 +1,25 @@
 // Builds elements. Strings always become text nodes or attribute values, never markup.
 
+import { escapeInvisible, shorten } from "./text.js";
+
+/** Enough for a UUID with a short prefix. */
+const MAX_NAME_LENGTH = 44;
+const MAX_TOOLTIP_LENGTH = 500;
+const DISPLAYED_ATTRIBUTES = ["title", "aria-label"];
+
 /** @typedef {Node | string | null | undefined | false} Child */
 /** @typedef {Record<string, string | number | boolean | undefined>} Attributes */
 
 /** @param {Child[]} children */
-export const present = (children) => children.flatMap((child) => (child ? [child] : []));
+export const present = (children) =>
+  children.flatMap((child) => (child ? [typeof child === "string" ? escapeInvisible(child) : child] : []));
 
 /** @template {Element} E @param {E} element @param {Attributes} attributes @param {Child[]} children */
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
-    if (value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : String(value));
+    if (value === undefined || value === false) continue;
+    const text = value === true ? "" : String(value);
+    element.setAttribute(name, DISPLAYED_ATTRIBUTES.includes(name) ? escapeInvisible(text) : text);
   }
   element.append(...present(children));
   return element;
@@ -61,20 +71,43 @@ export const dim = (...children) => html("p", { class: "dim" }, ...children);
 /** @param {Child[]} children */
 export const toolbar = (...children) => html("div", { class: "toolbar" }, ...children);
 
+/** A key, topic or other name on one line. Its tooltip has more of a long one. @param {string} name */
+export function shortName(name) {
+  const title = name.length > MAX_NAME_LENGTH / 2 && shorten(name, MAX_TOOLTIP_LENGTH);
+  return html("bdi", { class: "name", dir: "ltr", title }, shorten(name, MAX_NAME_LENGTH));
+}
+
+/** Text that does not wrap at the hyphens of `broker-a` or `--min-free`. @param {string} text */
+export function prose(text) {
+  const isHyphenated = (/** @type {string} */ word) => word.includes("-");
+  const words = text.split(/([!-~]+)/).map((it) => (isHyphenated(it) ? html("span", { class: "word" }, it) : it));
+  const element = fill(document.createElement("span"), {}, words);
+  element.normalize();
+  return element;
+}
+
 /**
+ * Only a cell of the kind `text` wraps. A string in a cell without a kind is a name.
  * @template Row
- * @typedef {{label: string, heading?: Node, kind?: "number" | "time" | "select" | "actions", cell: (row: Row) => Child}} Column
+ * @typedef {{label: string, heading?: Node, kind?: "text" | "number" | "time" | "select" | "actions", cell: (row: Row) => Child}} Column
  */
+
+/** @template Row @param {Column<Row>} column @param {Row} row */
+function tableCell({ kind, label, cell }, row) {
+  const content = cell(row);
+  const isName = !kind && typeof content === "string" && content !== "";
+  return html("td", { class: kind, "data-label": label }, isName ? shortName(content) : content);
+}
 
 /**
  * A table that becomes a list of cards on a narrow screen.
  * @template Row @param {Column<Row>[]} columns @param {Row[]} rows
+ * @param {(row: Row) => string} [keyOf] Lets the focus stay in a row.
  */
-export function table(columns, rows) {
+export function table(columns, rows, keyOf) {
   const headings = columns.map((it) => html("th", { class: it.kind, scope: "col" }, it.heading ?? it.label));
-  const cells = (/** @type {Row} */ row) =>
-    columns.map((it) => html("td", { class: it.kind, "data-label": it.label }, it.cell(row)));
-  const body = html("tbody", {}, ...rows.map((row) => html("tr", {}, ...cells(row))));
+  const cells = (/** @type {Row} */ row) => columns.map((it) => tableCell(it, row));
+  const body = html("tbody", {}, ...rows.map((row) => html("tr", { "data-key": keyOf?.(row) }, ...cells(row))));
   return html("div", { class: "table" }, html("table", {}, html("thead", {}, html("tr", {}, ...headings)), body));
 }
 

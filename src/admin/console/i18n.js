@@ -1,5 +1,8 @@
 // The language of the page. English texts are the keys, so the type checker finds a missing translation.
 
+/** @import {Condition} from "./types.js" */
+
+import { zhConditions } from "./zh-conditions.js";
 import { zh } from "./zh.js";
 
 /** @typedef {keyof typeof zh} Text */
@@ -15,12 +18,27 @@ export function language() {
 /** @param {string} code */
 export const setLanguage = (code) => localStorage.setItem(SETTING, code);
 
+/** @template Value @param {string} template @param {(name: string) => Value} valueOf */
+const fill = (template, valueOf) =>
+  template.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? valueOf(part) : part));
+
+/** Like `t`, for values that are elements. @template Value @param {Text} text @param {(name: string) => Value} valueOf */
+export const translateParts = (text, valueOf) => fill(language() === "en" ? text : zh[text], valueOf);
+
 /** Translates a text and fills in its {placeholders}. @param {Text} text @param {Record<string, string | number>} [values] */
 export function t(text, values = {}) {
-  return (language() === "en" ? text : zh[text]).replaceAll(/\{(\w+)\}/g, (_, name) => {
-    const value = values[name] ?? "";
-    return typeof value === "number" ? value.toLocaleString("en") : value;
-  });
+  const parts = translateParts(text, (name) => values[name] ?? "");
+  return parts.map((it) => (typeof it === "number" ? it.toLocaleString("en") : it)).join("");
+}
+
+/** An unknown code keeps the proxy's English texts. @param {Condition} condition */
+export function conditionTexts({ id, code, params, title, remedy }) {
+  // A code of a later release arrives as `other`, with its own id and texts.
+  const isKnown = Object.hasOwn(zhConditions, code) && id.split("?")[0] === code;
+  const texts = language() !== "en" && isKnown && zhConditions[code];
+  if (!texts) return { title, remedy };
+  const valueOf = (/** @type {string} */ name) => params[name] ?? "?";
+  return { title: fill(texts.title, valueOf).join(""), remedy: fill(texts.remedy, valueOf).join("") };
 }
 
 /** @param {number} count */

@@ -8,6 +8,7 @@ import { auditView } from "./audit-log.js";
 import { clusterView } from "./cluster.js";
 import { errorText } from "./dialog.js";
 import { badge, button, dim, html, notice, select, toolbar } from "./dom.js";
+import { focusedPlace, restoreFocus } from "./focus.js";
 import { isUtc, setZone } from "./format.js";
 import { language, setLanguage, t } from "./i18n.js";
 import { messagesView } from "./messages.js";
@@ -89,16 +90,24 @@ async function start() {
 function show() {
   const { view: name, query } = currentRoute();
   const page = PAGES.find((it) => it.name === name) ?? OVERVIEW;
-  const focused = document.activeElement?.getAttribute("name");
+  const place = focusedPlace();
   renderHeader(page);
   if (!access) return;
+  if (access.topics) {
+    const text = t("The token {who} is for an application. Sign out, and use a read or full token.", {
+      who: access.who,
+    });
+    main?.replaceChildren(notice("bad", text));
+    return;
+  }
   // A dialog belongs to the view that opened it.
   document.querySelectorAll("dialog").forEach((it) => it.close());
-  const [status, view] = [statusPanel(page === OVERVIEW), page.create(query)];
+  const status = statusPanel(page !== OVERVIEW);
+  const view = page.create(query);
   main?.replaceChildren(status.element, ...view.nodes);
   refresh = (isPeriodic) => [status, view].forEach((it) => it.refresh(isPeriodic));
   refresh(false);
-  if (focused) document.getElementsByName(focused)[0]?.focus();
+  restoreFocus(place);
 }
 
 addEventListener("hashchange", show);

@@ -4,16 +4,18 @@
 /** @import {Child, Column, Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
-import { ApiError, changeButton, request } from "./api.js";
+import { ApiError, bulkCancel, changeButton, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, notice, table } from "./dom.js";
+import { badge, dim, field, html, input, notice, prose, table } from "./dom.js";
 import { formatExactTime, formatRelative, formatTime, localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
-import { messagePath } from "./message-search.js";
+import { messageName, messagePath } from "./message-search.js";
 import { missingProxies } from "./panel.js";
 import { parseTime } from "./time-input.js";
 
 const CONCURRENT_REQUESTS = 4;
+const IDS_PER_BULK_CANCEL = 1_000;
+const MAX_ROWS = 500;
 
 /** From the best to the worst. @type {Record<Outcome | "failed", [Tone, Text]>} */
 const OUTCOMES = {
@@ -27,7 +29,7 @@ const OUTCOMES = {
 const ORDER = /** @type {(keyof typeof OUTCOMES)[]} */ (Object.keys(OUTCOMES));
 
 /** @typedef {{message: Message, outcome: keyof typeof OUTCOMES, why?: string, missing?: string}} Result */
-/** @typedef {{method: string, body?: {due: string}, success: Outcome, successText?: Text}} Change */
+/** @typedef {{method: string, body?: {due: string}, success: Outcome, successText?: Text, isBulk?: boolean}} Change */
 
 /** @param {Message} message @param {Change} change @returns {Promise<Result>} */
 async function changeOne(message, { method, body }) {
@@ -40,15 +42,58 @@ async function changeOne(message, { method, body }) {
     const missing = missingProxies(changed);
     return { message, outcome: isUnconfirmed ? "undecided" : outcome, why: worst?.why, missing };
   } catch (error) {
-    const isRejected = error instanceof ApiError && error.status >= 400 && error.status < 500;
-    return { message, outcome: isRejected ? "failed" : "undecided", why: errorText(error) };
+    return { message, ...failure(error) };
   }
 }
+
+/** @param {unknown} error @returns {Omit<Result, "message">} */
+function failure(error) {
+  const isRejected = error instanceof ApiError && error.status >= 400 && error.status < 500;
+  return { outcome: isRejected ? "failed" : "undecided", why: errorText(error) };
+}
+
+/** @param {Message[]} messages @returns {Promise<Result[]>} */
+async function cancelMany(messages) {
+  try {
+    const { results, missing } = await bulkCancel(messages.map((it) => it.id));
+    return messages.map((message) => {
+      const result = results.get(message.id);
+      if (result === "unknown") return { message, outcome: "failed", why: t("Not found") };
+      return { message, outcome: ORDER.find((it) => it === result) ?? "undecided", missing };
+    });
+  } catch (error) {
+    return messages.map((message) => ({ message, ...failure(error) }));
+  }
+}
+
+/** @param {Message[]} messages @param {Change} change @param {HTMLProgressElement} progress */
+async function changeAll(messages, change, progress) {
+  /** @type {Result[]} */
+  const results = [];
+  if (change.isBulk) {
+    for (let start = 0; start < messages.length; start += IDS_PER_BULK_CANCEL) {
+      progress.value = results.push(...(await cancelMany(messages.slice(start, start + IDS_PER_BULK_CANCEL))));
+    }
+    return results;
+  }
+  const remaining = messages.values();
+  const work = async () => {
+    for (const message of remaining) progress.value = results.push(await changeOne(message, change));
+  };
+  await Promise.all(Array.from({ length: CONCURRENT_REQUESTS }, work));
+  return results;
+}
+
+/** @template Row @param {Column<Row>[]} columns @param {Row[]} rows */
+const firstRows = (columns, rows) => [
+  rows.length > MAX_ROWS && dim(t("Showing {shown} of {total}.", { shown: MAX_ROWS, total: rows.length })),
+  rows.length > 0 && table(columns, rows.slice(0, MAX_ROWS)),
+];
 
 /** @returns {Column<Message>[]} */
 const previewColumns = () => [
   { label: t("Topic"), cell: (it) => it.topic },
-  { label: t("Keys"), cell: (it) => it.keys || it.uniqueKey || it.id },
+  { label: t("Keys"), cell: messageName },
   { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
 ];
 
@@ -66,35 +111,32 @@ function report(results, { success, successText }) {
   const others = results.filter((it) => it.outcome !== success);
   /** @type {Column<Result>[]} */
   const columns = [
-    { label: t("Keys"), cell: ({ message }) => message.keys || message.uniqueKey || message.id },
+    { label: t("Keys"), cell: (it) => messageName(it.message) },
     { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
-    { label: t("Reason"), cell: (it) => localizeTimes(it.why ?? "") },
+    { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(localizeTimes(it.why)) },
   ];
   const partial = proxies && notice("warning", t("No result from {proxies}, which may hold copies.", { proxies }));
-  return [html("div", { id: "outcomes" }, ...summary, partial, others.length > 0 && table(columns, others))];
+  return [html("div", { id: "outcomes" }, ...summary, partial, ...firstRows(columns, others))];
 }
+
+/** @typedef {{title: Text, label: Text, content: Child[], isDestructive?: boolean, change: () => Change}} Action */
 
 /**
  * @param {Message[]} messages
  * @param {(failed: Message[]) => void} onDone Gets the messages that are worth another attempt.
- * @param {{title: Text, label: Text, content: Child[], isDestructive?: boolean, change: () => Change}} action
+ * @param {Action} action
  */
 function confirmChange(messages, onDone, { title, label, content, isDestructive, change }) {
   const progress = html("progress", { max: messages.length, value: 0, hidden: true, "aria-label": t("Progress") });
   return openDialog({
     title: t(title, { messages: messageCount(messages.length) }),
-    content: [...content, html("div", { id: "preview" }, table(previewColumns(), messages)), progress],
+    content: [...content, html("div", { id: "preview" }, ...firstRows(previewColumns(), messages)), progress],
     submitLabel: t(label),
     isDestructive,
     async submit() {
-      const [wanted, remaining] = [change(), messages.values()];
-      /** @type {Result[]} */
-      const results = [];
-      const work = async () => {
-        for (const message of remaining) progress.value = results.push(await changeOne(message, wanted));
-      };
+      const wanted = change();
       progress.hidden = false;
-      await Promise.all(Array.from({ length: CONCURRENT_REQUESTS }, work));
+      const results = await changeAll(messages, wanted, progress);
       progress.hidden = true;
       // For example a due time that is too far ahead: the operator can correct it in the form.
       if (results.every((it) => it.outcome === "failed")) throw new Error(results[0]?.why);
@@ -115,7 +157,7 @@ function reschedule(messages, onDone) {
       if (atMs < Date.now() - 1_000) throw new Error(t("This time is in the past."));
       parsed.textContent = `${t("New due time")}: ${formatTime(atMs)} (${formatRelative(atMs)})`;
     } catch (error) {
-      parsed.textContent = errorText(error);
+      parsed.replaceChildren(prose(errorText(error)));
     }
   };
   due.addEventListener("input", update);
@@ -127,6 +169,18 @@ function reschedule(messages, onDone) {
     change: () => ({ method: "PATCH", body: { due: parseTime(due.value).forApi }, success: "moved" }),
   });
 }
+
+/** @param {boolean} isBulk @param {Child[]} notices @returns {Action} */
+const cancelAction = (isBulk, notices) => ({
+  title: "Cancel {messages}?",
+  label: "Cancel delivery",
+  content: [dim(t("This cannot be undone. A cancelled message is never delivered.")), ...notices],
+  isDestructive: true,
+  change: () => ({ method: "DELETE", success: "never", isBulk }),
+});
+
+/** For more than a page. Its outcomes have no reasons. @param {Message[]} messages @param {Child[]} notices */
+export const confirmBulkCancel = (messages, notices) => confirmChange(messages, () => {}, cancelAction(true, notices));
 
 /** The three buttons. @param {() => Message[]} selection @param {(failed: Message[]) => void} [onDone] */
 export function actionButtons(selection, onDone = () => {}) {
@@ -142,14 +196,7 @@ export function actionButtons(selection, onDone = () => {}) {
         successText: "Due now, unless paused or rate limited",
       }),
     });
-  const cancel = () =>
-    confirmChange(selection(), onDone, {
-      title: "Cancel {messages}?",
-      label: "Cancel delivery",
-      content: [dim(t("This cannot be undone. A cancelled message is never delivered."))],
-      isDestructive: true,
-      change: () => ({ method: "DELETE", success: "never" }),
-    });
+  const cancel = () => confirmChange(selection(), onDone, cancelAction(false, []));
   return [
     changeButton(t("Deliver now"), "deliver", deliver),
     changeButton(t("Reschedule"), "reschedule", () => reschedule(selection(), onDone)),

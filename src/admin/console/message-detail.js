@@ -7,11 +7,13 @@ import { request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
 import { openDialog } from "./dialog.js";
 import { definitions, dim, html, toolbar } from "./dom.js";
-import { formatExactTime, formatPrincipal, formatProxy, formatRelative, localizeTimes } from "./format.js";
+import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
 import { t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { STATES, isCompleted, messagePath, orEmpty, stateBadge } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
+import { waitingReason } from "./parked.js";
+import { escapeName } from "./text.js";
 
 /** A few compressed kilobytes can be gigabytes of text. */
 const MAX_BODY_LENGTH = 64 * 1024;
@@ -74,10 +76,9 @@ function timeline(message, log) {
         html("div", { class: "dim" }, `${formatExactTime(atMs)} (${formatRelative(atMs)})`),
       ),
     );
-  const waiting = [refusals && t("Rejections: {count}", { count: refusals }), why && localizeTimes(why)].filter(
-    Boolean,
-  );
-  return html("ol", { id: "timeline" }, ...items, waiting.length > 0 && html("li", {}, waiting.join(" · ")));
+  const rejections = refusals ? html("div", {}, t("Rejections: {count}", { count: refusals })) : null;
+  const waiting = (rejections || why) && html("li", {}, rejections, why && waitingReason(why));
+  return html("ol", { id: "timeline" }, ...items, waiting);
 }
 
 /** @param {Message} message @param {Body | null} body @returns {Child[]} */
@@ -97,19 +98,28 @@ const render = (message, body, log) => [
   toolbar(stateBadge(message), ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
   definitions([
     [t("Topic"), message.topic],
-    [t("Tag"), message.tag],
-    [t("Keys"), message.keys],
-    [t("Unique key"), message.uniqueKey],
+    [t("Tag"), escapeName(message.tag ?? "")],
+    [t("Keys"), escapeName(message.keys ?? "")],
+    [t("Unique key"), escapeName(message.uniqueKey ?? "")],
     [t("Id"), message.id],
     [t("Broker"), message.broker],
     [t("Queue"), message.queue?.toString()],
     [t("Proxy"), formatProxy(message.proxy)],
   ]),
+  message.keysTruncated && dim(t("The history has left out some keys or the tag, because of their length.")),
   html("h3", {}, t("Timeline")),
   timeline(message, log ?? []),
-  !log && dim(t("The audit log could not be read, so operators' requests are missing.")),
+  !log && dim(t("The audit log could not be read, so cancel and reschedule requests are missing.")),
   ...contents(message, body),
 ];
+
+async function loadRequests() {
+  const logs = await Promise.all([
+    loadAuditLog("operators", AUDIT_ENTRIES),
+    loadAuditLog("applications", AUDIT_ENTRIES),
+  ]);
+  return logs.flatMap((it) => it.changes);
+}
 
 /** Resolves when the dialog has closed. @param {string} id */
 export async function openDetail(id) {
@@ -118,9 +128,9 @@ export async function openDetail(id) {
     async load() {
       const [found, log] = await Promise.all([
         orEmpty(request("GET", `${messagePath(id)}?body=true`)),
-        loadAuditLog(AUDIT_ENTRIES).catch(() => null),
+        loadRequests().catch(() => null),
       ]);
-      return { ...found, bodies: await Promise.all(found.messages.map(readBody)), log: log && log.changes };
+      return { ...found, bodies: await Promise.all(found.messages.map(readBody)), log };
     },
     render({ messages, bodies, log, ...response }) {
       if (messages.length > 0) return messages.flatMap((it, index) => render(it, bodies[index] ?? null, log));

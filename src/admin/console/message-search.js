@@ -30,6 +30,9 @@ const ID = /^[\w+/=-]{16,}$/;
 /** @param {Message} message */
 export const stateBadge = ({ state }) => badge(STATES[state][0], t(STATES[state][1]));
 
+/** @param {Message} message */
+export const messageName = ({ keys, uniqueKey, id }) => (keys?.trim() ? keys : uniqueKey || id);
+
 /** @param {string} state */
 export const isCompleted = (state) => ["delivered", "cancelled", "moved", "ended"].includes(state);
 

@@ -6,14 +6,16 @@
 
 import { access, get } from "./api.js";
 import { errorText } from "./dialog.js";
-import { button, dim, field, html, input, select, table, toolbar } from "./dom.js";
+import { button, dim, field, html, input, select, shortName, table, toolbar } from "./dom.js";
 import { formatExactTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { openDetail } from "./message-detail.js";
-import { STATES, isCompleted, loadPage, stateBadge } from "./message-search.js";
+import { STATES, isCompleted, loadPage, messageName, stateBadge } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
+import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
+import { shorten } from "./text.js";
 import { parseTime } from "./time-input.js";
 
 const DEFAULT_SIZE = "50";
@@ -21,9 +23,9 @@ const SIZES = [DEFAULT_SIZE, "200", "500"];
 /** @type {MessageState[]} */
 const FILTER_STATES = ["pending", "overdue", "in-flight", "parked", "in-doubt", "delivered", "cancelled"];
 const MAX_SUGGESTIONS = 1_000;
-
-/** The button that has turned the page keeps the keyboard focus. @type {string | null | undefined} */
-let pagerFocus;
+/** RocketMQ's limit for all properties of a message. */
+const MAX_KEY_LENGTH = 32_767;
+const MAX_LABEL_LENGTH = 100;
 
 /** @param {Filter} filter @param {string} [id] */
 const hrefOf = (filter, id) =>
@@ -51,7 +53,7 @@ function readTime(element) {
 
 /** @param {Filter} filter */
 function filterForm(filter) {
-  const key = input("key", filter.key, { type: "search", placeholder: "order-4711" });
+  const key = input("key", filter.key, { type: "search", placeholder: "order-4711", maxlength: MAX_KEY_LENGTH });
   const topic = input("topic", filter.topic, { list: "topic-names" });
   const topicNames = html("datalist", { id: "topic-names" });
   const states = FILTER_STATES.map((it) => /** @type {[string, string]} */ ([it, t(STATES[it][1])]));
@@ -102,14 +104,8 @@ function filterForm(filter) {
 function pager(filter, { next }) {
   /** @type {string[]} */
   const earlier = Array.isArray(history.state) ? history.state : [];
-  const go = (/** @type {string} */ after, /** @type {string[]} */ before) => {
-    pagerFocus = document.activeElement?.getAttribute("data-action");
+  const go = (/** @type {string} */ after, /** @type {string[]} */ before) =>
     navigate(hrefOf({ ...filter, after }), before);
-  };
-  const focus = pagerFocus;
-  pagerFocus = null;
-  const control = () => document.querySelector(`.pager [data-action="${focus}"]`);
-  if (focus) queueMicrotask(() => /** @type {HTMLElement | null} */ (control())?.focus({ preventScroll: true }));
   const size = select(
     "size",
     SIZES.map((it) => [it, it]),
@@ -119,7 +115,7 @@ function pager(filter, { next }) {
   const back = filter.after && earlier.length === 0 ? t("First page") : t("Previous");
   return html(
     "nav",
-    { class: "toolbar pager", "aria-label": t("Pages") },
+    { class: "toolbar pager", "data-key": "pager", "aria-label": t("Pages") },
     field(t("Per page"), size),
     button(back, { "data-action": "previous", disabled: !filter.after }, () =>
       go(earlier.at(-1) ?? "", earlier.slice(0, -1)),
@@ -137,8 +133,9 @@ async function showDetail(filter, id) {
 
 /** @param {Filter} filter @param {Message[]} messages @returns {Column<Message>[]} */
 function columns(filter, messages) {
-  const detailLink = (/** @type {Message} */ { id, keys, uniqueKey }) => {
-    const link = html("a", { href: hrefOf(filter, id), "data-action": "detail" }, keys || uniqueKey || id);
+  const detailLink = (/** @type {Message} */ message) => {
+    const { id } = message;
+    const link = html("a", { href: hrefOf(filter, id), "data-action": "detail" }, shortName(messageName(message)));
     link.addEventListener("click", (event) => {
       if (event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
@@ -146,9 +143,15 @@ function columns(filter, messages) {
     });
     return link;
   };
+  const reason = (/** @type {Message} */ message) => {
+    if (message.state !== "parked" || !message.why) return null;
+    const isFirst = messages.find((it) => it.why === message.why) === message;
+    return waitingReason(message.why, isFirst);
+  };
   /** @type {Column<Message>[]} */
   const optional = [
     { label: t("Completed"), kind: "time", cell: (it) => formatTime(it.ended) },
+    { label: t("Reason"), kind: "text", cell: reason },
     { label: t("Tag"), cell: (it) => it.tag },
     { label: t("Broker"), cell: (it) => it.broker },
     { label: t("Proxy"), cell: (it) => formatProxy(it.proxy) },
@@ -165,7 +168,7 @@ function columns(filter, messages) {
 /** @param {Filter} filter @param {Message[]} messages @param {Set<string>} selected The ids. */
 function selectableTable(filter, messages, selected) {
   const held = messages.filter((it) => !isCompleted(it.state));
-  if (held.length === 0) return [table(columns(filter, messages), messages)];
+  if (held.length === 0) return [table(columns(filter, messages), messages, (it) => it.id)];
   const selection = () => held.filter((it) => selected.has(it.id));
   const checkbox = (/** @type {string} */ label, /** @type {Message[]} */ targets) => {
     const box = html("input", { type: "checkbox", "aria-label": label });
@@ -176,7 +179,9 @@ function selectableTable(filter, messages, selected) {
     return box;
   };
   const all = checkbox(t("Select all on this page"), held);
-  const boxes = new Map(held.map((it) => [it, checkbox(t("Select {name}", { name: it.keys || it.id }), [it])]));
+  const boxes = new Map(
+    held.map((it) => [it, checkbox(t("Select {name}", { name: shorten(messageName(it), MAX_LABEL_LENGTH) }), [it])]),
+  );
   const count = html("span", { id: "selected", "aria-live": "polite" });
   const buttons = actionButtons(selection, (failed) => {
     selected.clear();
@@ -194,8 +199,13 @@ function selectableTable(filter, messages, selected) {
   /** @type {Column<Message>} */
   const first = { label: "", kind: "select", cell: (it) => boxes.get(it) };
   return [
-    html("div", { id: "selection", class: "toolbar" }, html("label", { class: "check" }, all, count), ...buttons),
-    table([first, ...columns(filter, messages)], messages),
+    html(
+      "div",
+      { id: "selection", "data-key": "selection", class: "toolbar" },
+      html("label", { class: "check" }, all, count),
+      ...buttons,
+    ),
+    table([first, ...columns(filter, messages)], messages, (it) => it.id),
   ];
 }
 
@@ -211,11 +221,15 @@ export function messagesView(query) {
   const { topic = "", state = "", from = "", to = "", key = "", size = "", after = "", id } = query;
   const filter = { key, topic, state, from, to, size: SIZES.includes(size) ? size : DEFAULT_SIZE, after };
   const selected = new Set();
+  // With a further filter, "all" would be more than the list shows.
+  const listsAllParked = state === "parked" && !key && !from && !to;
   const panel = new Panel({
     id: "messages",
     heading: [filterForm(filter)],
+    partialText: "Without the messages that are known only to {proxies}.",
     load: () => loadPage(filter),
     render: (page) => [
+      listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
       ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : [dim(emptyText(filter, page))]),
       page.hidden
         ? dim(t("The other filters hide {messages} with this key.", { messages: messageCount(page.hidden) }))

@@ -5,7 +5,7 @@
 
 import { changeButton, get, queryString, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
-import { badge, dim, field, html, input, notice, present, select, table, toolbar } from "./dom.js";
+import { badge, dim, field, html, input, notice, present, prose, select, table, toolbar } from "./dom.js";
 import { formatPrincipal, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { Panel, combineMissing, missingProxies } from "./panel.js";
@@ -93,10 +93,12 @@ export function removeLimitButton(topic) {
   );
 }
 
-/** @param {string} topic */
-export function redriveButton(topic) {
-  const [label, text] = [t("Retry parked"), t("Those that the broker still rejects stay parked.")];
-  const title = t("Retry the parked messages of {topic} now?", { topic });
+/** @param {string} topic Empty for all topics. */
+export function redriveButton(topic, label = t("Retry parked")) {
+  const text = t("Those that the broker still rejects stay parked.");
+  const title = topic
+    ? t("Retry the parked messages of {topic} now?", { topic })
+    : t("Retry the parked messages of all topics now?");
   return changeButton(label, "redrive", () =>
     confirm(title, text, label, "POST", `parked/redrive${queryString({ topic })}`),
   );
@@ -175,7 +177,7 @@ function brokerOverrides({ broker, redirectedTo, forced, why }) {
 function describe({ text, missingAt }) {
   const missing =
     missingAt?.length && t("Not in effect at {proxies}", { proxies: missingAt.map(formatProxy).join(", ") });
-  return html("span", {}, text, " ", missing ? badge("bad", missing) : null);
+  return html("span", {}, prose(text), " ", missing ? badge("bad", missing) : null);
 }
 
 export function overridesPanel() {
@@ -193,10 +195,10 @@ export function overridesPanel() {
       const columns = [
         { label: t("Override"), cell: (it) => badge("warning", it.kind) },
         { label: t("Topic or broker"), cell: (it) => it.name },
-        { label: t("Details"), cell: describe },
+        { label: t("Details"), kind: "text", cell: describe },
         { label: "", kind: "actions", cell: (it) => toolbar(...it.actions) },
       ];
-      return [table(columns, all)];
+      return [table(columns, all, (it) => `${it.kind} ${it.name}`)];
     },
   });
 }

@@ -142,6 +142,7 @@ export function overviewView(query) {
   const activity = new Panel({
     id: "activity",
     heading: [html("h2", {}, t("Last hour"))],
+    partialText: "Without the samples of {proxies}.",
     load: () => get("activity"),
     render: (data) => activityCharts(data, innerWidth(activity.element)),
   });

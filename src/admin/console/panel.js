@@ -2,10 +2,12 @@
 
 /** @import {Merged} from "./types.js" */
 /** @import {Child} from "./dom.js" */
+/** @import {Text} from "./i18n.js" */
 
 import { ApiError } from "./api.js";
 import { errorText } from "./dialog.js";
 import { button, dim, html, notice, present } from "./dom.js";
+import { focusedPlace, restoreFocus } from "./focus.js";
 import { formatTime } from "./format.js";
 import { t } from "./i18n.js";
 
@@ -19,10 +21,10 @@ export const combineMissing = (...responses) => ({
   problems: [...new Set(responses.flatMap((it) => it.problems ?? []))],
 });
 
-/** @param {Merged} response */
-function partialNotice(response) {
+/** Not a banner, because the status has one for the cause. @param {Merged} response @param {Text} text */
+function partialNote(response, text) {
   const proxies = missingProxies(response);
-  return proxies && notice("warning", t("Incomplete: no data from {proxies}.", { proxies }));
+  return proxies && html("p", { class: "partial" }, t(text, { proxies }));
 }
 
 /** @param {Merged} response */
@@ -32,6 +34,7 @@ const lossNotices = ({ lost = [] }) => lost.map((loss) => notice("bad", t("Incom
 export class Panel {
   #load;
   #render;
+  #partialText;
   #notices = html("div", { class: "notices", "aria-live": "polite" });
   #body = html("div", { class: "body" });
   /** @type {{data: Data, atMs: number} | null} */
@@ -40,12 +43,13 @@ export class Panel {
   #requests = 0;
   #isLoading = false;
 
-  /** @param {{id: string, heading?: Child[], load: () => Promise<Data>, render: (data: Data) => Child[]}} options */
-  constructor({ id, heading = [], load, render }) {
+  /** @param {{id: string, heading?: Child[], partialText?: Text, load: () => Promise<Data>, render: (data: Data) => Child[]}} options */
+  constructor({ id, heading = [], partialText = "Without the data of {proxies}.", load, render }) {
+    this.#partialText = partialText;
     this.#load = load;
     this.#render = render;
     const head = heading.length > 0 && html("div", { class: "heading" }, ...heading);
-    this.element = html("section", { id }, head, this.#notices, this.#body);
+    this.element = html("section", { id, tabindex: -1 }, head, this.#notices, this.#body);
   }
 
   /** Discards the data, because the request has changed. */
@@ -64,7 +68,7 @@ export class Panel {
       const data = await this.#load();
       if (request !== this.#requests) return;
       this.#shown = { data, atMs: Date.now() };
-      const notices = [partialNotice(data), ...lossNotices(data)];
+      const notices = [partialNote(data, this.#partialText), ...lossNotices(data)];
       this.#show(notices.some(Boolean) ? "partial" : "ready", notices, this.#render(data));
     } catch (error) {
       if (request === this.#requests) this.#showError(error);
@@ -83,7 +87,7 @@ export class Panel {
     const age = this.#shown && t("The data below is from {time}.", { time: formatTime(this.#shown.atMs) });
     const retry = button(t("Retry"), { "data-action": "retry" }, () => this.refresh());
     const failure = notice("bad", html("span", {}, errorText(error)), age && html("span", {}, age), retry);
-    const notices = [failure, error instanceof ApiError && partialNotice(error.missing)];
+    const notices = [failure, error instanceof ApiError && partialNote(error.missing, this.#partialText)];
     this.#show(this.#shown ? "outdated" : "failed", notices, this.#shown ? null : []);
   }
 
@@ -91,21 +95,16 @@ export class Panel {
   #show(state, notices, body) {
     this.element.dataset.state = state;
     this.element.setAttribute("aria-busy", String(state === "loading"));
-    if (html("div", {}, ...notices).textContent !== this.#notices.textContent) replaceContent(this.#notices, notices);
     if (body) replaceContent(this.#body, body);
+    if (html("div", {}, ...notices).textContent !== this.#notices.textContent) replaceContent(this.#notices, notices);
   }
 }
 
-/** Keeps the keyboard focus on the same control. @param {HTMLElement} parent @param {Child[]} children */
+/** Keeps the keyboard focus, and the position in a wide table. @param {HTMLElement} parent @param {Child[]} children */
 function replaceContent(parent, children) {
-  const controls = () => [...parent.querySelectorAll("a, button, input")];
-  const identity = (/** @type {Element | undefined} */ it) =>
-    [it?.getAttribute("data-action"), it?.getAttribute("aria-label"), it?.getAttribute("href")].join();
-  const position = controls().findIndex((it) => it === document.activeElement);
-  const before = identity(controls()[position]);
+  const place = focusedPlace();
+  const left = parent.querySelector(".table")?.scrollLeft;
   parent.replaceChildren(...present(children));
-  const focused = controls()[position];
-  if ((focused instanceof HTMLElement || focused instanceof SVGElement) && identity(focused) === before) {
-    focused.focus({ preventScroll: true });
-  }
+  if (left) parent.querySelector(".table")?.scrollTo({ left });
+  restoreFocus(place);
 }

@@ -3,7 +3,7 @@
 /** @import {Query} from "./api.js" */
 
 import { queryString } from "./api.js";
-import { html } from "./dom.js";
+import { html, shortName } from "./dom.js";
 
 export function currentRoute() {
   const [, view = "", query = ""] = /^#\/([a-z]*)\??(.*)$/s.exec(location.hash) ?? [];
@@ -14,7 +14,7 @@ export function currentRoute() {
 export const href = (view, query = {}) => `#/${view}${queryString(query)}`;
 
 /** @param {string} text @param {Query} filter */
-export const messagesLink = (text, filter) => html("a", { href: href("messages", filter) }, text);
+export const messagesLink = (text, filter) => html("a", { href: href("messages", filter) }, shortName(text));
 
 /** Shows a view, even if it is the current one. @param {string} target @param {unknown} [state] */
 export function navigate(target, state = null) {

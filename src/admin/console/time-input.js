@@ -27,6 +27,10 @@ function parseDuration(text) {
   return Math.round(parts.reduce((sum, [, count, name]) => sum + Number(count) * unit(name), 0));
 }
 
+/** A duration with an optional sign, or `now`. @param {string} text */
+export const parseOffset = (text) =>
+  text === "now" ? 0 : parseDuration(text.replace(/^[+-]/, "")) * (text.startsWith("-") ? -1 : 1);
+
 /** NaN if it is not a date, or does not exist in its zone. @param {string} text */
 function parseDate(text) {
   const [, day, minute = "00:00", second = ":00", fraction = "", zone] = DATE.exec(text) ?? [];
@@ -41,7 +45,7 @@ function parseDate(text) {
 /** Throws an error that lists the accepted forms. @param {string} typed @returns {Time} */
 export function parseTime(typed) {
   const text = typed.normalize("NFKC").trim();
-  const offsetMs = text === "now" ? 0 : parseDuration(text.replace(/^[+-]/, "")) * (text.startsWith("-") ? -1 : 1);
+  const offsetMs = parseOffset(text);
   if (Number.isSafeInteger(offsetMs)) return { atMs: Date.now() + offsetMs, isRelative: true, forApi: `${offsetMs}ms` };
   const atMs = /^\d{13}$/.test(text) ? Number(text) : parseDate(text);
   if (Number.isFinite(atMs)) return { atMs, isRelative: false, forApi: new Date(atMs).toISOString() };

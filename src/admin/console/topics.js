@@ -64,7 +64,7 @@ export function topicsView(query) {
       });
       // The proxy lists the latest topics first. Rows in that order would move under the pointer.
       const rows = matches.slice(0, MAX_ROWS).sort((a, b) => a.topic.localeCompare(b.topic));
-      return [table(columns(), rows), matches.length > MAX_ROWS && dim(cut)];
+      return [table(columns(), rows, (it) => it.topic), matches.length > MAX_ROWS && dim(cut)];
     },
   });
   name.addEventListener("input", () => {

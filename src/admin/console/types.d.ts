@@ -11,15 +11,21 @@ export interface Merged {
 export interface Access {
   who: string;
   readOnly: boolean;
+  /** Only for an application token. */
+  topics?: string[];
 }
 
-export interface Cause {
-  kind: "broker-failing" | "no-lease" | "not-writable" | "rejected" | "paused" | "rate-limited" | "in-doubt" | "other";
-  topic: string | null;
-  broker: string | null;
-  messages: number;
-  why: string;
-  remedy: { path: string } | null;
+export interface Condition {
+  id: string;
+  code: string;
+  params: Record<string, string>;
+  severity: "page" | "ticket" | "info";
+  title: string;
+  detail?: string;
+  remedy: string;
+  count?: number;
+  causedBy?: string;
+  proxies?: string[];
 }
 
 export interface Journal {
@@ -33,7 +39,6 @@ export interface Journal {
   messages: number;
   unprotected: number;
   copies: number;
-  problems: string[];
 }
 
 export interface Status extends Merged {
@@ -45,12 +50,8 @@ export interface Status extends Merged {
   inDoubt: number;
   oldestMs: number | null;
   atMs: number;
-  damaged: number;
-  refuses: string | null;
-  closed: string[];
   missing: string[];
-  causes: Cause[];
-  warnings?: string[];
+  conditions: Condition[];
   journals?: Journal[];
 }
 
@@ -113,6 +114,7 @@ export interface Message {
   queue?: number;
   uniqueKey?: string;
   keys?: string;
+  keysTruncated?: boolean;
   tag?: string;
   properties?: Record<string, string>;
   body?: string;

@@ -1,0 +1,138 @@
+// The conditions of the status: one banner for each cause, with its remedy, its buttons and its effects.
+
+/** @import {Condition} from "./types.js" */
+/** @import {Child, Tone} from "./dom.js" */
+/** @import {Text} from "./i18n.js" */
+
+import { badge, html, prose, toolbar } from "./dom.js";
+import { formatProxy, localizeTimes } from "./format.js";
+import { conditionTexts, language, messageCount, t } from "./i18n.js";
+import { redirectButton, redriveButton, removeLimitButton, resumeButton } from "./overrides.js";
+import { href, messagesLink } from "./route.js";
+
+/** Further causes and effects are collapsed. */
+const MAX_CAUSES = 4;
+const MAX_EFFECTS = 3;
+
+/** @type {Record<Condition["severity"], {tone: Tone, label: Text}>} */
+export const SEVERITIES = {
+  page: { tone: "bad", label: "Urgent" },
+  ticket: { tone: "warning", label: "Warning" },
+  info: { tone: "neutral", label: "Note" },
+};
+
+/** What the operator has expanded stays so after a refresh. @type {Set<string>} */
+const expanded = new Set();
+
+/** Leaves out a pause that delays nothing, which is only an override. @param {Condition[]} conditions */
+export const causesOf = (conditions) =>
+  conditions.filter((it) => !it.causedBy && (it.code !== "topic-paused" || it.count));
+
+/** @param {string} key @param {Child[]} summary @param {Child[]} content */
+function disclosure(key, summary, content) {
+  const heading = html("summary", {}, ...summary);
+  const element = html("details", { "data-key": key, open: expanded.has(key) }, heading, ...content);
+  element.addEventListener("toggle", () => (element.open ? expanded.add(key) : expanded.delete(key)));
+  return element;
+}
+
+/** @param {string} key @param {Node[]} items @param {number} limit @param {Text} label */
+function collapseRest(key, items, limit, label) {
+  const rest = items.slice(limit);
+  if (rest.length <= 1) return items;
+  return [...items.slice(0, limit), disclosure(key, [t(label, { count: rest.length })], rest)];
+}
+
+/** @param {Condition} condition @returns {Child[]} */
+function actions({ code, params: { broker = "", topic = "" } }) {
+  const list = (/** @type {string} */ state) => messagesLink(t("Show messages"), { topic, state });
+  switch (code) {
+    case "broker-unreachable":
+    case "broker-failing":
+    case "journal-unavailable":
+    case "journal-not-recovered":
+      return [broker && redirectButton(broker)];
+    case "messages-parked":
+      return [list("parked"), redriveButton(topic)];
+    case "messages-late":
+    case "messages-rejected":
+    case "topic-not-writable":
+      return [list("overdue")];
+    case "handoff-in-doubt":
+      return [list("in-doubt")];
+    case "topic-paused":
+      return [resumeButton(topic)];
+    case "rate-limited":
+      return [removeLimitButton(topic)];
+    default:
+      return [];
+  }
+}
+
+/** @param {Condition} condition */
+function reporters({ proxies = [] }) {
+  const names = new Intl.ListFormat(language()).format(proxies.map((it) => formatProxy(it) ?? it));
+  return names && t("Reported by {proxies}", { proxies: names });
+}
+
+/** Its title does not say where the fault is. @param {Condition} condition */
+export const concernsProxy = ({ params }) => Object.keys(params).length === 0;
+
+/** How much it affects, and where. @param {Condition} condition */
+function extent(condition) {
+  const { code, count } = condition;
+  const amount = count && (code === "damage" ? t("records: {count}", { count }) : messageCount(count));
+  const parts = [amount, concernsProxy(condition) && reporters(condition)];
+  return html("span", { class: "dim" }, ...parts.map((it) => (it ? ` · ${it}` : null)));
+}
+
+/** @param {Condition} condition */
+function remedy(condition) {
+  const parts = conditionTexts(condition).remedy.split("`");
+  return html("p", { class: "remedy" }, ...parts.map((it, index) => (index % 2 ? html("code", {}, it) : prose(it))));
+}
+
+/** @param {Condition} condition */
+function observation(condition) {
+  const detail = condition.detail && t("Observed: {detail}", { detail: localizeTimes(condition.detail) });
+  const text = [detail, !concernsProxy(condition) && reporters(condition)].filter(Boolean).join(" · ");
+  return text && html("p", { class: "observation dim" }, prose(text));
+}
+
+/** Only parked messages need an action once their cause is fixed. @param {Condition} effect */
+function effectItem(effect) {
+  const key = `${effect.causedBy} ${effect.id}`;
+  const title = [prose(conditionTexts(effect).title), extent(effect)];
+  const content = disclosure(key, title, [remedy(effect), observation(effect)]);
+  const buttons = effect.code === "messages-parked" && toolbar(...actions(effect));
+  return html("div", { class: "effect", "data-key": key }, content, buttons);
+}
+
+/** @param {Condition} cause @param {Child[]} controls @param {Child[]} content */
+function banner(cause, controls, content) {
+  const { tone, label } = SEVERITIES[cause.severity];
+  const title = html("h3", {}, prose(conditionTexts(cause).title));
+  const summary = html("div", {}, badge(tone, t(label)), " ", title, extent(cause));
+  const heading = html("div", { class: "cause" }, summary, toolbar(...controls));
+  return html("article", { class: `condition ${tone}`, "data-key": cause.id }, heading, ...content);
+}
+
+/** @param {Condition} cause @param {Condition[]} conditions */
+function fullBanner(cause, conditions) {
+  const effects = conditions.filter((it) => it.causedBy === cause.id).map(effectItem);
+  const items = collapseRest(`${cause.id} effects`, effects, MAX_EFFECTS, "{count} more effects");
+  const list = items.length > 0 && html("div", { class: "effects" }, html("h4", {}, t("Effects")), ...items);
+  return banner(cause, actions(cause), [remedy(cause), observation(cause), list]);
+}
+
+/** @param {Condition} cause */
+const briefBanner = (cause) => banner(cause, [html("a", { href: href("") }, t("Show remedy"))], []);
+
+/** @param {Condition[]} conditions @param {boolean} isBrief One line for each cause that needs an operator. */
+export function conditionList(conditions, isBrief) {
+  const causes = causesOf(conditions);
+  const banners = isBrief
+    ? causes.filter((it) => it.severity !== "info").map(briefBanner)
+    : causes.map((it) => fullBanner(it, conditions));
+  return html("div", { id: "conditions" }, ...collapseRest("causes", banners, MAX_CAUSES, "{count} more causes"));
+}
