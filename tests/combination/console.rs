@@ -1,9 +1,13 @@
 //! The web console in a real browser, in front of two peers with journals and two model brokers.
 
 mod access;
+mod audit_log;
+mod conditions;
 mod display;
 mod messages;
 mod overrides;
+mod parked;
+mod translations;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -25,8 +29,11 @@ const ORDERS: &str = "Orders";
 const BILLS: &str = "Bills";
 const FULL_TOKEN: &str = "full-0123456789abcdef";
 const READ_TOKEN: &str = "read-0123456789abcdef";
+const APP_TOKEN: &str = "app-0123456789abcdef";
 const ENTER: &str = "\u{e007}";
 const ROWS: &str = "#messages tbody tr";
+const BANNERS: &str = ".condition, .notice";
+const VIEWS: [&str; 5] = ["", "messages", "topics", "cluster", "audit"];
 
 /// The browser is at the first proxy.
 struct Console {
@@ -55,8 +62,10 @@ impl Console {
         let start = |(admin, name): (&String, &str)| {
             let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
             let tokens = dir.path().join("tokens");
-            std::fs::write(&tokens, format!("ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\n"))
-                .unwrap();
+            let lines = format!(
+                "ops full {FULL_TOKEN}\nguest read {READ_TOKEN}\nshop app {APP_TOKEN} {ORDERS}\n"
+            );
+            std::fs::write(&tokens, lines).unwrap();
             let mut settings = Settings::new(crate::BINARY, brokers[0].namesrv(), dir.path());
             settings.admin.clone_from(admin);
             settings.flags.extend(flags.iter().map(|flag| flag.replace("NAME", name)));
@@ -88,8 +97,26 @@ impl Console {
         self.page.wait_for_count("[data-state=loading]", 0);
     }
 
+    /// Opens a view until it shows `text`, which is faster than its own refresh.
+    fn open_until(&self, route: &str, selector: &str, text: &str) {
+        let has_text = || {
+            self.open(route);
+            self.page.text(selector).contains(text).then_some(())
+        };
+        let describe = || format!("{text:?} in {selector}; found {}", self.page.text("main"));
+        poll_until(TIMEOUT, describe, has_text);
+    }
+
+    fn switch_to_chinese(&self) {
+        self.page.click("[name=language] [value=zh-CN]");
+    }
+
     fn api(&self, method: &str, path: &str, body: &str) -> Response {
-        let header = format!("Authorization: Bearer {FULL_TOKEN}\r\n");
+        self.api_as(FULL_TOKEN, method, path, body)
+    }
+
+    fn api_as(&self, token: &str, method: &str, path: &str, body: &str) -> Response {
+        let header = format!("Authorization: Bearer {token}\r\n");
         let request = raw_http::encode(method, &format!("/api/v1/{path}"), &header, body);
         let text = raw_http::exchange(&self.proxies[0].admin, &request, TIMEOUT);
         text.as_deref().and_then(Response::parse).unwrap_or_default()

@@ -123,6 +123,13 @@ impl Model {
         self.close_stalled_connections();
     }
 
+    /// Closes the broker's port and its connections.
+    pub(crate) fn crash(self) {
+        let mut state = self.state();
+        state.stopped = true;
+        state.connections.drain(..).for_each(|socket| socket.close());
+    }
+
     pub(crate) fn close_stalled_connections(&self) {
         self.state().stalled.drain(..).for_each(|socket| socket.close());
     }

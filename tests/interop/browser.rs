@@ -86,19 +86,17 @@ impl Browser {
         self.post("/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
+    /// The visible text of the selected element, or nothing if there is no such element.
+    pub(crate) fn text(&self, selector: &str) -> String {
+        let script = "return document.querySelector(arguments[0])?.innerText";
+        let text = self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
+        text.as_str().unwrap_or_default().to_owned()
+    }
+
     /// Waits until the visible text of the selected element contains `text`.
     pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
-        let script =
-            "const e = document.querySelector(arguments[0]); return e ? e.innerText : null";
-        let read_text =
-            || self.post("/execute/sync", &json!({ "script": script, "args": [selector] }));
-        let has_text =
-            || read_text().as_str().is_some_and(|found| found.contains(text)).then_some(());
-        poll_until(
-            BROWSER_TIMEOUT,
-            || format!("{text:?} in {selector}; found {}", read_text()),
-            has_text,
-        );
+        let describe = || format!("{text:?} in {selector}; found {:?}", self.text(selector));
+        poll_until(BROWSER_TIMEOUT, describe, || self.text(selector).contains(text).then_some(()));
     }
 
     /// Waits until `count` elements match.

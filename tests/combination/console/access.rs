@@ -32,6 +32,8 @@ fn read_only_token_sees_everything_and_changes_nothing() {
     };
     console.open("topics");
     expect_disabled(&["pause", "resume", "limit", "remove-limit", "remove-redirect", "redrive"]);
+    console.open("messages?state=parked");
+    expect_disabled(&["redrive", "cancel-all"]);
     console.open("cluster");
     expect_disabled(&["redirect", "remove-redirect"]);
     console.open("messages?topic=Orders");

@@ -1,11 +1,9 @@
-//! Charts, the cluster view, languages and narrow screens.
+//! Charts, unusual keys, languages and narrow screens.
 
 use serde_json::json;
 
-use super::{BILLS, Console, FULL_TOKEN, ORDERS, ROWS, keys};
-use crate::scenario::{Fault, HOUR};
-use crate::wire::request::SEND;
-use crate::wire::response::BUSY;
+use super::{BILLS, Console, FULL_TOKEN, ORDERS, ROWS, VIEWS, keys};
+use crate::scenario::HOUR;
 
 #[test]
 fn charts_have_axes_and_mark_only_what_a_pause_delays() {
@@ -39,27 +37,26 @@ fn charts_have_axes_and_mark_only_what_a_pause_delays() {
 }
 
 #[test]
-fn cluster_view_follows_a_takeover() {
-    let flags = ["--journal", "--name=NAME", "--standby-for=a,b", "--journal-lease=2s"];
-    let mut console = Console::start(2, &flags);
-    console.hold(1, ORDERS, &keys(3), HOUR);
-    console.open("cluster");
-    console.page.wait_for_text("#brokers", "broker-b");
-    console.page.wait_for_text("#proxies tbody tr:nth-child(2)", "Ready");
-    console.page.wait_for_text("#journals", "b\tbroker-a\ta\tStandby\tb\tSYNC_MASTER");
-    console.proxies[1].kill();
-    console.page.wait_for_text("#journals", "b\tbroker-a\ta\tOwner\ta\tSYNC_MASTER");
-    console.page.wait_for_text("#journals", "No reachable standby follows these journals: a, b");
-    console.page.wait_for_text("#proxies", "Unreachable");
-
-    // Each of the four journal queues gets a warning.
-    console.brokers.iter().for_each(|broker| broker.inject(&[SEND], Fault::Reject(BUSY)));
-    console.open("");
-    console.page.wait_for_text("#status", "Show all");
-    console.page.wait_for_count("#status .body .notice.warning:not([hidden])", 2);
-    console.press("#status", "warnings");
-    console.page.wait_for_text("#status", "journal b on broker-b");
-    console.page.wait_for_count("#status [hidden]", 0);
+fn keys_are_escaped_and_shortened_and_stay_on_one_line() {
+    let console = Console::start(1, &[]);
+    let page = &console.page;
+    let long = format!("start{}end", "\u{7}".repeat(14_000));
+    let emoji = "订单-👩\u{200d}💻";
+    console.hold(0, ORDERS, &[&long, "pay\u{202e}gpj", "a\u{200b}b\tc\u{3164}", emoji], HOUR);
+    page.resize(800, 740);
+    console.open("messages");
+    for shown in
+        [r"\u{7}…\u{7}", r"\u{7}end", r"pay\u{202e}gpj", r"a\u{200b}b\u{9}c\u{3164}", emoji]
+    {
+        page.wait_for_text("#messages", shown);
+    }
+    let wrapped = "return [...document.querySelectorAll('#messages td > *')]
+        .filter(it => it.offsetHeight > 30).map(it => it.outerHTML)";
+    assert_eq!(page.run(wrapped), json!([]));
+    assert!(page.text("#messages").len() < 1_000);
+    console.press(&format!("{ROWS}:nth-child(2)"), "detail");
+    page.wait_for_text("#body", r"the body of pay\u{202e}gpj");
+    assert_eq!(page.run(r"return /[\u202e\u200b\x07]/.test(document.body.outerHTML)"), false);
     console.finish();
 }
 
@@ -75,7 +72,7 @@ fn language_follows_the_browser_and_every_control_fits_a_phone() {
     let outside = "return [...document.querySelectorAll('button, input, select, a, td')]
         .filter(it => it.getBoundingClientRect().right > innerWidth).map(it => it.outerHTML)";
     for (language, title) in [("zh-CN", "没有消息延误"), ("en", "No message is late")] {
-        for view in ["", "messages", "topics", "cluster", "audit"] {
+        for view in VIEWS {
             console.open(view);
             page.wait_for_text("#status", title);
             assert_eq!(page.run(outside), json!([]), "{language} {view}");

@@ -66,6 +66,7 @@ fn selection_is_cancelled_rescheduled_or_delivered_after_a_preview() {
     console.submit();
     console.expect_result("Cancelled: will not be delivered · 2 messages");
     page.wait_for_count(ROWS, 3);
+    page.wait_for_count("#selection input:focus", 1);
     assert_eq!(console.find("order-1")["state"], "cancelled");
 
     // The form accepts what the table displays, in the browser's zone.
@@ -92,6 +93,7 @@ fn selection_is_cancelled_rescheduled_or_delivered_after_a_preview() {
     console.await_deliveries(0, ORDERS, 2);
     console.open("messages?state=cancelled");
     page.wait_for_count(ROWS, 3);
+    page.wait_for_text(ROWS, "order-2");
     console.finish();
 }
 
@@ -119,7 +121,7 @@ fn detail_shows_contents_and_timeline_as_text() {
     page.wait_for_text("#timeline", "Cancelled");
     assert_eq!(page.run("return document.querySelectorAll('img').length"), json!(0));
     console.open("audit");
-    page.wait_for_text("#audit tbody tr", "DELETE /api/v1/timers/");
+    page.wait_for_text("#audit tbody tr", "ops asked to cancel message");
     console.finish();
 }
 
@@ -154,5 +156,6 @@ fn peer_that_is_down_makes_results_partial_and_never_stale() {
     console.open("cluster");
     page.wait_for_text("#proxies tbody tr:nth-child(2)", "Unreachable");
     page.wait_for_text("#status", "No message is late at the proxies that responded");
+    assert_eq!(page.text("main").matches("Incomplete").count(), 1);
     console.finish();
 }

@@ -28,11 +28,11 @@ fn set_and_remove_each_override(is_peer_down: bool) {
     page.type_into("[name=reason]", "<b>maintenance</b>");
     confirm(&console, is_peer_down);
     page.wait_for_text("#overrides", "by ops: <b>maintenance</b>");
+    page.wait_for_count("#topics [data-key=Orders] [data-action=resume]:focus", 1);
     console.hold(0, ORDERS, &["paused"], 200);
-    console.open("");
-    page.wait_for_text("#causes", "The topic is paused · Orders · 1 message");
+    console.open_until("", "#conditions", "Topic Orders is paused · 1 message");
     console.await_deliveries(0, ORDERS, 0);
-    console.press("#causes", "resume");
+    console.press("#conditions", "resume");
     confirm(&console, is_peer_down);
     console.await_deliveries(0, ORDERS, 1);
 
@@ -44,7 +44,7 @@ fn set_and_remove_each_override(is_peer_down: bool) {
     assert_eq!(console.api("GET", "topics", "").json()["topics"][0]["limit"], 1500);
     console.press("#overrides", "remove-limit");
     confirm(&console, is_peer_down);
-    page.wait_for_text("#overrides", NONE);
+    page.wait_for_text("#overrides:focus", NONE);
 
     console.brokers[0].inject(&[SEND, SEND_BATCH], Fault::Disconnect);
     console.hold(0, ORDERS, &["redirected"], 200);
@@ -80,7 +80,7 @@ fn parked_messages_are_retried_and_mistakes_are_explained() {
     console.hold(0, BILLS, &keys(1), 200);
     console.proxies[1].kill();
     let page = &console.page;
-    console.press("#causes", "redrive");
+    console.press("#conditions", "redrive");
     console.brokers[0].heal();
     console.submit();
     page.wait_for_text("dialog", "not confirmed by");
