@@ -213,7 +213,7 @@ async fn a_copy_that_only_the_history_has_still_counts() {
     drop(client);
     let path = format!("/api/v1/timers/{copy}");
     with_timeout("the removal of the record", async {
-        while !proxy.json(&path).await.1["messages"][0]["uniqueKey"].is_null() {
+        while proxy.json(&path).await.1["messages"][0]["historyOnly"] != true {
             proxies.clock.advance(5_000);
         }
     })
