@@ -10,6 +10,7 @@ use super::{AdminServices, Api, Reply};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
 use crate::api::problem::Problem;
 use crate::api::{Merged, NoQuery};
+use crate::peers::Extent;
 use crate::store::Filter;
 use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
@@ -142,6 +143,7 @@ fn add_losses_to_problems(page: &mut Merged<Messages>) {
 
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
     call.query::<NoQuery>()?;
+    call.peers = call.peers.for_messages(Extent::AllMessages);
     let local = async {
         let page = api
             .status

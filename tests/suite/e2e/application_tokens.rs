@@ -219,6 +219,9 @@ async fn a_standby_applies_the_topics_and_shows_keys_after_a_takeover() {
     // As for any unknown id, the silent proxy may have it.
     assert_eq!(standby.shop.call(&format!("DELETE /api/v1/timers/{other}")).await.status, 503);
     assert_eq!(standby.pending("Rides").await.len(), 1);
+    for request in ["GET /api/v1/timers", "GET /api/v1/parked"] {
+        assert_eq!(standby.operator.ok(request).await.json()["unanswered"], Value::Null);
+    }
     let found = standby.shop.ok("GET /api/v1/timers/B").await.json();
     let shown = ["state", "uniqueKey", "keys", "tag"].map(|field| &found["messages"][0][field]);
     assert_eq!(shown, ["cancelled", "B", "key-B", "close"]);
