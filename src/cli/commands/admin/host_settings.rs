@@ -39,7 +39,8 @@ impl AdminOptions {
             .extend(sources.environment.get("name").map(|name| ("name".to_owned(), name.clone())));
         if admin_address(values.clone()).ok().as_ref() != Some(&target) {
             // The CA is no secret, and without it --token-file would be sent in plaintext.
-            values.retain(|flag, _| flag == "admin-ca" && sources.is_given("settings"));
+            let keeps_ca = sources.is_given("settings") || is_peer(values.clone(), &target);
+            values.retain(|flag, _| flag == "admin-ca" && keeps_ca);
         }
         // The variable for --admin also selects other hosts' proxies.
         if host_admin == target && self.is_on_this_machine() {
@@ -72,12 +73,19 @@ impl AdminOptions {
             }
             // Nothing leaves the machine, and `health` must not fail while a certificate is renewed.
             Some("permissive") if self.is_on_this_machine() => {}
+            Some("permissive") if readable_cert.is_none() => self.admin_ca = path("admin-ca"),
             Some("required" | "permissive") => self.pinned_cert = readable_cert,
             // In a proxy's settings, the CA is for its peers.
             _ if values.contains_key("namesrv") => {}
             _ => self.admin_ca = path("admin-ca"),
         }
     }
+}
+
+fn is_peer(values: FlagValues, target: &str) -> bool {
+    let values = with_derived(values).unwrap_or_default();
+    let mut peers = values.get("peers").into_iter().flat_map(|it| it.split([',', ';']));
+    peers.any(|peer| peer.trim() == target)
 }
 
 fn admin_address(values: FlagValues) -> Result<String, Invalid> {
