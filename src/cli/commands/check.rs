@@ -8,6 +8,7 @@ mod logged_warnings;
 mod machine;
 mod peers;
 mod running_proxy;
+mod service_unit;
 mod service_user;
 mod unused_settings;
 
@@ -72,6 +73,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let report = &CheckReport::default();
     let config = &settings.config;
     unused_settings::check_sources(report, sources);
+    service_unit::check(report, sources);
     unused_settings::check_combinations(report, settings, sources);
 
     let loaded = report.with_logged_warnings("files", || App::load_credentials(settings));

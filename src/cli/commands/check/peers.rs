@@ -123,6 +123,9 @@ async fn check_token(
         Ok(access) if access.read_only => {
             report.fail(subject, format!("this proxy's token is read-only there; {REMEDY}"));
         }
+        Ok(access) if !access.topics.is_empty() => {
+            report.fail(subject, format!("this proxy's token is an app token there; {REMEDY}"));
+        }
         Ok(_) => report.pass(subject, "reachable, and accepts this proxy's requests"),
         Err(problem)
             if matches!(problem.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) =>
