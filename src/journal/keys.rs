@@ -103,13 +103,39 @@ impl Keyring {
     }
 }
 
+/// A word of a comment would be a key that anyone can guess. A secret may start with `#` too, if it
+/// is alone on its line and has other characters than letters.
+fn words_before_comment(line: &str) -> impl Iterator<Item = &str> {
+    let text = line.trim().trim_start_matches('#');
+    let is_secret = !text.contains(char::is_whitespace) && !text.chars().all(char::is_alphabetic);
+    line.split_whitespace().take_while(move |word| is_secret || !word.starts_with('#'))
+}
+
 fn read_secrets(file: &Path) -> Result<Arc<Vec<JournalKey>>, Invalid> {
     let text = read_text(file, MAX_SECRETS_FILE_BYTES)
         .map_err(|Invalid(why)| Invalid(format!("--journal-old-secrets {why}")))?;
     warn_if_world_readable(file);
-    // A word of a comment would be a key that anyone can guess.
-    let words = text.lines().flat_map(|line| line.split_whitespace().take_while(|it| *it != "#"));
+    let words = text.lines().flat_map(words_before_comment);
     let secrets = words.flat_map(|word| [word, unquote(word.trim_end_matches(','))]);
     let secrets = secrets.filter(|secret| !secret.is_empty());
     Ok(Arc::new(secrets.map(|secret| JournalKey::new(&derive_key(secret, PURPOSE))).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_has_no_secrets() {
+        for (line, expected) in [
+            ("# old secret", ""),
+            ("#old secret", ""),
+            ("####", ""),
+            ("#old", ""),
+            ("s3cret #until May", "s3cret"),
+            ("#s3cret", "#s3cret"),
+        ] {
+            assert_eq!(words_before_comment(line).collect::<String>(), expected, "{line}");
+        }
+    }
 }
