@@ -33,6 +33,8 @@ struct SavedLanes {
 struct LastParked {
     /// The due time and the log position of the last message in delivery order.
     place: (EpochMs, u64),
+    /// A message that was stored after this position has not been parked, whatever its due time.
+    highest_lsn: u64,
     parked_ms: EpochMs,
 }
 
@@ -64,7 +66,9 @@ impl ParkedLanes {
     /// How long the message is retried, if `usual` is `--park-after`.
     pub(super) fn park_after(&self, lane: &LaneKey, message: Due, usual: Duration) -> Duration {
         let last = self.0.borrow().lanes.get(&name_of(lane)).copied();
-        let was_parked = last.is_some_and(|last| place_of(message) <= last.place);
+        let was_parked = last.is_some_and(|last| {
+            place_of(message) <= last.place && message.lsn.0 <= last.highest_lsn
+        });
         if was_parked { usual.min(PARK_AGAIN_AFTER) } else { usual }
     }
 
@@ -73,7 +77,9 @@ impl ParkedLanes {
         self.0.send_modify(|SavedLanes { lanes }| {
             if lanes.len() < MAX_LANES || lanes.contains_key(&name) {
                 let last = lanes.entry(name).or_default();
-                *last = LastParked { place: last.place.max(place_of(message)), parked_ms: now_ms };
+                last.place = last.place.max(place_of(message));
+                last.highest_lsn = last.highest_lsn.max(message.lsn.0);
+                last.parked_ms = now_ms;
             }
         });
     }
