@@ -27,7 +27,8 @@ impl SessionShared {
             HoldError::TooLong { .. } | HoldError::TooLarge { .. } => why::ILLEGAL,
         };
         self.metrics.health.failed_sends.get_or_create(&Why { why }).inc();
-        if why != why::ILLEGAL {
+        // The others are the producer's fault, or part of every restart.
+        if !matches!(why, why::ILLEGAL | why::UNAVAILABLE) {
             self.record_failed_send(why, error.to_string());
         }
     }
