@@ -87,8 +87,8 @@ pub(crate) struct Status {
     pub(crate) closed: BTreeSet<String>,
     /// Unmet conditions of `/ready`.
     pub(crate) missing: BTreeSet<String>,
-    /// Everything that is wrong: causes before their effects, and then by severity. At most 200 for
-    /// each proxy. Earlier releases do not have this field.
+    /// Everything that is wrong: causes before their effects, and then by severity. At most 50 for
+    /// each code and proxy. Earlier releases do not have this field.
     pub(crate) conditions: Option<Vec<Condition>>,
     pub(crate) causes: Vec<Cause>,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -342,8 +342,8 @@ mod tests {
         let degraded = status(&states, &overview(), &masters(), NOW);
         assert_eq!(
             degraded.summary(&[]),
-            "deliveries to broker b fail; broker a rejects messages of topic x; 12,400 messages \
-             are late, the oldest by 9m; 3 are parked; no accepted message was lost"
+            "deliveries to broker b fail; 12,400 messages are late, the oldest by 9m; 3 are \
+             parked; no accepted message was lost"
         );
         let remedies: Vec<_> = degraded
             .causes

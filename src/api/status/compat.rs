@@ -8,6 +8,7 @@ pub(super) fn conditions_of(status: &Status) -> Vec<Condition> {
         let code = match cause.kind {
             CauseKind::BrokerFailing | CauseKind::NoLease => ConditionCode::BrokerFailing,
             CauseKind::NotWritable => ConditionCode::TopicNotWritable,
+            CauseKind::Rejected if cause.oldest_ms.is_none() => ConditionCode::MessagesParked,
             CauseKind::Rejected => ConditionCode::MessagesRejected,
             CauseKind::Paused => ConditionCode::TopicPaused,
             CauseKind::RateLimited => ConditionCode::RateLimited,
