@@ -153,10 +153,6 @@ fetch_prometheus() {
         bash -c 'cd "$1" && apt-get download prometheus && dpkg-deb -x prometheus_*.deb . && rm prometheus_*.deb' _ "$CACHE/promtool" || exit 1
 }
 
-fetch_promtool() {
-    fetch_prometheus
-}
-
 # at_least HAVE WANT: compares dotted versions.
 at_least() {
     [[ $(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1) == "$2" ]]
