@@ -109,13 +109,17 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedNam
             return Err(line_error(line, cause));
         }
         let width = *rows.width.get_or_insert(cells.len());
-        if cells.iter().skip(width).any(|cell| !cell.is_empty()) {
+        if column.is_some() && cells.len() > width {
             // A separator inside a value has shifted the columns.
             let cause =
                 "has more columns than the first row; quote values that contain a separator";
             return Err(line_error(line, cause));
         }
         let text = text.ok_or_else(|| line_error(line, "lacks the column; check the format"))?;
+        if column.is_some() && cells.len() < width {
+            let cause = "has fewer columns than the first row, whose own may be shifted";
+            return Err(line_error(line, cause));
+        }
         if !text.is_empty() {
             names.push(ListedName { line, text });
         }
@@ -217,7 +221,7 @@ mod tests {
             ("", "\"a\"\nb,\n7,1", "\"a\" b, 7,1"),
             ("", "a\0\r\0\n\0b\0", "a b"),
             ("format=csv", "\"a\",\n b ,,\n,,\n\"7,1\"\n\"x\"\"y\"", "a b 7,1 x\"y"),
-            ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b;\nx;", "a b"),
+            ("format=semicolon&column=2", "1,5;a\n\"two\nlines\";b\nx;", "a b"),
             ("format=tsv&column=Order+key", "Report\n\nno\torder key\n1\ta", "a"),
         ] {
             assert_eq!(read(query, body).as_deref(), Ok(expected), "{query} {body:?}");
@@ -238,6 +242,8 @@ mod tests {
             ("column=2", "\"x\ny\",a\nb", "line 3: lacks the column"),
             ("column=key", "key\n7,1", "line 2: has more columns"),
             ("column=2", "Ann,a\nLee, Bo,b", "line 2: has more columns"),
+            ("column=key", "sum,key,note\n1,200,a,", "line 2: has more columns"),
+            ("column=2", "1,200,a\n5,b", "line 2: has fewer columns"),
             ("column=0", "a", "the first is 1"),
             ("column=key", "key,KEY\na,b", "several have this heading"),
             ("column=key", "key;no\na;1", "no row has this heading"),
