@@ -108,18 +108,11 @@ async fn check_format(
     list: &[ListedName],
     results: &[NameResult],
 ) -> Result<(), Problem> {
-    let mut unknown = Vec::new();
-    let mut has_punctuated_match = false;
-    for (name, result) in list.iter().zip(results) {
-        if result.results.is_empty() && !result.many {
-            unknown.push(name);
-        } else {
-            has_punctuated_match |= name.has_punctuation();
-        }
-    }
+    let lines = list.iter().zip(results);
+    let unknown: Vec<_> = lines.filter(|(_, it)| it.results.is_empty() && !it.many).collect();
     let matched = list.len() - unknown.len();
     let mut lookups = 0;
-    for name in unknown {
+    for (name, _) in unknown {
         if name.is_rounded() {
             let remedy = "a spreadsheet may have rounded it, so export the column as text";
             return Err(format_error(name, remedy, matched));
@@ -127,12 +120,16 @@ async fn check_format(
         if name.text.contains("\u{1b}[") {
             return Err(format_error(name, "remove the terminal's color codes", matched));
         }
+        // The matches show that the list has no columns.
+        if matched > 0 && !name.is_enclosed() {
+            continue;
+        }
         let readings: Vec<_> = name.other_readings().take(MAX_LOOKUPS + 1).collect();
         for reading in readings {
             lookups += 1;
             let is_misread = match lookups <= MAX_LOOKUPS && reading.len() <= MAX_SHOWN_CHARS {
                 true => is_known(api, call, topic, reading).await,
-                false => !has_punctuated_match,
+                false => matched == 0 && name.is_enclosed(),
             };
             if is_misread {
                 return Err(format_error(name, &name.format_hint(), matched));

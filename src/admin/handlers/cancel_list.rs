@@ -26,6 +26,11 @@ impl ListedName {
         self.text.contains(PUNCTUATION)
     }
 
+    /// Whether it starts or ends with punctuation, which few real keys do.
+    pub(super) fn is_enclosed(&self) -> bool {
+        self.text.starts_with(PUNCTUATION) || self.text.ends_with(PUNCTUATION)
+    }
+
     /// Whether it looks like a long number that a spreadsheet has rounded: `1.23457E+17`.
     pub(super) fn is_rounded(&self) -> bool {
         self.text.contains("E+") && self.text.parse::<f64>().is_ok()

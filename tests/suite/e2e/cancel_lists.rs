@@ -27,6 +27,7 @@ async fn a_line_cancels_only_what_it_names() {
 
     let admin = Admin::at(&proxy.app.admin);
     let long = "\"expired\"\n".repeat(40);
+    let composite = "shop|123\n".repeat(40);
     for (query, list, status, expected, pending) in [
         ("", "\"a\"\n\"b\"", 400, "add format=csv", 7),
         ("", "x;a", 400, "add format=semicolon", 7),
@@ -34,10 +35,11 @@ async fn a_line_cancels_only_what_it_names() {
         ("", "1.23457E+17", 400, "rounded", 7),
         ("", "7,2", 400, "Nothing was cancelled", 7),
         ("", &long, 400, "line 33", 7),
+        ("", &composite, 200, "unknown shop|123\n", 7),
         ("&column=key", "key\n7,1", 400, "more columns", 7),
         ("", "\u{1b}[32ma\u{1b}[0m", 400, "color codes", 7),
         ("&format=lines", "7,2", 200, "unknown 7,2\n", 7),
-        ("", "7,1\n\"7\"\n8,1", 200, "never 7,1\nnever \"7\"\nunknown 8,1\n", 5),
+        ("", "7,1\n\"7\"\n7,2", 200, "never 7,1\nnever \"7\"\nunknown 7,2\n", 5),
         ("", "a,\nb", 400, "(1) were processed", 4),
         ("&format=csv", "\"a\",\r\nb,\r\n", 200, "never a\nnever b\n", 3),
         ("&column=key", "no,key,name\n7,c,Ann Lee", 200, "never c\n", 2),
