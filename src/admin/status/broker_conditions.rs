@@ -43,6 +43,21 @@ pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause])
     demote_unused_clusters(all, masters);
 }
 
+/// The brokers that were unreachable when the name servers last listed a master.
+#[derive(Default)]
+pub(super) struct LastOutages(Vec<Condition>);
+
+impl LastOutages {
+    /// Name servers drop a dead master. If it was the last one, that is still the same fault.
+    pub(super) fn carry_over(&mut self, all: &mut Vec<Condition>, masters: &Masters) {
+        if masters.is_empty() {
+            all.extend(self.0.iter().cloned());
+        } else {
+            self.0 = all.iter().filter(|it| it.code == BrokerUnreachable).cloned().collect();
+        }
+    }
+}
+
 /// The name servers may also list other teams' clusters. Until a client shows which one is used,
 /// all count.
 fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {

@@ -54,6 +54,12 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             MessagesRejected,
             DiskSlow,
         ],
+        _ => possible_journal_causes(effect),
+    }
+}
+
+fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
+    match effect {
         JournalUnavailable => &[
             BrokerUnreachable,
             WrongCluster,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use super::broker_conditions::LastOutages;
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
 use crate::admin::readiness::{Latch, Readiness};
 use crate::api::status::{Cause, Condition, ConditionCode, Ready, Severity, consolidate};
@@ -32,6 +33,7 @@ const MAX_DISK_MARGIN: u64 = 4 << 30;
 /// What earlier evaluations have seen. Times are on the [`since_boot`] clock.
 #[derive(Default)]
 pub(crate) struct HealthHistory {
+    last_outages: LastOutages,
     rejected_clients: u64,
     client_rejected_at: Option<Duration>,
     /// When each transient condition began, by its id.
@@ -76,6 +78,7 @@ impl StatusService {
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
         let masters = self.broker_registry.health(self.settings.own_levels());
         broker_conditions::add(&mut all, &masters, causes);
+        self.health_history.lock().last_outages.carry_over(&mut all, &masters);
         self.health_history.lock().demote_transient(&mut all, since_boot());
         consolidate(&mut all);
         causality::link(&mut all);

@@ -69,6 +69,19 @@ fn one_of_two_brokers_leaves_the_name_server() {
 
 #[test]
 #[ignore = "run by tests/alerts.sh"]
+fn the_only_broker_leaves_the_name_server_while_nothing_is_due() {
+    let mut test = Deployment::new().single();
+    test.hold_everywhere(HOUR);
+    test.set_broker_link(Refuse);
+    test.expect(UNREACHABLE);
+    test.broker.unregister();
+    test.await_series(r#"rocketmq_timer_proxy_health_condition{code="no-broker"}"#);
+    test.expect_alerts(&[]);
+    test.expect_status(&["page broker-unreachable"]);
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
 fn broker_keeps_restarting() {
     const CAUSE: &str = r#"rocketmq_timer_proxy:cause{code="broker-unreachable"}"#;
     let mut test = Deployment::new();
