@@ -140,7 +140,7 @@ export const zhConditions = {
   },
   "journal-taken-over": {
     title: "代理 {journal} 的消息正由其备用代理投递",
-    remedy: "启动该代理后，它会自动收回这些消息。",
+    remedy: "该代理恢复运行且能够存储消息后，会自动收回这些消息。",
   },
   "journal-unavailable": {
     title: "Broker {broker} 上的复制日志 {journal} 无法写入",

@@ -259,7 +259,7 @@ condition_codes! {
     JournalTakenOver = "journal-taken-over" {
         severity: Info,
         title: "The messages of proxy {journal} are delivered by its standby",
-        remedy: "Start that proxy, and it gets them back automatically.",
+        remedy: "That proxy gets them back automatically once it runs and can store them.",
     }
     JournalUnavailable = "journal-unavailable" {
         severity: Page,
