@@ -58,12 +58,22 @@ impl LastOutages {
     }
 }
 
+/// Whether no master of the clusters in use has ever accepted a connection.
+pub(super) fn have_always_failed(masters: &Masters) -> bool {
+    let used = clusters_with_clients(masters);
+    let mut relevant = masters.values().filter(|it| used.is_empty() || used.contains(&it.cluster));
+    !masters.is_empty() && relevant.all(|it| it.reachability.has_always_failed())
+}
+
+fn clusters_with_clients(masters: &Masters) -> BTreeSet<&String> {
+    masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
+}
+
 /// The name servers may also list other teams' clusters. Until a client shows which one is used,
 /// all count.
 fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
     let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
-    let with_clients = masters.values().filter(|it| it.has_clients).map(|it| &it.cluster);
-    let mut used: BTreeSet<_> = with_clients.collect();
+    let mut used = clusters_with_clients(masters);
     if used.is_empty() {
         return;
     }

@@ -63,7 +63,12 @@ pub(super) fn conditions(overview: &Overview, causes: &[Cause], now_ms: EpochMs)
         if let Some(cause) = overview.without_lease.get(broker) {
             detail = format!("{detail}; {cause}");
         }
-        let late = condition(ConditionCode::MessagesLate, backlog.overdue).with_detail(detail);
+        // An outage is reported for the redirect's target, but a rejection for the original broker.
+        let is_failing = |name: &&String| overview.brokers.get(*name).is_some_and(Option::is_some);
+        let awaited = backlog.failover_to.as_ref().filter(is_failing).unwrap_or(broker);
+        let params = ConditionParams { broker: Some(awaited.clone()), ..params.clone() };
+        let late = ConditionCode::MessagesLate.about(params);
+        let late = late.with_count(backlog.overdue).with_detail(detail);
         all.push(Condition { severity, ..late });
     }
     all

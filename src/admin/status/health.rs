@@ -98,8 +98,7 @@ impl StatusService {
             missing.push("journal");
         }
         // In an outage, clients still need the routes to the slaves.
-        let masters = self.broker_registry.health(None);
-        if !masters.is_empty() && masters.values().all(|it| it.reachability.has_always_failed()) {
+        if broker_conditions::have_always_failed(&self.broker_registry.health(None)) {
             missing.push("broker");
         }
         ready(&missing, conditions)
