@@ -214,3 +214,58 @@ tests:
       - expr: *fired
         eval_time: 9m
         exp_samples: []
+  - name: a broker that one proxy does not use pages only once the other has clients
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="broker-unreachable", severity="info", broker="m"}'
+        values: 1x12
+      - series: 'rocketmq_timer_proxy_health_condition{instance="b", code="broker-unreachable", severity="page", broker="m"}'
+        values: 1x12
+      - series: 'rocketmq_timer_proxy_session_opened_total{instance="b"}'
+        values: 0x5 1x6
+    promql_expr_test:
+      - expr: *fired
+        eval_time: 5m
+        exp_samples: []
+      - expr: *fired
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="TimerProxyBrokerUnreachable"}', value: 1 }
+  - name: a failed send at each proxy does not page
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="sends-rejected", severity="page"}'
+        values: 1 1 stale
+      - series: 'rocketmq_timer_proxy_health_condition{instance="b", code="sends-rejected", severity="page"}'
+        values: _x3 1 1 stale
+    promql_expr_test:
+      - expr: *fired
+        eval_time: 12m
+        exp_samples: []
+  - name: commits that wait for a dead proxy page after half an hour
+    interval: 1m
+    input_series:
+      - series: 'up{instance="b", job="rocketmq-timer-proxy"}'
+        values: 0x40
+      - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="peer-unreachable", severity="page", job="rocketmq-timer-proxy"}'
+        values: 1x40
+    promql_expr_test:
+      - expr: *fired
+        eval_time: 29m
+        exp_samples:
+          - { labels: '{alertname="TimerProxyDown"}', value: 1 }
+      - expr: *fired
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="TimerProxyDown"}', value: 1 }
+          - { labels: '{alertname="TimerProxyPeerUnreachable"}', value: 1 }
+  - name: an earlier release rejects clients
+    interval: 1m
+    input_series:
+      - series: 'rocketmq_timer_proxy_session_over_limit_total{instance="a", why="broker"}'
+        values: 0+1x5
+    promql_expr_test:
+      - expr: *fired
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="TimerProxyTooManyClients"}', value: 1 }

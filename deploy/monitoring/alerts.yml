@@ -60,6 +60,18 @@ groups:
         expr: rocketmq_timer_proxy_journal_set_aside == 1
         labels: { code: journal-set-aside, severity: page }
       - record: rocketmq_timer_proxy:legacy_condition
+        expr: >-
+          sum without (why) (
+            increase(rocketmq_timer_proxy_session_over_limit_total{why!="admin"}[5m])
+          ) > 0
+        labels: { code: too-many-clients, severity: page }
+      - record: rocketmq_timer_proxy:legacy_condition
+        expr: rocketmq_timer_proxy_transactions_set_aside > 0
+        labels: { code: commits-set-aside, severity: page }
+      - record: rocketmq_timer_proxy:legacy_condition
+        expr: rocketmq_timer_proxy_journal_orphans > 0
+        labels: { code: journal-orphaned, severity: ticket }
+      - record: rocketmq_timer_proxy:legacy_condition
         expr: rocketmq_timer_proxy_journal_problems > 0
         labels: { code: other, severity: ticket }
 
@@ -94,10 +106,21 @@ groups:
       - record: rocketmq_timer_proxy:cause
         expr: |
           rocketmq_timer_proxy:local_cause
-          # A proxy is down.
+          # A proxy is down. Its alert may be silenced, so what waits for it pages eventually.
           unless (
             rocketmq_timer_proxy:local_cause{code=~"peer-unreachable|journal-orphaned"}
             and on (job, cluster) rocketmq_timer_proxy:down
+            unless (
+              rocketmq_timer_proxy:local_cause{severity="page"}
+              and on (job, cluster) rocketmq_timer_proxy:down offset 30m
+            )
+          )
+          # A proxy without clients cannot tell that a broker is in an unused cluster.
+          unless (
+            rocketmq_timer_proxy:local_cause{code=~"broker-unreachable|broker-settings"}
+            and on (job, cluster, code, broker) rocketmq_timer_proxy_health_condition{severity="info"}
+            unless on (job, cluster, instance) rocketmq_timer_proxy_session_opened_total > 0
+            unless on (job, cluster, instance, broker) rocketmq_timer_proxy_health_condition{code="messages-late"}
           )
           # Another proxy knows more about the broker.
           unless (
@@ -357,12 +380,14 @@ groups:
             log names.
           affects: *affects
       - alert: TimerProxySendsRejected
-        # The range covers the gaps between infrequent sends.
+        # One proxy must keep failing. The ranges cover the gaps between infrequent sends.
         expr: >-
           max by (job, cluster, code, severity) (
             last_over_time(rocketmq_timer_proxy:cause{code="sends-rejected"}[2m])
+            and last_over_time(rocketmq_timer_proxy:cause[2m] offset 2m)
+            and last_over_time(rocketmq_timer_proxy:cause[2m] offset 4m)
           )
-        for: 5m
+        for: 2m
         annotations:
           summary: "valid delayed sends keep failing"
           description: >-
