@@ -337,6 +337,9 @@ mod tests {
                 .summary(&["b".into()])
                 .ends_with("messages at b are not counted: no valid response")
         );
+        let conditions = Some(vec![crate::api::status::ConditionCode::Starting.condition()]);
+        let starting = Status { conditions, ..healthy }.summary(&[]);
+        assert!(starting.contains("not counted yet") && !starting.contains("lost"), "{starting}");
         let states =
             topics(&[], &overview(), &Overrides::default(), &DeliveryRates::default(), NOW);
         let degraded = status(&states, &overview(), &masters(), NOW);

@@ -58,6 +58,8 @@ impl Status {
             parts.push(format!(
                 "journal {journal} on {broker} is not recovered, so messages may be missing"
             ));
+        } else if conditions.iter().any(|it| it.code == ConditionCode::Starting) {
+            parts.insert(0, "a proxy is starting, so its messages are not counted yet".to_owned());
         } else if excluded.is_empty() {
             // A silent peer's disk may have messages that its standby lacks.
             let has_silent_peer =
