@@ -217,7 +217,10 @@ fn is_warning(condition: &Condition) -> bool {
     match condition.code {
         // `missing`
         Code::Starting | Code::JournalStarting | Code::NoNameServer | Code::WrongCluster => false,
-        Code::NoBroker | Code::BrokerUnreachable => condition.caused_by.is_none(),
+        Code::StoreFailed | Code::DiskFull => false,
+        // Usual for a while after a start or a fault.
+        Code::NoBroker | Code::SendsRejected => false,
+        Code::BrokerUnreachable => condition.caused_by.is_none(),
         // `causes`
         Code::BrokerFailing
         | Code::TopicNotWritable

@@ -297,7 +297,8 @@ async fn delayed_transaction_needs_a_broker_that_is_known_to_check_back() {
         (
             999,
             "version code 999",
-            "broker-a need attention: version code 999 is not a supported release",
+            "The release or settings of broker broker-a need attention: \
+             version code 999 is not a supported release",
         ),
     ] {
         let broker = Broker::start(version, "").await;
