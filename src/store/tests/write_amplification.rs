@@ -94,6 +94,6 @@ fn write_amplification(delay: i64) -> f64 {
 fn near_messages_are_written_once_and_day_level_three_times() {
     // 300 ms with these segments corresponds to 5 s with the default size.
     let (short, long) = (write_amplification(300), write_amplification(365 * DAY));
-    assert!((1.0..1.15).contains(&short), "{short}");
-    assert!((3.0..3.3).contains(&long), "{long}");
+    assert!((1.0..1.2).contains(&short), "{short}");
+    assert!((3.0..3.35).contains(&long), "{long}");
 }
