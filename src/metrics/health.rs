@@ -6,7 +6,7 @@ use prometheus_client::encoding::{EncodeLabelSet, LabelSetEncoder};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{ByWhy, Families, escape_label, help, why, zeroed_counters};
+use super::{ByWhy, Families, Metrics, escape_label, help, why, zeroed_counters};
 
 /// A valid delayed send that the proxy could not hold.
 #[derive(Debug, Clone)]
@@ -43,5 +43,14 @@ impl HealthMetrics {
             ready: f.add(help::HEALTH_READY),
             failed_sends: f.register(help::STORE_FAILED_SENDS, zeroed_counters(&why::NOT_STORED)),
         }
+    }
+}
+
+impl Metrics {
+    /// For the generated reference: a labeled family is exported only once it has a series.
+    #[doc(hidden)]
+    pub fn create_condition_series(&self, code: &str) {
+        let labels = vec![("code", code.to_owned()), ("severity", "info".to_owned())];
+        drop(self.health.conditions.get_or_create(&ConditionLabels(labels)));
     }
 }

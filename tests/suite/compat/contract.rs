@@ -156,6 +156,7 @@ pub(crate) fn metrics_with_all_families() -> Metrics {
     for family in metrics.topics.all() {
         drop(family.get_or_create(&OfTopic { topic: "...".to_owned() }));
     }
+    metrics.create_condition_series("...");
     metrics.create_journal_series("...", "...");
     metrics
 }
