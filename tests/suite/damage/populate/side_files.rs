@@ -83,6 +83,7 @@ impl Populated {
         // The same function writes the files of both directories.
         copy_dir(&data.join("cancelled"), &data.join("undecided-commits"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
+        fs::write(data.join("parked.json"), r#"{"format": 1, "lanes": {}}"#).unwrap();
         // It is about no position of this log.
         fs::write(data.join("timerlog/accept-damage-1"), "").unwrap();
         // Its range of due times is empty.
