@@ -62,6 +62,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("open-commits.json", Essential),
     ("open-commits.reserve", Derived),
     ("order-topics.json", Derived),
+    ("parked.json", Derived),
     ("peers.json", Essential),
     ("routes.json", Derived),
     ("shutdown.json", Derived),
