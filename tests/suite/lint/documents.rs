@@ -12,10 +12,10 @@ fn readme_figures_match_the_benchmarks() {
         let text = read(readme);
         let (_, section) = text.split_once("(docs/reference/benchmarks.md)").unwrap();
         let (section, _) = section.split_once("\n## ").unwrap();
-        let numbers = section.split(|c: char| !c.is_ascii_digit() && c != '.');
-        let figures: Vec<_> =
-            numbers.filter(|word| word.contains('.') && word.parse::<f64>().is_ok()).collect();
-        assert_eq!(figures.len(), 3, "{readme}: {figures:?}");
+        let numbers = section.split(|c: char| !c.is_ascii_digit() && !".,".contains(c));
+        let numbers = numbers.map(|word| word.trim_matches(['.', ',']));
+        let figures: Vec<_> = numbers.filter(|it| it.matches(['.', ',']).count() == 1).collect();
+        assert_eq!(figures.len(), 6, "{readme}: {figures:?}");
         for figure in figures {
             assert!(benchmarks.contains(&format!("| {figure}")), "{readme}: {figure} is outdated");
         }
