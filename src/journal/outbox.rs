@@ -51,6 +51,8 @@ pub(super) enum Confirmation {
 pub(super) type ConfirmationCallback = Box<dyn FnOnce(Confirmation) + Send>;
 
 struct Waiter {
+    /// For a new message, this is its id.
+    first_lsn: u64,
     lsn: u64,
     deadline: Duration,
     callback: ConfirmationCallback,
@@ -204,6 +206,12 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
+        // A backfill passes a replaced record without appending it.
+        for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
+            for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
+                waiter.lsn = record.lsn.0;
+            }
+        }
         if self.unchecked.add_in_flight(records, since_boot()) {
             self.update_permit();
         }
@@ -324,7 +332,7 @@ impl Outbox {
         match self.confirmation(lsn) {
             Some(confirmation) => callback(confirmation),
             None if self.is_stalled => callback(Confirmation::Missing),
-            None => self.waiters.push(Waiter { lsn, deadline, callback }),
+            None => self.waiters.push(Waiter { first_lsn: lsn, lsn, deadline, callback }),
         }
     }
 

@@ -379,3 +379,18 @@ fn a_takeover_does_not_undo_the_completion_of_a_message_that_the_queue_never_had
     assert_eq!(waiting.each_ref().map(result), expected);
     assert_eq!(cancel_all(&mut outbox).each_ref().map(result), expected);
 }
+
+#[test]
+fn a_send_that_is_rescheduled_before_its_backfill_waits_for_the_new_record() {
+    let mut outbox = Outbox::new(Mode::Local, Default::default());
+    store(&mut outbox, 10);
+    let send = wait(&mut outbox, 10);
+    store_record(&mut outbox, 20, 10, &hold(10));
+    store_record(&mut outbox, 30, 10, &hold(10));
+    outbox.set_mode(Mode::Journaled);
+    for (filled, expected) in [(30, None), (31, REPLICATED)] {
+        let coverage = Coverage { filled, ..Coverage::starting_at(31) };
+        outbox.confirm(&Acknowledgment { coverage, ..ack(&Batch::default(), Some(0)) });
+        assert_eq!(result(&send), expected);
+    }
+}
