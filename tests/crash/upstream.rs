@@ -66,7 +66,7 @@ async fn first_start_with_cluster_down_serves_once_it_is_up() {
     // The proxy keeps polling the name server without any client request.
     let namesrv = name_server_at(namesrv_address, broker_address).await;
     namesrv.until_requests(106, 1).await;
-    poll_until("the proxy to be ready", async || failed_ready_checks(&proxy).await.is_empty())
+    poll_until("the broker to be missed", async || failed_ready_checks(&proxy).await == ["broker"])
         .await;
     let endpoint = broker_endpoint(&proxy.namesrv).await;
     assert_eq!(endpoint.ip(), proxy.namesrv.parse::<SocketAddr>().unwrap().ip());
@@ -77,6 +77,7 @@ async fn first_start_with_cluster_down_serves_once_it_is_up() {
     let broker = ScriptedPeer::start_at(broker_address, broker_script(&ledger)).await;
     let mut client = RawClient::connect_when_open(endpoint).await;
     hold_one(&mut client, &ledger).await;
+    poll_until("readiness", async || failed_ready_checks(&proxy).await.is_empty()).await;
     broker.until("the held message", |_| ledger.verdict().lost.is_empty()).await;
     ledger.verdict().assert_clean();
 }
@@ -97,7 +98,10 @@ async fn held_messages_wait_for_a_cluster_that_is_down() {
 
     harness.proxy.spawn();
     harness.proxy.await_ready();
-    assert_eq!(failed_ready_checks(&harness.proxy).await, ["nameServer"]);
+    poll_until("both to be missed", async || {
+        failed_ready_checks(&harness.proxy).await == ["nameServer", "broker"]
+    })
+    .await;
     // A known broker keeps its port, which accepts no clients while the broker is down.
     RawClient::expect_refused(endpoint).await;
     let due_ms = harness.ledger.clock.wall_ms() + 50;
@@ -112,5 +116,6 @@ async fn held_messages_wait_for_a_cluster_that_is_down() {
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     // The name server is still down.
-    assert_eq!(failed_ready_checks(&harness.proxy).await, ["nameServer"]);
+    poll_until("the broker", async || failed_ready_checks(&harness.proxy).await == ["nameServer"])
+        .await;
 }
