@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::unread_brokers::Wait;
 use super::{Claim, POLL_INTERVAL, Standby, Worker};
-use crate::api::journal::Role;
+use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Listing;
 use crate::journal::coverage::Coverage;
@@ -38,6 +38,7 @@ struct OwnerWatch {
     next_request: Duration,
     /// When the broker first stored a probe on this connection.
     probed_at: Option<Duration>,
+    next_probe: Duration,
     /// When the handback first waited for the retry check.
     checking_since: Option<Duration>,
     /// Why this proxy does not request a handback.
@@ -123,7 +124,8 @@ impl Worker {
 
     /// An owner that has not written during this connection may be unable to, because the broker is
     /// busy. It may be about to announce that entries were lost, so its silence counts only from
-    /// the time at which the broker has stored something.
+    /// the time at which the broker has stored something. A broker that does not replicate is probed
+    /// until the takeover timeout ends. A rejected probe restarts that timeout.
     async fn could_owner_have_written(
         &self,
         connection: &Connection,
@@ -135,11 +137,20 @@ impl Worker {
         if watch.is_alive || !self.view.header().is_some_and(is_other_owner) {
             return Ok(true);
         }
-        if watch.probed_at.is_none() && self.view.silent_for(since_boot()) >= lease * 2 / 5 {
+        let now = since_boot();
+        let has_waited = watch.probed_at.is_some_and(|at| now >= at + lease);
+        let is_waiting = !has_waited || !self.view.is_abandoned(lease, now);
+        let may_lose_entries = connection.facts().replication == Replication::None;
+        let needs_probe = match watch.probed_at {
+            None => self.view.silent_for(now) >= lease * 2 / 5,
+            Some(_) => may_lose_entries && is_waiting && now >= watch.next_probe,
+        };
+        if needs_probe {
             connection.append(Bytes::from_static(PROBE), false).await?;
-            watch.probed_at = Some(since_boot());
+            watch.probed_at.get_or_insert_with(since_boot);
+            watch.next_probe = now + lease / 5;
         }
-        Ok(watch.probed_at.is_some_and(|at| since_boot() >= at + lease))
+        Ok(has_waited)
     }
 
     /// An owner that has written during this connection has shown that this copy is current.
