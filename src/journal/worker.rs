@@ -9,6 +9,7 @@
 
 mod append;
 mod cancels;
+mod copy_before_removal;
 mod copy_space;
 mod load;
 mod moves;
@@ -109,6 +110,7 @@ struct Claim {
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
     load: Option<load::Load>,
+    next_standby: Option<copy_before_removal::NextStandby>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,6 +151,7 @@ impl Claim {
             rewrite_progress: rewrite::RewriteProgress::default(),
             diverged_at: None,
             load: None,
+            next_standby: None,
         }
     }
 
@@ -255,7 +258,7 @@ impl Worker {
             match phase {
                 Phase::Claimed(claim) => {
                     if self.resume(claim, &connection).await? == ClaimStatus::Ended {
-                        *phase = Phase::Standby(Box::default());
+                        *phase = Phase::Standby(self.take_next_standby(claim));
                     }
                 }
                 Phase::Standby(standby) => {

@@ -13,6 +13,7 @@ use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::journal::coverage::{Coverage, Journaled};
+use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::view::LastEntry;
@@ -85,6 +86,13 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<ClaimStatus> {
         let mut tail = self.read_tail(connection).await?;
+        if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
+            && last.header.owner == claim.state.owner()
+        {
+            self.report_if_outdated(claim, &last.header);
+            self.copy_before_removal(claim, connection).await?;
+            tail = self.read_tail(connection).await?;
+        }
         let is_refilling = tail.last.as_ref().is_some_and(|last| last.header.is_refilling);
         let has_other_copy = (tail.is_complete() && !is_refilling)
             || self.await_successor(claim, connection, &mut tail).await?;
@@ -108,16 +116,14 @@ impl Worker {
         };
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = state.log_limit();
-        let is_outdated = claim.diverged_at.is_some()
-            || latest.coverage_of(state.owner()).is_some_and(|it| it.end > limit)
-            || latest.writer == self.context.settings.name
-                && latest.changes != state.last.header.changes;
         let owner: Arc<str> = latest.writer.as_str().into();
         self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
-        self.report(|it| it.was_ahead_of_directory |= is_outdated);
+        self.report_if_outdated(claim, latest);
         claim.stop_load().await;
-        self.release_copies();
+        if claim.next_standby.is_none() {
+            self.release_copies();
+        }
         let mut status = ClaimStatus::Kept;
         let mut counts = Counts::default();
         while !self.is_done() {
@@ -142,6 +148,16 @@ impl Worker {
             "the journal is ahead of this data directory; removed the messages that it covers"
         );
         Ok(status)
+    }
+
+    /// Tells the other queues if this entry shows that the directory is an older copy.
+    fn report_if_outdated(&self, claim: &Claim, latest: &EntryHeader) {
+        let state = &claim.state;
+        let is_outdated = claim.diverged_at.is_some()
+            || latest.coverage_of(state.owner()).is_some_and(|it| it.end > state.log_limit())
+            || latest.writer == self.context.settings.name
+                && latest.changes != state.last.header.changes;
+        self.report(|it| it.was_ahead_of_directory |= is_outdated);
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for

@@ -69,6 +69,9 @@ impl Worker {
                     return self.give_up(claim, connection).await;
                 }
                 claim.successor = None;
+                if claim.next_standby.take().is_some() {
+                    self.release_copies();
+                }
                 return self.own(claim, connection).await;
             }
             let sequence = self.view.header().map(|it| it.sequence);

@@ -197,3 +197,41 @@ fn a_restarted_standby_takes_over_although_the_base_has_expired() {
         assert_nothing_lost(&world);
     }
 }
+
+#[test]
+fn a_directory_without_a_successor_copies_the_queue_before_it_removes_its_messages() {
+    let mut world = pair_with(200);
+    world.kill(A);
+    world.kill(B);
+    // As after a crash at the end of a load.
+    for state in world.machines[A].directory.lock().states.values_mut() {
+        state.is_loaded = false;
+    }
+    world.start_process(A);
+    let deadline = world.now() + 4 * LEASE;
+    while world.machines[A].directory.lock().messages.len() == 200 {
+        assert!(world.now() < deadline, "the removal has not started");
+        world.tick();
+    }
+    world.shared.state.lock().broker(BROKER).keep_last(1);
+    world.run_for(8 * LEASE);
+    assert_nothing_lost(&world);
+    let JournalQueue { role, messages, incomplete, .. } = status(&world, A);
+    assert_eq!((role, messages, incomplete), (Role::Owner, 200, false));
+}
+
+#[test]
+fn the_takeover_timeout_restarts_if_the_broker_rejects_writes_after_the_first_probe() {
+    let mut world = pair_with(1);
+    world.kill(A);
+    let start = world.now();
+    world.shared.state.lock().broker(BROKER).restart(start);
+    world.run_for(LEASE * 4 / 5);
+    world.shared.state.lock().broker(BROKER).busy_until = start + LEASE * 3 / 2;
+    world.run_for(LEASE * 3 / 2);
+    assert_eq!(status(&world, B).role, Role::Standby);
+
+    world.run_for(2 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Owner);
+    assert_nothing_lost(&world);
+}

@@ -1,0 +1,59 @@
+//! Copies a queue before its messages are removed from the store. Unless another proxy has claimed
+//! the queue, its entries would otherwise be the only copy, and the broker can delete them.
+
+use anyhow::Context;
+
+use super::{Claim, Standby, Worker};
+use crate::journal::copies::Copies;
+use crate::journal::host::Connection;
+use crate::journal::view::QueueView;
+
+/// The standby that the worker becomes after the removal, and its position in the queue.
+#[derive(Default)]
+pub(super) struct NextStandby {
+    standby: Standby,
+    view: QueueView,
+}
+
+impl Worker {
+    /// Returns when the copies are durable, or the worker is done. Continues after an error.
+    pub(super) async fn copy_before_removal(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        claim.stop_load().await;
+        let next = claim.next_standby.get_or_insert_default();
+        // The claim's position must stay, because it is saved with the ownership state.
+        std::mem::swap(&mut self.view, &mut next.view);
+        let result = self.copy_queue(&mut next.standby, connection).await;
+        std::mem::swap(&mut self.view, &mut next.view);
+        result
+    }
+
+    async fn copy_queue(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        self.prepare_replay(standby, connection).await?;
+        while !self.is_done() {
+            match self.copy_page(standby, connection).await? {
+                Some(true) => break,
+                Some(false) => {}
+                None => self.start_replay(standby, connection).await?,
+            }
+        }
+        let replay = standby.replay.as_ref().context("the replay has stopped")?;
+        replay.copies.run(Copies::flush).await.context("cannot save journal/copies")
+    }
+
+    /// Call it when the claim has ended.
+    pub(super) fn take_next_standby(&mut self, claim: &mut Claim) -> Box<Standby> {
+        let Some(NextStandby { standby, view }) = claim.next_standby.take() else {
+            return Box::default();
+        };
+        self.view = view;
+        Box::new(standby)
+    }
+}
