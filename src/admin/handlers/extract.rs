@@ -20,7 +20,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merge, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
-use crate::peers::{Extent, FanOut, SHORT_TIMEOUT};
+use crate::peers::{Extent, FanOut, Responses, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
 use crate::timers::TopicScope;
 use crate::util::text_file;
@@ -123,9 +123,17 @@ impl ApiCall {
         &self,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Reply<T> {
+        self.gather_from_owners(local).await.merge().map(Json)
+    }
+
+    /// The responses that [`Self::run_on_owners`] merges.
+    pub(super) async fn gather_from_owners<T: Merge>(
+        &self,
+        local: impl Future<Output = Result<T, Problem>>,
+    ) -> Responses<T> {
         let mut peers = self.peers.clone().for_messages(Extent::AllMessages);
         let responses = peers.gather(&self.request, local).await;
-        responses.only_missing(peers.unanswered()).merge().map(Json)
+        responses.only_missing(peers.unanswered())
     }
 }
 

@@ -9,30 +9,20 @@ use axum::http::StatusCode;
 use super::extract::{ApiCall, bounded};
 use super::{Api, Reply};
 use crate::admin::status::forecast::{DAY_MS, default_bars, equal_bars};
+use crate::api::NoQuery;
 use crate::api::activity::Activity;
 use crate::api::problem::Problem;
 use crate::api::status::{
     Brokers, Config, Forecast, ForecastQuery, Late, LateQuery, Observations, Status, Topic, Topics,
 };
-use crate::api::{Merge, NoQuery};
 use crate::config::times::{parse_time, stamp};
 use crate::config::units::parse_duration;
-use crate::peers::{Extent, Responses};
 
 const DEFAULT_LATENESS: &str = "1m";
 
-/// A silent peer is not missing once standbys have all of its messages, and count them.
-async fn gather_counts<T: Merge>(
-    call: &ApiCall,
-    local: impl Future<Output = Result<T, Problem>>,
-) -> Responses<T> {
-    let mut peers = call.peers.clone().for_messages(Extent::AllMessages);
-    peers.gather(&call.request, local).await.only_missing(peers.unanswered())
-}
-
 pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
     call.query::<NoQuery>()?;
-    let all = gather_counts(&call, async { Ok(api.status.status().await?) }).await;
+    let all = call.gather_from_owners(async { Ok(api.status.status().await?) }).await;
     let excluded: Vec<_> =
         all.unanswered.iter().chain(all.errors.iter().map(|(proxy, _)| proxy)).cloned().collect();
     let mut merged = all.merge()?;
@@ -42,7 +32,7 @@ pub(crate) async fn status(State(api): Api, call: ApiCall) -> Reply<Status> {
 
 pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
     call.query::<NoQuery>()?;
-    let all = gather_counts(&call, async { Ok(api.status.topics().await?) }).await;
+    let all = call.gather_from_owners(async { Ok(api.status.topics().await?) }).await;
     let names = |topics: &Topics, has: fn(&&Topic) -> bool| -> HashSet<_> {
         topics.topics.iter().filter(has).map(|it| it.topic.clone()).collect()
     };
@@ -66,7 +56,7 @@ pub(crate) async fn topics(State(api): Api, call: ApiCall) -> Reply<Topics> {
 
 pub(crate) async fn brokers(State(api): Api, call: ApiCall) -> Reply<Brokers> {
     call.query::<NoQuery>()?;
-    gather_counts(&call, async { Ok(api.status.brokers().await?) }).await.merge().map(Json)
+    call.run_on_owners(async { Ok(api.status.brokers().await?) }).await
 }
 
 pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Forecast> {
@@ -94,7 +84,7 @@ pub(crate) async fn forecast(State(api): Api, mut call: ApiCall) -> Reply<Foreca
     // All proxies use the same bars.
     call.request = call.request.query(&ForecastQuery { at: Some(stamp(at_ms)), ..query.clone() });
     let local = async { Ok(api.status.forecast(query.topic.as_deref(), &bars)?) };
-    gather_counts(&call, local).await.merge().map(Json)
+    call.run_on_owners(local).await
 }
 
 pub(crate) async fn activity(State(api): Api, mut call: ApiCall) -> Reply<Activity> {
