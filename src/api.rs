@@ -65,6 +65,12 @@ pub(crate) mod path {
     pub(crate) const ACCESS: &str = "/api/v1/access";
     pub(crate) const CONFIG: &str = "/api/v1/config";
     pub(crate) const OPENAPI: &str = "/api/v1/openapi.json";
+
+    /// The path of the message with this id, unique key or recall handle.
+    pub(crate) fn of_message(name: &str) -> String {
+        let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+        format!("{TIMERS}/{}", name.replace('+', "%20"))
+    }
 }
 
 pub(crate) mod header {

@@ -145,8 +145,7 @@ async fn is_known(
     topic: Option<&str>,
     name: &str,
 ) -> bool {
-    let encoded: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-    let by_id = Request::get(&format!("{}/{encoded}", path::TIMERS));
+    let by_id = Request::get(&path::of_message(name));
     let mut lookups = vec![(by_id, api.timers.selector(name, false, call.scope.clone()))];
     if let Some(topic) = topic {
         let query = KeyQuery { topic: Some(topic.into()), key: name.into(), tag: None, body: None };

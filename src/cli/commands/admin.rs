@@ -13,10 +13,10 @@ use hyper::{Method, StatusCode};
 
 pub(crate) use self::connection::AdminOptions;
 pub(crate) use self::render::Render;
+use crate::api::Merged;
 use crate::api::client::{Request, Response};
 use crate::api::messages::Messages;
 use crate::api::problem::Problem;
-use crate::api::{Merged, path};
 use crate::cli::text::Text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,12 +45,6 @@ impl AdminCommand {
     pub(crate) fn new<T: Render>(request: Request) -> Self {
         Self { request, fallback: None, render: render::<T> }
     }
-}
-
-/// The path of the message with this id, unique key or recall handle.
-pub(crate) fn message_path(name: &str) -> String {
-    let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-    format!("{}/{}", path::TIMERS, name.replace('+', "%20"))
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
@@ -117,6 +111,7 @@ mod tests {
 
     use super::*;
     use crate::api::changes::Changed;
+    use crate::api::path;
 
     fn rendered<T: Render>(body: &Value, method: &Method) -> (String, Exit) {
         render::<T>(&Response(hyper::Response::new(body.to_string().into())), method).unwrap()
@@ -124,7 +119,7 @@ mod tests {
 
     #[test]
     fn escapes_user_supplied_text() {
-        assert_eq!(message_path("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
+        assert_eq!(path::of_message("a/b c?"), "/api/v1/timers/a%2Fb%20c%3F");
         let message = json!({"id": "40", "state": "in-doubt", "keys": "\u{1b}[2Jk\n", "tag": ""});
         let one = rendered::<Messages>(&json!({"by": "id", "messages": [message]}), &Method::GET);
         assert_eq!(one.0, "id         40\nstate      in-doubt\nkeys       \\u{1b}[2Jk\\u{a}\n");

@@ -8,7 +8,6 @@ use super::cancelled_keys::CancelEvidence;
 use super::keyed_retries::KeyedSend;
 use super::late_send::{IfUnknown, LateCause, LateSend};
 use super::missed_requests::{requests_selecting, sent_ms};
-use super::older_peers::message_path;
 use super::retry_comparison::{Retry, accepted_at, as_sent, classify, compare, is_cancelled};
 use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
 use crate::api::client::Request;
@@ -298,7 +297,7 @@ impl TimerService {
         summary: &Message,
     ) -> Result<Message, String> {
         let body = IdQuery { body: Some(true) };
-        let request = Request::get(&message_path(&summary.id)).query(&body);
+        let request = Request::get(&path::of_message(&summary.id)).query(&body);
         let selector = self.selector(&summary.id, false, TopicScope::All);
         let found = self.find_everywhere(peers, &request, &selector, true).await?;
         let is_detailed = |it: &Message| it.state == summary.state && it.properties.is_some();

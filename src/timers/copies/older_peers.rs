@@ -49,7 +49,7 @@ impl CopyRound<'_> {
     }
 
     async fn find_at_peers(&mut self, id: &str) -> Option<Messages> {
-        let request = Request::get(&message_path(id)).query(&IdQuery { body: Some(true) });
+        let request = Request::get(&path::of_message(id)).query(&IdQuery { body: Some(true) });
         Some(self.peers.gather(&request, not_here::<Messages>()).await.merge().ok()?.body)
     }
 
@@ -92,12 +92,12 @@ impl CopyRound<'_> {
 
     async fn change_by_id(&mut self, id: &str, due_ms: Option<EpochMs>) -> Vec<MessageResult> {
         let request = match due_ms {
-            None => Request::new(Method::DELETE, &message_path(id)),
+            None => Request::new(Method::DELETE, &path::of_message(id)),
             Some(due_ms) => {
                 // An absolute time could be in the past when it arrives.
                 let delay_ms = due_ms.saturating_sub(self.timers.now_ms()).max(0);
                 let body = Reschedule { due: Time::Text(format!("{delay_ms}ms")) };
-                Request::new(Method::PATCH, &message_path(id)).json(&body)
+                Request::new(Method::PATCH, &path::of_message(id)).json(&body)
             }
         };
         let changed = self.peers.gather(&request, not_here::<Changed>()).await.merge();
@@ -108,10 +108,6 @@ impl CopyRound<'_> {
         }
         results
     }
-}
-
-pub(super) fn message_path(id: &str) -> String {
-    format!("{}/{id}", path::TIMERS)
 }
 
 fn not_here<T>() -> Ready<Result<T, Problem>> {

@@ -15,7 +15,7 @@ use crate::api::path;
 use crate::api::peers::{PeerList, PeerRemoved, RemovePeerQuery};
 use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, Status, Topics};
 use crate::api::transfer::{HandoffResolved, HandoffStatus, Owner, ResolveQuery};
-use crate::cli::commands::admin::{AdminCommand, AdminOptions, Render, message_path};
+use crate::cli::commands::admin::{AdminCommand, AdminOptions, Render};
 use crate::cli::value_parsers::Rate;
 
 type Prepared = (AdminOptions, AdminCommand);
@@ -101,7 +101,7 @@ impl CommonArgs {
     }
 
     fn find(self, SelectorArgs { name, topic, tag }: SelectorArgs) -> Prepared {
-        let by_id = topic.is_none().then(|| Request::get(&message_path(&name)));
+        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&name)));
         let by_key =
             Request::get(path::TIMERS).query(&KeyQuery { topic, key: name, tag, body: None });
         let Some(by_id) = by_id else { return self.send::<Messages>(by_key) };
@@ -135,7 +135,7 @@ impl CommonArgs {
 impl SelectorArgs {
     fn change(self, method: Method, expect: Option<usize>) -> Request {
         let Some(topic) = self.topic else {
-            return Request::new(method, &message_path(&self.name));
+            return Request::new(method, &path::of_message(&self.name));
         };
         Request::new(method, path::TIMERS).query(&ChangeByKeyQuery {
             topic,
