@@ -357,6 +357,19 @@ mod tests {
             remedies,
             [(12_400, "/api/v1/redirects?from=b&to=a"), (3, "/api/v1/parked/redrive?topic=x")]
         );
+        let worse = Status {
+            refuses: Some("disk full".into()),
+            closed: ["b".into()].into(),
+            damaged: 2,
+            missing: [crate::admin::readiness::Latch::NameServer.name().into()].into(),
+            ..Status::default()
+        };
+        assert_eq!(
+            worse.summary(&[]),
+            "broker b is unreachable; new delayed messages are rejected: disk full; \
+             no name server responds; \
+             0 messages are pending, none is late; 2 corrupt records on disk: see the log"
+        );
     }
 
     #[test]

@@ -30,7 +30,10 @@ pub(super) fn conditions_of(status: &Status) -> Vec<Condition> {
         let refusal = other(format!("new delayed messages are rejected: {cause}"));
         all.push(Condition { severity: Severity::Page, ..refusal });
     }
-    all.extend(status.missing.iter().map(|name| other(format!("not ready: {name}"))));
+    all.extend(status.missing.iter().map(|name| match name.as_str() {
+        "nameServer" => ConditionCode::NoNameServer.condition(),
+        _ => other(format!("not ready: {name}")),
+    }));
     all.extend(status.warnings.iter().cloned().map(other));
     all
 }

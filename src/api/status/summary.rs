@@ -121,7 +121,9 @@ fn main_titles(conditions: &[Condition]) -> Vec<String> {
         is_urgent && !is_counted && it.caused_by.is_none()
     };
     let lowercase = |condition: &Condition| {
-        let mut rest = condition.title.chars();
+        // The generic title for a peer of an earlier release does not name the problem.
+        let is_generic = condition.title == ConditionCode::Other.definition().title;
+        let mut rest = if is_generic { &condition.detail } else { &condition.title }.chars();
         rest.next().into_iter().flat_map(char::to_lowercase).chain(rest).collect()
     };
     conditions.iter().filter(is_main).take(MAX_CONDITIONS).map(lowercase).collect()
