@@ -65,7 +65,11 @@ impl Tokens {
         let mut found = None;
         // No early exit: the timing must not reveal which token matched.
         for token in self.entries.load().iter() {
-            if unquote(&token.secret).as_bytes().ct_eq(unquote(secret).as_bytes()).into() {
+            if without_quotes(&token.secret)
+                .as_bytes()
+                .ct_eq(without_quotes(secret).as_bytes())
+                .into()
+            {
                 found = Some((Arc::clone(&token.name), token.permission.clone()));
             }
         }
@@ -130,7 +134,8 @@ fn parse(text: &str) -> Result<Vec<Token>, Invalid> {
             continue;
         }
         let token = parse_line(line).map_err(|why| Invalid(format!("line {number}: {why}")))?;
-        if tokens.iter().any(|other| unquote(&other.secret) == unquote(&token.secret)) {
+        if tokens.iter().any(|other| without_quotes(&other.secret) == without_quotes(&token.secret))
+        {
             return Err(Invalid(format!("line {number}: duplicate token")));
         }
         if !token.secret.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -161,6 +166,12 @@ fn parse_line(line: &str) -> Result<Token, String> {
     Ok(Token { name: name.into(), permission, secret: secret.to_owned() })
 }
 
+/// The quotes stay part of a token that would be too short without them.
+fn without_quotes(secret: &str) -> &str {
+    let unquoted = unquote(secret);
+    if unquoted.len() < MIN_TOKEN_LEN { secret } else { unquoted }
+}
+
 /// A space does not separate topics, so that a remark without `#` grants nothing.
 pub(super) fn parse_topics(list: &str) -> Result<Arc<[String]>, String> {
     let names = list.split([',', '，']).map(|name| name.trim_matches([' ', '"', '\'']));
@@ -180,6 +191,12 @@ pub(super) fn parse_topics(list: &str) -> Result<Arc<[String]>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn removing_quotes_never_gives_a_short_token() {
+        assert_eq!(without_quotes("'0123456789abcdef'"), "0123456789abcdef");
+        assert_eq!(without_quotes("'0123456789abcd'"), "'0123456789abcd'");
+    }
 
     #[test]
     fn accepts_bom_comments_and_crlf() {
