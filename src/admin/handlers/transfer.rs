@@ -93,7 +93,10 @@ fn as_utf8(body: Bytes) -> Bytes {
     if body.starts_with(b"{\"") {
         return body;
     }
-    text_file::decode(&body).map(String::from).map_or(body, Bytes::from)
+    // PowerShell's `>` writes UTF-16, and may have changed any non-ASCII text.
+    let is_utf16 = body.contains(&0);
+    let text = text_file::decode(&body).ok().filter(|text| !is_utf16 || text.is_ascii());
+    text.map(String::from).map_or(body, Bytes::from)
 }
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
@@ -142,4 +145,17 @@ pub(crate) async fn resolve(
     call: ApiCall,
 ) -> Result<Json<HandoffResolved>, Problem> {
     Ok(Json(api.evacuation.resolve(call.query::<ResolveQuery>()?.owner).await?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utf16_is_decoded_only_if_it_is_ascii() {
+        let utf16 = |text: &str| Bytes::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(as_utf8(utf16("{order}")), "{order}");
+        assert_eq!(as_utf8(utf16("{订单}")), utf16("{订单}"));
+        assert_eq!(as_utf8("\u{feff}{订单}".into()), "{订单}");
+    }
 }
