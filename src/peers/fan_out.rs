@@ -182,11 +182,7 @@ impl FanOut {
         let (proxy, id) = match known {
             Some((store, member)) => (member.address.to_string(), store),
             None => {
-                // A proxy that has been down may not know that a removed one has returned.
-                let scopes = || self.scopes.iter().filter(|scope| scope.checks_requests);
-                let name = silent
-                    .into_iter()
-                    .find(|name| scopes().any(|it| !it.removed.contains(name)))?;
+                let name = silent.into_iter().find(|name| !is_removed(name, &self.scopes))?;
                 (format!("the proxy {name}"), name)
             }
         };
@@ -448,5 +444,27 @@ impl FanOut {
 
     pub(crate) fn unanswered(&self) -> &BTreeSet<String> {
         &self.unanswered
+    }
+}
+
+/// Whether all proxies that record removals confirm this one, and there is such a proxy. One that
+/// has been down may not know that the removed proxy has returned.
+fn is_removed(name: &str, scopes: &[JournalScope]) -> bool {
+    let mut recording = scopes.iter().filter(|scope| scope.checks_requests).peekable();
+    recording.peek().is_some() && recording.all(|scope| scope.removed.contains(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_needs_a_proxy_that_confirms_it() {
+        let earlier_release = JournalScope::default;
+        let unaware = || JournalScope { checks_requests: true, ..earlier_release() };
+        let confirming = || JournalScope { removed: ["b".to_owned()].into(), ..unaware() };
+        assert!(is_removed("b", &[confirming(), earlier_release()]));
+        assert!(!is_removed("b", &[confirming(), unaware()]));
+        assert!(!is_removed("b", &[earlier_release()]));
     }
 }
