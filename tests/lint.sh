@@ -13,6 +13,6 @@ prepare_cache
 command -v shellcheck >/dev/null || apt_install shellcheck
 cd "$ROOT"
 shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/*.sh tests/walkthrough/*
-cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/combination/clock/*.c
+cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/combination/*/*.c
 rustfmt --check --edition 2024 tests/fuzz/main.rs
 tests/lint-scripts.sh
