@@ -76,7 +76,7 @@ impl Journal {
     /// Lists this proxy, and each queue that has messages here. Never returns.
     pub(super) async fn maintain_roster(self: Arc<Self>) {
         let overrides = &self.context.parts.overrides;
-        // Each process does, because it may have been removed while it was down.
+        // Each process joins again, because the proxy may have been removed while it was down.
         let mut has_joined = false;
         loop {
             sleep(POLL_INTERVAL).await;

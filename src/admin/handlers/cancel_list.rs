@@ -122,7 +122,8 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedNam
         }
         let text = text.ok_or_else(|| line_error(line, "lacks the column; check the format"))?;
         if column.is_some() && cells.len() < width {
-            let cause = "has fewer columns than the first row, whose own may be shifted";
+            let cause =
+                "has fewer columns than the first row; quote values that contain a separator";
             return Err(line_error(line, cause));
         }
         if !text.is_empty() {

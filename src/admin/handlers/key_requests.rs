@@ -46,7 +46,7 @@ pub(super) async fn record_for_silent_proxies<T>(
 /// Also true for a proxy that will not return with its disk.
 fn will_check_requests(api: &AdminServices, name: &String) -> bool {
     let mut members = api.peers.members.all().into_values();
-    // What it last responded is more recent after a downgrade.
+    // The peer's last response takes precedence, because it may have been downgraded.
     match members.find(|member| member.journal.as_ref() == Some(name)) {
         Some(member) => member.checks_requests,
         None => api.status.overrides.snapshot().membership(name).is_some(),

@@ -26,7 +26,7 @@ const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
 /// How long a condition that comes and goes in normal operation is only informational.
 const TRANSIENT_PERIOD: Duration = Duration::from_secs(10);
 const CERTIFICATE_WARNING_MS: i64 = 14 * 86_400_000;
-/// The disk is low within as much again as `--min-free`, but within these bounds.
+/// The disk is low below `--min-free` plus a margin: `--min-free`, clamped to this range.
 const MIN_DISK_MARGIN: u64 = 1 << 30;
 const MAX_DISK_MARGIN: u64 = 4 << 30;
 
@@ -106,7 +106,7 @@ impl StatusService {
 
     fn process_conditions(&self) -> Vec<Condition> {
         let has = |latch| self.readiness.has(latch);
-        let is_crowded =
+        let has_rejected_clients =
             self.health_history.lock().has_rejected_clients(&self.metrics, since_boot());
         let mut all = present([
             (ConditionCode::Starting, !has(Latch::Ports) || !has(Latch::Recovered)),
@@ -114,7 +114,7 @@ impl StatusService {
             (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),
             (ConditionCode::NoNameServer, !has(Latch::NameServer)),
             (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
-            (ConditionCode::TooManyClients, is_crowded),
+            (ConditionCode::TooManyClients, has_rejected_clients),
         ]);
         if let Some(problem) = self.nameservers.list_problem() {
             all.push(ConditionCode::AddressServer.condition().with_detail(problem));

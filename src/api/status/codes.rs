@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 pub(crate) enum Severity {
     /// Sends fail, or messages are late or at risk.
     Page,
-    /// That may follow.
+    /// Without action, sends may fail or messages may become late.
     Ticket,
     /// It is intended, harmless or recent.
     Info,
@@ -274,7 +274,7 @@ condition_codes! {
     }
     JournalCheckBlocked = "journal-check-blocked" {
         severity: Page,
-        title: "Messages that journal {journal} on broker {broker} lacks wait for the peers",
+        title: "Unjournaled messages of {journal} on broker {broker} are waiting for the peers",
         remedy: "Start the proxy or broker that gives no result.",
     }
     JournalLoadPaused = "journal-load-paused" {

@@ -71,7 +71,7 @@ impl LateSend {
             return None;
         };
         let earliest_ms = match if_unknown {
-            // The correction takes the delay of a backlog for an offset of the clock.
+            // The correction can mistake the delay of a backlog for a clock offset.
             IfUnknown::Accept => sent_ms(&self.identity).unwrap_or(corrected_ms).min(corrected_ms),
             IfUnknown::Reject => since_ms,
         };

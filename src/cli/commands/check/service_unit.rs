@@ -32,7 +32,7 @@ pub(super) fn check(report: &CheckReport, sources: &Sources) {
     }
 }
 
-/// A drop-in may have solved it.
+/// Why the unit's sandbox would block this path. Drop-in files are not considered.
 fn sandbox_problem(flag: &str, path: &Path) -> Option<String> {
     if let Some(hidden) = HIDDEN_DIRECTORIES.iter().find(|it| path.starts_with(it)) {
         return Some(format!(

@@ -43,7 +43,7 @@ fn render_conditions(conditions: &[Condition], text: &mut Text) {
         for effect in effects.by_ref().take(MAX_EFFECTS) {
             text.field("  effect", headline(effect));
             if effect.code == ConditionCode::JournalNotRecovered {
-                // It has the command that gives the messages up.
+                // Its detail has the command that drops the queue.
                 text.field("    detail", &effect.detail);
             }
         }
