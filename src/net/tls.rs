@@ -24,6 +24,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use self::handshake_errors::{describe_accept_error, describe_connect_error};
 use self::no_verifier::NoVerifier;
+pub(crate) use self::pem_files::EXPIRY_WARNING_SECS;
 use self::pem_files::{load_ca_roots, load_identity};
 use crate::clock::{Clock, SystemClock};
 use crate::config::Invalid;

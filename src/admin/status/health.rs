@@ -13,6 +13,7 @@ use crate::config::times::stamp;
 use crate::config::units::approximate_size;
 use crate::dispatch::admin_handle::Overview;
 use crate::metrics::{Metrics, count, why};
+use crate::net::tls::EXPIRY_WARNING_SECS;
 use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
@@ -25,7 +26,6 @@ const FAILED_SEND_WINDOW: Duration = Duration::from_secs(60);
 const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
 /// How long a condition that comes and goes in normal operation is only informational.
 const TRANSIENT_PERIOD: Duration = Duration::from_secs(10);
-const CERTIFICATE_WARNING_MS: i64 = 14 * 86_400_000;
 /// The disk is low below `--min-free` plus a margin: `--min-free`, clamped to this range.
 const MIN_DISK_MARGIN: u64 = 1 << 30;
 const MAX_DISK_MARGIN: u64 = 4 << 30;
@@ -126,7 +126,7 @@ impl StatusService {
             );
         }
         let expiry_ms = self.metrics.tls_expires_at.get().saturating_mul(1_000);
-        if (1..self.timers.now_ms() + CERTIFICATE_WARNING_MS).contains(&expiry_ms) {
+        if (1..self.timers.now_ms() + EXPIRY_WARNING_SECS * 1_000).contains(&expiry_ms) {
             let detail = format!("it is valid until {}", stamp(expiry_ms));
             all.push(ConditionCode::CertificateExpiring.condition().with_detail(detail));
         }
@@ -263,6 +263,12 @@ fn present<const N: usize>(codes: [(ConditionCode, bool); N]) -> Vec<Condition> 
 mod tests {
     use super::*;
     use crate::api::status::ConditionParams;
+
+    #[test]
+    fn the_title_names_the_certificate_warning_period() {
+        let title = ConditionCode::CertificateExpiring.condition().title;
+        assert!(title.contains(&format!(" {} days", EXPIRY_WARNING_SECS / 86_400)), "{title}");
+    }
 
     #[test]
     fn many_topics_displace_no_other_cause() {

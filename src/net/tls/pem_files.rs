@@ -23,6 +23,8 @@ use crate::util::text_file;
 
 /// About five times the size of a system CA bundle.
 const MAX_PEM_FILE_BYTES: u64 = 1 << 20;
+/// How long before its expiry the log, `check` and the status warn of a certificate.
+pub(crate) const EXPIRY_WARNING_SECS: i64 = 14 * 86_400;
 
 fn file_error(path: &Path, why: impl fmt::Display) -> Invalid {
     Invalid(format!("{}: {why}", path.display()))
@@ -79,7 +81,6 @@ fn validity(path: &Path) -> Option<Validity> {
 
 /// A warning if the certificate is not yet valid, has expired, or expires within two weeks.
 pub(super) fn validity_warning(path: &Path, now_ms: EpochMs) -> Option<String> {
-    const EXPIRY_WARNING_SECS: i64 = 14 * 86_400;
     let Validity { not_before: from, not_after: until } = validity(path)?;
     let remaining_secs = until.timestamp() - now_ms / 1_000;
     let path = path.display();
