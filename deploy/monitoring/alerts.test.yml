@@ -81,11 +81,13 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="TimerProxyNoNameServer"}', value: 1 }
-  - name: one failed send does not page, but one every three minutes does
+  - name: failed sends page once the proxy calls them urgent
     interval: 1m
     input_series:
       - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="sends-rejected", severity="page"}'
-        values: 1 stale _x8 1 stale _ 1 stale _ 1 stale _ 1 stale _
+        values: _x15 1 1 1 stale
+      - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="sends-rejected", severity="info"}'
+        values: 1x14 stale
     promql_expr_test:
       - expr: *fired
         eval_time: 10m
@@ -231,17 +233,6 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{alertname="TimerProxyBrokerUnreachable"}', value: 1 }
-  - name: a failed send at each proxy does not page
-    interval: 1m
-    input_series:
-      - series: 'rocketmq_timer_proxy_health_condition{instance="a", code="sends-rejected", severity="page"}'
-        values: 1 1 stale
-      - series: 'rocketmq_timer_proxy_health_condition{instance="b", code="sends-rejected", severity="page"}'
-        values: _x3 1 1 stale
-    promql_expr_test:
-      - expr: *fired
-        eval_time: 12m
-        exp_samples: []
   - name: commits that wait for a dead proxy page after half an hour
     interval: 1m
     input_series:

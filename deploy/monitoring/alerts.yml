@@ -380,14 +380,9 @@ groups:
             log names.
           affects: *affects
       - alert: TimerProxySendsRejected
-        # One proxy must keep failing. The ranges cover the gaps between infrequent sends.
-        expr: >-
-          max by (job, cluster, code, severity) (
-            last_over_time(rocketmq_timer_proxy:cause{code="sends-rejected"}[2m])
-            and last_over_time(rocketmq_timer_proxy:cause[2m] offset 2m)
-            and last_over_time(rocketmq_timer_proxy:cause[2m] offset 4m)
-          )
-        for: 2m
+        # The proxy reports brief failures as `info`.
+        expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="sends-rejected"})
+        for: 1m
         annotations:
           summary: "valid delayed sends keep failing"
           description: >-

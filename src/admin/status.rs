@@ -8,6 +8,7 @@ pub(super) mod forecast;
 pub(super) mod health;
 mod listing;
 mod missing_brokers;
+mod send_conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

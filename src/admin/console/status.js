@@ -25,8 +25,9 @@ const SEND_FAILURES = [
 /** What producers and consumers notice. @param {Status} status */
 function symptoms({ conditions, late, atMs, oldestMs }) {
   const duration = formatDuration(Math.max(0, atMs - (oldestMs ?? atMs)));
+  const urgent = conditions.filter((it) => it.severity !== "info");
   const all = [
-    conditions.some((it) => SEND_FAILURES.includes(it.code)) && t("Delayed sends are failing"),
+    urgent.some((it) => SEND_FAILURES.includes(it.code)) && t("Delayed sends are failing"),
     late > 0 && t("{messages} late, the oldest by {duration}", { messages: messageCount(late), duration }),
   ];
   return all.filter(Boolean).join(" · ");

@@ -43,7 +43,7 @@ export const zhConditions = {
     remedy: "请调大 --near-memory 后重启代理，或增加代理。",
   },
   "sends-rejected": {
-    title: "最近一分钟内有合法的延迟消息发送失败",
+    title: "最近有合法的延迟消息发送失败",
     remedy: "请排除最近一次失败的原因；其他失败见日志。",
   },
   "key-index-failed": {

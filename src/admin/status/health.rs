@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::broker_conditions::LastOutages;
+use super::send_conditions::SendHistory;
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
 use crate::admin::readiness::{Latch, Readiness};
 use crate::api::status::{Cause, Condition, ConditionCode, Ready, Severity, consolidate};
@@ -12,6 +13,7 @@ use crate::config::adoption::Mode;
 use crate::config::times::stamp;
 use crate::config::units::approximate_size;
 use crate::dispatch::admin_handle::Overview;
+use crate::metrics::health::FailedSend;
 use crate::metrics::{Metrics, count, why};
 use crate::net::tls::EXPIRY_WARNING_SECS;
 use crate::shutdown::{Stage, Stopping};
@@ -20,8 +22,6 @@ use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
 
 /// Limits the size of a status, and the number of series. Many topics must not displace another code.
 const MAX_CONDITIONS_PER_CODE: usize = 50;
-/// How long a failed send is reported.
-const FAILED_SEND_WINDOW: Duration = Duration::from_secs(60);
 /// How long a rejected client is reported.
 const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
 /// How long a condition that comes and goes in normal operation is only informational.
@@ -34,6 +34,7 @@ const MAX_DISK_MARGIN: u64 = 4 << 30;
 #[derive(Default)]
 pub(crate) struct HealthHistory {
     last_outages: LastOutages,
+    sends: SendHistory,
     rejected_clients: u64,
     client_rejected_at: Option<Duration>,
     /// When each transient condition began, by its id.
@@ -74,6 +75,8 @@ impl StatusService {
         all.extend(conditions_of_metrics(&self.metrics));
         all.extend(self.process_conditions());
         all.extend(self.store_conditions());
+        let failed_send = self.last_failed_send.borrow().clone();
+        all.extend(self.send_condition(failed_send.as_ref()));
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
         let masters = self.broker_registry.health(self.settings.own_levels());
@@ -82,6 +85,9 @@ impl StatusService {
         self.health_history.lock().demote_transient(&mut all, since_boot());
         consolidate(&mut all);
         causality::link(&mut all);
+        if let Some(last) = &failed_send {
+            self.health_history.lock().sends.demote_brief_rejections(&mut all, last, since_boot());
+        }
         consolidate(&mut all);
         limit(&mut all);
         all
@@ -135,7 +141,7 @@ impl StatusService {
 
     fn store_conditions(&self) -> Vec<Condition> {
         let store = &self.timers.store;
-        let mut all = Vec::from_iter(self.send_condition());
+        let mut all = Vec::new();
         let min_free = self.settings.config.min_free;
         let low = min_free.saturating_add(min_free.clamp(MIN_DISK_MARGIN, MAX_DISK_MARGIN));
         let free = self.metrics.store_free_bytes.get().unsigned_abs();
@@ -150,7 +156,7 @@ impl StatusService {
     }
 
     /// Why the next send would fail, or else why a recent one has.
-    fn send_condition(&self) -> Option<Condition> {
+    fn send_condition(&self, last: Option<&FailedSend>) -> Option<Condition> {
         if let Some(rejection) = self.timers.store.rejection() {
             let code = match rejection {
                 HoldError::Full { .. } => ConditionCode::MemoryFull,
@@ -159,16 +165,7 @@ impl StatusService {
             };
             return Some(code.condition().with_detail(rejection));
         }
-        let last = self.last_failed_send.borrow();
-        let last = last.as_ref().filter(|it| since_boot() < it.at + FAILED_SEND_WINDOW)?;
-        // At a limit, each delivery makes room for a moment.
-        let code = match last.why {
-            why::MEMORY => ConditionCode::MemoryFull,
-            why::DISK_SPACE => ConditionCode::DiskFull,
-            why::DISK_ERROR => ConditionCode::DiskSlow,
-            _ => ConditionCode::SendsRejected,
-        };
-        Some(code.condition().with_detail(format!("within the last minute: {}", last.remark)))
+        self.health_history.lock().sends.condition(last?, since_boot())
     }
 }
 

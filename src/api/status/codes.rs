@@ -128,7 +128,7 @@ condition_codes! {
     }
     SendsRejected = "sends-rejected" {
         severity: Page,
-        title: "Valid delayed sends have failed within the last minute",
+        title: "Valid delayed sends have failed recently",
         remedy: "Fix the cause of the latest failure; the log has the others.",
     }
     KeyIndexFailed = "key-index-failed" {

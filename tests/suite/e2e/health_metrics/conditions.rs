@@ -78,3 +78,17 @@ async fn parked_messages_are_parked_again_after_a_restart() {
     assert_eq!(proxy.metrics.dispatch_parked.get(), 1);
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_rejected_send_is_no_page() {
+    // The broker does not reveal whether it has an ACL.
+    let broker = ScriptedPeer::broker().await;
+    broker.script(|_| Act::Reply(Reply::code(2)));
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let response = proxy.client().await.call(delayed("TIMER_DELAY_SEC", 60), 1).await;
+    assert_eq!(response.header.code, 2);
+    let (_, status) = proxy.json(STATUS).await;
+    assert!(status["conditions"].to_string().contains("sends-rejected"), "{status}");
+    assert!(pages(&status).is_empty(), "{status}");
+    proxy.stop().await;
+}
