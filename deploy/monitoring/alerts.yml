@@ -249,6 +249,14 @@ groups:
           description: >-
             Fix the cause in the log, usually disk space or the permissions of keys/. The index is
             rebuilt automatically, and delivery is not affected.
+      - alert: TimerProxyOverridesNotWritable
+        expr: rocketmq_timer_proxy:cause{code="overrides-not-writable"}
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }}: pauses, rate limits and redirects cannot be saved in steering.json"
+          description: >-
+            Fix the data directory's permissions or disk, then repeat any command that has failed.
+            Until then, takeovers and the deliveries after a restart may wait.
       - alert: TimerProxyDamage
         expr: rocketmq_timer_proxy:cause{code=~"damage|slots-set-aside"}
         annotations:

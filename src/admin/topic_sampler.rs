@@ -31,6 +31,7 @@ impl TopicSampler {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
+            self.0.overrides.recheck_storage();
             let overview = self.0.overview().await;
             self.publish_health(overview.as_ref().unwrap_or(&Overview::default()), &mut conditions);
             let Ok(overview) = overview else { continue };

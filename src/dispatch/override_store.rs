@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
@@ -55,6 +55,7 @@ pub(crate) struct OverrideStore {
     pub(crate) observer: OnceLock<Observer>,
     current: ArcSwap<Overrides>,
     version: AtomicU64,
+    save_error: ArcSwapOption<String>,
     /// Serializes changes.
     write_lock: Semaphore,
 }
@@ -84,6 +85,7 @@ impl OverrideStore {
             observer: OnceLock::new(),
             current: ArcSwap::from_pointee(saved),
             version: AtomicU64::new(0),
+            save_error: ArcSwapOption::empty(),
             write_lock: Semaphore::new(1),
         }
     }
@@ -127,6 +129,30 @@ impl OverrideStore {
         tokio::spawn(async move { this.apply(change).await }).await?
     }
 
+    /// Why the latest write has failed.
+    pub(crate) fn save_error(&self) -> Option<Arc<String>> {
+        self.save_error.load_full()
+    }
+
+    /// After a failed write, saves the unchanged overrides in the background. Otherwise the error
+    /// would outlast its repair until the next change.
+    pub(crate) fn recheck_storage(self: &Arc<Self>) {
+        if self.save_error().is_none() {
+            return;
+        }
+        let this = Arc::clone(self);
+        tokio::spawn(async move {
+            let Ok(_permit) = this.write_lock.try_acquire() else { return };
+            drop(this.save(Overrides::clone(&this.snapshot())).await);
+        });
+    }
+
+    async fn save(&self, overrides: Overrides) -> io::Result<()> {
+        let result = self.storage.save(overrides).await;
+        self.save_error.store(result.as_ref().err().map(|err| Arc::new(err.to_string())));
+        result
+    }
+
     async fn apply(&self, change: impl FnOnce(&mut Overrides)) -> io::Result<()> {
         let _permit = self.write_lock.acquire().await.map_err(io::Error::other)?;
         let previous = self.current();
@@ -142,7 +168,7 @@ impl OverrideStore {
                  days"
             )));
         }
-        self.storage.save(overrides.clone()).await?;
+        self.save(overrides.clone()).await?;
         let before = self.current.swap(Arc::new(overrides.clone()));
         if let Some(observer) = self.observer.get() {
             observer(&before, &overrides);
@@ -159,7 +185,7 @@ impl OverrideStore {
                 overrides.stopped_ms.entry(topic.clone()).or_insert(stopped_ms);
             }
             // Without this, a cancel after a restart merely reports `maybe` more often.
-            drop(self.storage.save(overrides.clone()).await);
+            drop(self.save(overrides.clone()).await);
             self.current.store(Arc::new(overrides));
         }
         Ok(())

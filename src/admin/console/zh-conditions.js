@@ -46,6 +46,10 @@ export const zhConditions = {
     title: "最近有合法的延迟消息发送失败",
     remedy: "请排除最近一次失败的原因；其他失败见日志。",
   },
+  "overrides-not-writable": {
+    title: "暂停、限速和重定向无法保存到 steering.json",
+    remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",
+  },
   "key-index-failed": {
     title: "Key 索引故障，查询、取消和延迟事务消息被拒绝",
     remedy: "请根据日志排除故障。索引会自动重建，投递不受影响。",

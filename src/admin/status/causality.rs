@@ -6,8 +6,9 @@ use crate::api::status::ConditionCode::{
     JournalEntriesExpired, JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered,
     JournalSetAside, JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver,
     JournalUnavailable, JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate,
-    MessagesParked, MessagesRejected, NoBroker, NoNameServer, PeerUnreachable, SendsRejected,
-    SlotsSetAside, Starting, StoreFailed, TopicNotWritable, WrongCluster,
+    MessagesParked, MessagesRejected, NoBroker, NoNameServer, OverridesNotWritable,
+    PeerUnreachable, SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable,
+    WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
 
@@ -18,7 +19,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         NoBroker => &[WrongCluster, NoNameServer, BrokerUnreachable],
         BrokerUnreachable => &[WrongCluster],
         BrokerFailing => &[BrokerUnreachable, WrongCluster],
-        DiskLow | KeyIndexFailed => &[StoreFailed, DiskFull],
+        DiskLow | KeyIndexFailed | OverridesNotWritable => &[StoreFailed, DiskFull],
         SlotsSetAside => &[Damage],
         SendsRejected => &[
             WrongCluster,
@@ -53,6 +54,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             TopicNotWritable,
             MessagesRejected,
             DiskSlow,
+            OverridesNotWritable,
         ],
         _ => possible_journal_causes(effect),
     }
@@ -67,6 +69,7 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             StoreFailed,
             DiskFull,
             DiskSlow,
+            OverridesNotWritable,
             BrokerFailing,
         ],
         JournalStandbyBlocked => &[
@@ -77,10 +80,11 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             DiskFull,
             DiskSlow,
             MemoryFull,
+            OverridesNotWritable,
             JournalUnavailable,
         ],
         JournalCheckBlocked => &[BrokerUnreachable, JournalUnavailable, PeerUnreachable],
-        JournalLoadPaused => &[StoreFailed, DiskFull, DiskSlow, MemoryFull],
+        JournalLoadPaused => &[StoreFailed, DiskFull, DiskSlow, MemoryFull, OverridesNotWritable],
         JournalCompactionPaused => &[BrokerUnreachable, JournalEntriesExpired],
         JournalSlaveDown | JournalNotRecovered => &[BrokerUnreachable],
         JournalUnprotected | JournalLag => &[

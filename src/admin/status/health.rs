@@ -149,6 +149,9 @@ impl StatusService {
             let detail = format!("{} are free", approximate_size(free));
             all.push(ConditionCode::DiskLow.condition().with_detail(detail));
         }
+        if let Some(error) = self.overrides.save_error() {
+            all.push(ConditionCode::OverridesNotWritable.condition().with_detail(error));
+        }
         for slot in store.set_aside_slots() {
             all.push(ConditionCode::SlotsSetAside.condition().with_detail(slot));
         }

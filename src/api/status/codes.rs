@@ -138,6 +138,12 @@ condition_codes! {
         remedy: "Fix the cause in the log. The index is rebuilt automatically, and delivery is \
              not affected.",
     }
+    OverridesNotWritable = "overrides-not-writable" {
+        severity: Ticket,
+        title: "Pauses, rate limits and redirects cannot be saved in steering.json",
+        remedy: "Fix the data directory's permissions or disk, then repeat any command that has \
+             failed. Until then, takeovers and the deliveries after a restart may wait.",
+    }
     Damage = "damage" {
         severity: Page,
         title: "Corrupt records were found on disk",

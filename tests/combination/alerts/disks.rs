@@ -7,7 +7,7 @@ use std::process::Command;
 use test_support::tmpfs::Tmpfs;
 
 use super::deployment::Deployment;
-use super::{A, TOPICS};
+use super::{A, B, TOPICS};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::from_env;
@@ -173,4 +173,26 @@ fn directory_of_another_cluster() {
     test.respawn(A);
     test.monitor();
     test.expect("TimerProxyWrongCluster page wrong-cluster");
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn returning_peer_cannot_save_a_pause() {
+    let mut test = Deployment::new();
+    for (at, other) in [(A, B), (B, A)] {
+        test.flag(at, format!("--peers={}", test.settings[other].admin));
+        test.start(at);
+    }
+    test.hold(A, TOPICS[0], Kind::Single, 10_000);
+    test.kill(A);
+    test.command(B, &["pause", TOPICS[1]]);
+    let obstacle = test.path(A, "data/steering.json.new");
+    fs::create_dir(&obstacle).unwrap();
+    test.start(A);
+    // It is a ticket until the message is a minute late.
+    test.await_status(A, "PAGE ");
+    test.monitor();
+    test.expect("TimerProxyOverridesNotWritable page overrides-not-writable");
+    fs::remove_dir(obstacle).unwrap();
+    test.expect_recovery();
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::deployment::Deployment;
 use super::{A, TOPICS};
+use crate::child_guard::poll_until;
 use crate::scenario::Kind;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,6 +55,15 @@ impl Deployment {
         self.await_absence(r#"ALERTS{alertstate="pending"}"#);
     }
 
+    /// Needs no Prometheus.
+    pub(super) fn await_status(&self, at: usize, text: &str) {
+        let status = || {
+            sleep(POLL_INTERVAL);
+            self.command(at, &["status"])
+        };
+        poll_until(timeout(), status, || status().contains(text).then_some(()));
+    }
+
     pub(super) fn await_series(&self, expression: &str) {
         self.wait_until(expression, || self.prometheus().has(expression));
     }
@@ -78,8 +88,7 @@ impl Deployment {
     }
 
     fn wait_until(&self, what: &str, mut is_done: impl FnMut() -> bool) {
-        let timeout = Duration::from_secs(crate::variable("TIMEOUT").unwrap_or(TIMEOUT_SECONDS));
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout();
         while !is_done() {
             assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", self.describe());
             if let Some(delay_ms) = self.traffic_delay_ms {
@@ -100,6 +109,10 @@ impl Deployment {
         lines.extend(self.running().take(1).map(|at| self.command(at, &["status"])));
         lines.join("\n")
     }
+}
+
+fn timeout() -> Duration {
+    Duration::from_secs(crate::variable("TIMEOUT").unwrap_or(TIMEOUT_SECONDS))
 }
 
 fn causes_in(status: &str) -> BTreeSet<String> {

@@ -92,3 +92,20 @@ async fn one_rejected_send_is_no_page() {
     assert!(pages(&status).is_empty(), "{status}");
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unwritable_overrides_are_reported_until_the_repair() {
+    let broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    let obstacle = proxy.dir().path().join("data/steering.json.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    let pause = proxy.http("PUT", "/api/v1/pauses?topic=Orders", r#"{"for": "1h"}"#).await;
+    assert_eq!(pause.0, 507, "{pause:?}");
+    let is_reported = |it: &Value| it["conditions"].to_string().contains("overrides-not-writable");
+    assert!(is_reported(&proxy.json(STATUS).await.1));
+    std::fs::remove_dir(&obstacle).unwrap();
+    until_json(&proxy, STATUS, |it| !is_reported(it)).await;
+    let saved = std::fs::read_to_string(obstacle.with_extension("")).unwrap();
+    assert!(!saved.contains("Orders"), "{saved}");
+    proxy.stop().await;
+}
