@@ -183,6 +183,7 @@ pub struct Metrics {
     pub(crate) session_max_clients: Gauge,
     /// Sends held, by delay property.
     pub intercept_held: ByWhy,
+    pub(crate) intercept_accepted: Counter,
     /// Sends rejected, by reason.
     pub intercept_refused: ByWhy,
     /// Sends relayed despite a delay property, by reason.
@@ -289,6 +290,7 @@ impl Metrics {
             session_over_limit: f.register(help::SESSION_OVER_LIMIT, over_limit),
             session_max_clients: f.add(help::SESSION_MAX_CLIENTS),
             intercept_held: f.register(help::INTERCEPT_HELD, zeroed_counters(&why::HELD)),
+            intercept_accepted: f.add(help::INTERCEPT_ACCEPTED),
             intercept_refused: f.register(help::INTERCEPT_REFUSED, refused),
             intercept_relayed: f.register(
                 help::INTERCEPT_RELAYED,

@@ -236,6 +236,12 @@ impl SessionShared {
         self.closed_brokers.subscribe()
     }
 
+    fn count_accepted(&self, outcomes: &[Outcome]) {
+        let is_stored =
+            |it: &&Outcome| matches!(it, Outcome::Held(_) | Outcome::Unreplicated { .. });
+        self.metrics.intercept_accepted.inc_by(outcomes.iter().filter(is_stored).count() as u64);
+    }
+
     /// The admission pipeline for the requests of `client` to `broker`.
     pub(crate) fn admission(&self, broker: BrokerId, client: String) -> Admission {
         Admission {

@@ -26,7 +26,7 @@ impl Sample {
     pub(super) fn of(metrics: &Metrics, at: Duration) -> Self {
         Self {
             at,
-            accepted: metrics.store_accepted.get(),
+            accepted: metrics.intercept_accepted.get(),
             delivered: metrics.dispatch_delivered.get(),
             lateness: lateness_buckets(metrics).unwrap_or_default(),
         }
@@ -96,7 +96,7 @@ mod tests {
     fn each_interval_has_only_its_own_messages() {
         let (mut log, metrics) = (ActivityLog::default(), Metrics::new());
         record(&mut log, &metrics, 0, 0);
-        metrics.store_accepted.inc_by(100);
+        metrics.intercept_accepted.inc_by(100);
         metrics.dispatch_lateness_seconds.observe(3.0);
         record(&mut log, &metrics, 10, 7_000);
         record(&mut log, &metrics, 20, 0);

@@ -19,7 +19,7 @@ pub(crate) struct Activity {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ActivityInterval {
     pub(crate) from_ms: i64,
-    /// Includes imported and recovered messages.
+    /// From producers, so without imported and recovered messages.
     pub(crate) accepted_per_second: f64,
     pub(crate) delivered_per_second: f64,
     /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.

@@ -87,6 +87,12 @@ pub(super) const INTERCEPT_LEVEL_ABOVE_TABLE: MetricInfo = (
      once per hour",
 );
 
+pub(super) const INTERCEPT_ACCEPTED: MetricInfo = (
+    "intercept_accepted",
+    "Messages stored and acknowledged to a producer. Unlike `store_accepted`, it excludes those \
+     that are imported or loaded from a journal",
+);
+
 pub(super) const STORE_ACCEPTED: MetricInfo =
     ("store_accepted", "Delayed messages stored and acknowledged");
 

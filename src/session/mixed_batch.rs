@@ -67,6 +67,7 @@ impl RequestContext {
                     .responses
                     .push(ResponseContent::BatchHeld { pending, outcomes }, permit);
             }
+            this.shared.count_accepted(&outcomes);
             let cancelled = this.start_cancels(requests, cancels);
             let confirmed = async {
                 join_all(deliveries.into_iter().flatten().map(DeliverySubscription::wait)).await;

@@ -126,6 +126,7 @@ impl<'a> Outbound<'a> {
             ResponseContent::Held { pending, outcome } => (pending, std::slice::from_ref(outcome)),
             ResponseContent::BatchHeld { pending, outcomes } => (pending, &outcomes[..]),
         };
+        self.session.shared.count_accepted(outcomes);
         if let Some(Outcome::Refused(err) | Outcome::Unconfirmed { why: err, .. }) =
             outcomes.first()
         {

@@ -419,6 +419,7 @@ impl LocalRequests {
         match parts.store.submit_async(hold).await {
             Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
+                parts.metrics.intercept_accepted.inc();
                 let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });
                 Ok(Ok(Holding { record: record.map(found) }))
             }

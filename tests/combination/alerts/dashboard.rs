@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use super::deployment::Deployment;
 use super::prometheus::Files;
-use super::{A, read_source};
-use crate::scenario::HOUR;
+use super::{A, B, TOPICS, read_source};
+use crate::endpoint::Endpoint;
+use crate::scenario::{HOUR, Kind};
 
 /// Precedes what a query shows while there is nothing to show.
 const FALLBACK: &str = " or on () ";
@@ -57,4 +58,23 @@ fn a_busy_proxy_fills_every_panel_without_a_fallback() {
     let mut all = panels();
     all.extend(panels().iter().filter_map(|row| row["panels"].as_array()).flatten().cloned());
     assert_filled(&test, &all, |query| query.split(FALLBACK).next().unwrap());
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn a_takeover_is_not_charted_as_accepted() {
+    let mut test = Deployment::new().pair();
+    let has_accepted = |test: &Deployment| {
+        let activity = Endpoint::of(test.proxy(A)).api("GET", "activity", "").json();
+        activity["intervals"].as_array().unwrap().iter().any(|it| it["acceptedPerSecond"] != 0.0)
+    };
+    test.hold(B, TOPICS[0], Kind::Batch, HOUR);
+    test.kill(B);
+    // This gauge is sampled together with the activity.
+    let pending =
+        format!("rocketmq_timer_proxy_topic_pending{{instance={:?}}}", test.proxy(A).admin);
+    test.await_series(&format!("{pending} >= 100"));
+    assert!(!has_accepted(&test));
+    test.hold(A, TOPICS[1], Kind::Batch, HOUR);
+    test.wait_until("the batch in the chart", || has_accepted(&test));
 }

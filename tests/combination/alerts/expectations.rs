@@ -87,7 +87,7 @@ impl Deployment {
         fired == self.expected
     }
 
-    fn wait_until(&self, what: &str, mut is_done: impl FnMut() -> bool) {
+    pub(super) fn wait_until(&self, what: &str, mut is_done: impl FnMut() -> bool) {
         let deadline = Instant::now() + timeout();
         while !is_done() {
             assert!(Instant::now() < deadline, "timed out waiting for {what}\n{}", self.describe());

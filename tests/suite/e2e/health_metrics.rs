@@ -145,6 +145,7 @@ fn assert_metrics(text: &str) {
     for line in [
         "store_pending 6",
         "store_accepted_total 10",
+        "intercept_accepted_total 10",
         "store_poisoned 0",
         "store_damaged_total 0",
         "session_open 1",
