@@ -145,6 +145,11 @@ impl BrokerRegistry {
         masters
     }
 
+    /// Whether a master, even one that is no longer listed, has accepted a connection.
+    pub(crate) fn has_reached_a_master(&self) -> bool {
+        self.by_master.lock().values().any(|it| it.reachability.lock().has_ever_connected())
+    }
+
     /// The level table of each master in the syntax of `--delay-levels`, if it is known.
     pub(crate) fn delay_levels(&self) -> BTreeMap<String, Option<String>> {
         let table = |config: &BrokerConfig| match &config.levels {

@@ -59,7 +59,7 @@ impl ConfigPoller {
         let mut topology = self.cluster.watch();
         loop {
             let address = topology.borrow_and_update().get(&self.master).cloned();
-            *self.reachability.lock() = Reachability::default();
+            self.reachability.lock().on_address_change();
             let poll = async {
                 match &address {
                     Some(address) => self.poll_address(address).await,

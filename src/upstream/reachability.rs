@@ -9,14 +9,22 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reachability {
     has_connected: bool,
+    has_connected_at_any_address: bool,
     connect_error: Option<String>,
     /// When the first request since the last response was made.
     silent_since: Option<Duration>,
 }
 
 impl Reachability {
+    pub(super) fn on_address_change(&mut self) {
+        self.has_connected = false;
+        self.connect_error = None;
+        self.silent_since = None;
+    }
+
     pub(super) fn on_connect(&mut self, error: Option<&UpstreamError>) {
         self.has_connected |= error.is_none();
+        self.has_connected_at_any_address |= error.is_none();
         self.connect_error = error.map(ToString::to_string);
     }
 
@@ -32,6 +40,10 @@ impl Reachability {
         let is_silent = self.silent_since.is_some_and(|since| now >= since + SILENCE_LIMIT);
         let silence = || is_silent.then(|| "it does not respond to requests".to_owned());
         self.connect_error.clone().or_else(silence)
+    }
+
+    pub(super) fn has_ever_connected(&self) -> bool {
+        self.has_connected_at_any_address
     }
 
     /// Whether every attempt to connect has failed, so the address may be wrong.

@@ -103,11 +103,21 @@ impl StatusService {
         if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
             missing.push("journal");
         }
-        // In an outage, clients still need the routes to the slaves.
-        if broker_conditions::have_always_failed(&self.broker_registry.health(None)) {
+        if self.lacks_broker(&missing) {
             missing.push("broker");
         }
         ready(&missing, conditions)
+    }
+
+    /// No send is held without a connection to its master. A later outage does not count, because
+    /// clients still need the routes to the slaves.
+    fn lacks_broker(&self, missing: &[&str]) -> bool {
+        let masters = self.broker_registry.health(None);
+        if masters.is_empty() && missing.contains(&Latch::NameServer.name()) {
+            return false;
+        }
+        !self.broker_registry.has_reached_a_master()
+            || broker_conditions::have_always_failed(&masters)
     }
 
     fn process_conditions(&self) -> Vec<Condition> {

@@ -78,6 +78,7 @@ fn the_only_broker_leaves_the_name_server_while_nothing_is_due() {
     test.await_series(r#"rocketmq_timer_proxy_health_condition{code="no-broker"}"#);
     test.expect_alerts(&[]);
     test.expect_status(&["page broker-unreachable"]);
+    assert!(test.prometheus().has("rocketmq_timer_proxy_health_ready == 1"));
 }
 
 #[test]

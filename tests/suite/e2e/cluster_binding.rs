@@ -285,7 +285,7 @@ async fn a_directory_that_has_never_seen_a_cluster_restarts_without_adoption() {
         let servers = vec![namesrv.address()];
         let mut proxy = Proxy::start_in(dir.clone(), servers, TestClock::new()).await;
         proxy.app.ready().await.unwrap();
-        until_ready_reports(&proxy, &[]).await;
+        until_ready_reports(&proxy, &["broker"]).await;
         proxy.stop().await;
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rocketmq_timer_proxy::remoting::command::Command;
 use serde_json::{Value, json};
 
+use super::address_server::until_json;
 use super::harness::{
     Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, oneway, until,
 };
@@ -77,6 +78,7 @@ async fn stats_and_metrics_match_the_traffic() {
     let proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
     let mut client = proxy.client().await;
     assert_eq!(proxy.json("/live").await, (200, json!({"live": true, "wheelStuckMs": 0})));
+    until_json(&proxy, "/ready", |it| it["ready"] == true).await;
     assert_eq!(proxy.json("/ready").await, (200, json!({"ready": true, "missing": []})));
     let (status, stats) = proxy.json("/api/v1/stats").await;
     assert_eq!((status, counts(&stats)), (200, [0; 6]));

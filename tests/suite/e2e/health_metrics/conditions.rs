@@ -5,8 +5,8 @@ use std::sync::Arc;
 use rocketmq_timer_proxy::config::Config;
 
 use super::*;
-use crate::e2e::address_server::until_json;
 use crate::e2e::harness::namesrv_for;
+use crate::support::fault::BlackHole;
 use crate::support::peer::without_acl;
 
 const STATUS: &str = "/api/v1/status";
@@ -107,5 +107,37 @@ async fn unwritable_overrides_are_reported_until_the_repair() {
     until_json(&proxy, STATUS, |it| !is_reported(it)).await;
     let saved = std::fs::read_to_string(obstacle.with_extension("")).unwrap();
     assert!(!saved.contains("Orders"), "{saved}");
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pending_connection_or_an_empty_cluster_is_not_ready() {
+    let silent = BlackHole::new();
+    let address = silent.address();
+    for brokers in [&[("broker-a", 0, address.as_str())][..], &[]] {
+        let namesrv = namesrv_for(brokers).await;
+        let mut proxy = Proxy::start(namesrv.address(), TestClock::new()).await;
+        proxy.app.ready().await.unwrap();
+        let has_name_server = |it: &Value| !it["missing"].to_string().contains("nameServer");
+        let ready = until_json(&proxy, "/ready", has_name_server).await;
+        assert_eq!(ready["missing"], json!(["broker"]));
+        proxy.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cached_master_makes_a_restart_ready_and_a_later_outage_keeps_it_so() {
+    let mut broker = ScriptedPeer::broker().await;
+    let proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    hold_all(&mut proxy.client().await, vec![delayed("TIMER_DELAY_SEC", 60)]).await;
+    let dir = proxy.dir();
+    proxy.stop().await;
+
+    let empty = namesrv_for(&[]).await;
+    let proxy = Proxy::start_in(dir, vec![empty.address()], TestClock::new()).await;
+    until_json(&proxy, "/ready", |it| it["ready"] == true).await;
+    broker.stop().await;
+    until_json(&proxy, STATUS, |it| pages(it) == ["broker-unreachable"]).await;
+    assert_eq!(proxy.get("/ready").await.0, 200);
     proxy.stop().await;
 }
