@@ -62,6 +62,7 @@ mod writer;
 pub(crate) use self::cancel_record::{CancelCause, CancelRecord};
 pub use self::cancel_reschedule::{ChangeError, Changed};
 pub(crate) use self::cancels::CancelMatches;
+pub(crate) use self::check::inspect::survey_unlocked;
 pub use self::check::inspect::{Damaged, Depth, InspectReport, SegmentReport, SlotReport, survey};
 pub(crate) use self::completion::Completion;
 pub(crate) use self::completion_waiters::DeliverySubscription;

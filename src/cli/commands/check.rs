@@ -17,6 +17,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use self::data_dir::Contents;
 use self::running_proxy::RunningProxy;
 pub(crate) use self::service_user::become_service_user;
 use crate::acl::{AccessRight, Acl};
@@ -25,7 +26,6 @@ use crate::cli::sources::Sources;
 use crate::cli::text::escaped;
 use crate::config::Settings;
 use crate::remoting::code::request::GET_BROKER_CONFIG;
-use crate::store::DirectoryState;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
@@ -90,15 +90,16 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     unused_settings::check_against_brokers(report, config, &cluster);
     journal::check_journal(report, settings, &cluster.masters(), &signed).await;
 
-    let state = report.require("--data-dir", App::probe_data_dir(&config.data_dir));
-    let running = match state {
-        Some(DirectoryState::InUse { store_id }) => {
+    let contents = report.require("--data-dir", data_dir::read(&config.data_dir));
+    let running = match contents {
+        Some(Contents::InUse { store_id }) => {
             Some(RunningProxy::find(report, settings, store_id).await)
         }
         _ => None,
     };
-    if state.is_some_and(|state| state != DirectoryState::New) {
-        let has_messages = data_dir::check_contents(report, &config.data_dir, running.as_ref());
+    if let Some(contents) = contents.filter(|it| !matches!(it, Contents::New)) {
+        let has_messages =
+            data_dir::check_contents(report, &config.data_dir, contents, running.as_ref());
         data_dir::check_binding(report, config, &cluster.name_servers, options, has_messages).await;
     } else if config.adopt_store {
         report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);

@@ -52,6 +52,15 @@ pub fn survey(
     progress: &mut dyn FnMut(usize, usize),
 ) -> Result<InspectReport, OpenError> {
     let _lock = lock_and_format::lock_shared(dir)?;
+    survey_unlocked(dir, depth, progress)
+}
+
+/// Lets a proxy start meanwhile, in which case the caller must discard the result.
+pub(crate) fn survey_unlocked(
+    dir: &Path,
+    depth: Depth,
+    progress: &mut dyn FnMut(usize, usize),
+) -> Result<InspectReport, OpenError> {
     let format = lock_and_format::read(dir)?;
     let log_dir = lock_and_format::dir_of(dir);
     let seqs = segment::list(&log_dir).map_err(OpenError::io("cannot list", &log_dir))?;

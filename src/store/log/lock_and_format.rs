@@ -9,6 +9,7 @@
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,9 @@ pub(crate) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 const MAX_FIRST_LSN: u64 = 1 << 61;
 /// Default segment size for a new directory.
 pub(crate) const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
+
+const LOCK_RETRIES: u32 = 100;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Sequence number of a segment, consecutive from [`Format::first`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -87,11 +91,22 @@ pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
         .mode(0o600)
         .open(&path)
         .map_err(OpenError::io("cannot open", &path))?;
-    match file.try_lock() {
+    match lock_with_retries(&file, || std::thread::sleep(LOCK_RETRY_DELAY)) {
         Ok(()) => Ok(DirLock { _file: file }),
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked(dir.to_path_buf())),
         Err(TryLockError::Error(err)) => Err(OpenError::io("cannot lock", &path)(err)),
     }
+}
+
+/// Outlasts [`DirectoryState::of`], which can test the lock only by taking it for a moment.
+fn lock_with_retries(file: &File, mut pause: impl FnMut()) -> Result<(), TryLockError> {
+    for _ in 0..LOCK_RETRIES {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => pause(),
+            result => return result,
+        }
+    }
+    file.try_lock()
 }
 
 /// Takes a shared lock for inspection. Returns `None` if there is no LOCK file.
@@ -318,6 +333,19 @@ mod tests {
         assert!(matches!(lock(dir.path()), Err(OpenError::Locked(_))));
         drop(held);
         lock(dir.path()).unwrap();
+    }
+
+    #[test]
+    fn a_brief_shared_lock_does_not_fail_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = File::create(dir.path().join("LOCK")).unwrap();
+        let mut shared = lock_shared(dir.path()).unwrap();
+        let release = || {
+            drop(shared.take());
+            // A process that another test is spawning may still have the descriptor.
+            file.lock().unwrap();
+        };
+        lock_with_retries(&file, release).unwrap();
     }
 
     #[test]

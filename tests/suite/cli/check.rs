@@ -1,5 +1,8 @@
 //! What `check` reports.
 
+use std::fs::{self, File};
+use std::process::Command;
+
 use super::ENV_PREFIX;
 use super::host::{Host, expect};
 use crate::support::peer::{Act, Reply};
@@ -23,7 +26,7 @@ fn reports_what_serve_would_reject_or_log() {
     host.write("secret", "first-secret");
     assert!(!host.expect(signed, 0, "0 failures").contains("another secret"));
 
-    std::fs::create_dir(host.path("data")).unwrap();
+    fs::create_dir(host.path("data")).unwrap();
     host.write("data/FORMAT", r#"{"format":99}"#);
     host.expect("check", 1, "bad   --data-dir");
 }
@@ -68,9 +71,8 @@ fn recognizes_the_running_proxy_and_another_clusters_directory() {
     proxy.exit_within(TEST_TIMEOUT);
     host.set("LISTEN", "127.0.0.1:0");
     host.set("ADMIN", "127.0.0.1:0");
-    let files = || {
-        ["data/cluster.json", "data/brokers.json"].map(|it| std::fs::read(host.path(it)).unwrap())
-    };
+    let files =
+        || ["data/cluster.json", "data/brokers.json"].map(|it| fs::read(host.path(it)).unwrap());
     let before = files();
     host.expect(&foreign, 1, "bad   --data-dir: the messages held here belong to");
     host.expect(&format!("{foreign} --adopt-store"), 0, "will be delivered to this one");
@@ -101,4 +103,28 @@ fn reports_peers_that_are_unreachable_or_reject_the_token() {
         host.write("tokens", tokens);
         host.expect("check", 1, cause);
     }
+}
+
+#[test]
+fn a_proxy_can_start_while_its_directory_is_checked() {
+    let host = Host::new();
+    let mut proxy = host.start();
+    host.expect("send --topic Orders --delay 1h", 0, "held until");
+    proxy.terminate();
+    proxy.exit_within(TEST_TIMEOUT);
+    // `check` reads this state file until the test closes it.
+    let pipe = host.path("data/steering.json");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut command = host.command("check");
+    let check = std::thread::spawn(move || expect(&mut command, 0, "used by the running proxy"));
+    let (sender, opened) = std::sync::mpsc::channel();
+    let path = pipe.clone();
+    std::thread::spawn(move || sender.send(File::create(path).unwrap()));
+    let writer = opened.recv_timeout(TEST_TIMEOUT).unwrap();
+    fs::remove_file(pipe).unwrap();
+    proxy.spawn();
+    proxy.await_ready();
+    drop(writer);
+    let output = check.join().unwrap();
+    assert!(!output.contains("steering.json"), "{output}");
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use super::CheckReport;
 use super::running_proxy::RunningProxy;
+use crate::app::App;
 use crate::config::Config;
 use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::disk::{Disk, DiskOp, Fault};
 use crate::metrics::Metrics;
-use crate::store::{Depth, survey};
+use crate::store::{Depth, DirectoryState, InspectReport, OpenError, survey_unlocked};
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
@@ -20,17 +21,39 @@ const SUBJECT: &str = "--data-dir";
 pub(super) const NOTHING_TO_ADOPT: &str =
     "has no effect, because --data-dir has no other cluster's messages; remove it";
 
+pub(super) enum Contents {
+    New,
+    Stopped(Box<Result<InspectReport, OpenError>>),
+    InUse { store_id: u64 },
+}
+
+/// Holds no lock while it reads, so that a proxy can start.
+pub(super) fn read(dir: &Path) -> anyhow::Result<Contents> {
+    match App::probe_data_dir(dir)? {
+        DirectoryState::New => return Ok(Contents::New),
+        DirectoryState::InUse { store_id } => return Ok(Contents::InUse { store_id }),
+        DirectoryState::Stopped => {}
+    }
+    let found = survey_unlocked(dir, Depth::Index, &mut |_, _| ());
+    Ok(match App::probe_data_dir(dir)? {
+        // Its writes may have looked like damage.
+        DirectoryState::InUse { store_id } => Contents::InUse { store_id },
+        _ => Contents::Stopped(Box::new(found)),
+    })
+}
+
 /// Returns whether the directory may have pending messages.
 pub(super) fn check_contents(
     report: &CheckReport,
     dir: &Path,
+    contents: Contents,
     running: Option<&RunningProxy>,
 ) -> bool {
-    if let Some(running) = running {
+    let Contents::Stopped(found) = contents else {
         check_state_files(report, dir);
-        return running.stats.as_ref().is_none_or(|stats| stats.pending > 0);
-    }
-    let Some(found) = report.require(SUBJECT, survey(dir, Depth::Index, &mut |_, _| ())) else {
+        return running.and_then(|it| it.stats.as_ref()).is_none_or(|stats| stats.pending > 0);
+    };
+    let Some(found) = report.require(SUBJECT, *found) else {
         return true;
     };
     if let Some(first) = found.damaged.first() {
