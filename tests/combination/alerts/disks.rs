@@ -44,8 +44,6 @@ fn failed_sync() {
     test.expect("TimerProxyStoreFailed page store-failed");
     test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="disk_error"} > 45"#);
     fs::remove_file(marker).unwrap();
-    // The accelerated rules would take the sends that fail during a slow start for a new fault.
-    test.traffic_delay_ms = None;
     test.start(A);
     test.expect_recovery();
 }

@@ -15,6 +15,13 @@ use crate::runner::TIMEOUT;
 const SHIPPED_TARGETS: &str = r#"["10.0.0.7:9878", "10.0.0.8:9878"]"#;
 /// The proxy's own timers keep their length, so a higher factor makes brief conditions fire.
 const SPEEDUP: u64 = 4;
+/// The time that the rules give a proxy to restart and to catch up, which no test can speed up.
+const RECOVERY_PERIODS: [&str; 4] = [
+    "expr: rocketmq_timer_proxy:down\n        for: 1m",
+    r#"{cause!=""}[5m]"#,
+    r#"code!=""}[5m]"#,
+    r#"alertstate="firing"}[5m]"#,
+];
 
 pub(super) struct Files {
     pub(super) config: String,
@@ -33,10 +40,16 @@ impl Files {
         Self::shortened_by(crate::variable("SPEEDUP").unwrap_or(SPEEDUP))
     }
 
-    /// Divides every interval, range and `for`.
+    /// Divides every interval, range and `for`, except for the recovery periods.
     pub(super) fn shortened_by(factor: u64) -> Self {
         let Self { config, rules } = Self::shipped();
-        Self { config: shorten(&config, factor), rules: shorten(&rules, factor) }
+        let mut rules = shorten(&rules, factor);
+        for period in RECOVERY_PERIODS {
+            let shortened = shorten(period, factor);
+            assert_eq!(rules.matches(&shortened).count(), 1, "{period}");
+            rules = rules.replace(&shortened, period);
+        }
+        Self { config: shorten(&config, factor), rules }
     }
 }
 

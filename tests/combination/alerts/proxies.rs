@@ -94,3 +94,14 @@ fn rules_do_not_know_a_code() {
     test.monitor_with(&files);
     test.expect("TimerProxyOtherCondition ticket broker-settings");
 }
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn a_restart_of_twenty_seconds_raises_nothing() {
+    let mut test = Deployment::new().single();
+    test.await_series("up == 1");
+    test.kill(A);
+    test.await_series("rocketmq_timer_proxy:down offset 20s");
+    test.start(A);
+    test.expect_recovery();
+}
