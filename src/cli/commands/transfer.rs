@@ -366,6 +366,11 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             page.warning.iter().for_each(|warning| note!("warning: {}", escaped(warning)));
             if rest_follows {
                 note!("the proxy is shutting down and will transfer new messages before it exits");
+            } else if !has_failed && page.pending > 0 {
+                note!(
+                    "the remaining messages are new or are being delivered; move the clients to \
+                     another proxy, and evacuate again"
+                );
             }
             let is_done = !has_failed && (page.pending == 0 || rest_follows);
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });
