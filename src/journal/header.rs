@@ -125,6 +125,14 @@ impl EntryHeader {
         owners.find(|(id, _)| *id == owner).map(|(_, coverage)| coverage)
     }
 
+    /// Whether a proxy has claimed the queue without all its messages after the `earlier` entry.
+    /// Such a claim clears the former owners. A full list may have dropped them for another reason.
+    pub(super) fn has_incomplete_claim_since(&self, earlier: &Self) -> bool {
+        let mut owners = self.former_owners.iter().map(|(id, _)| *id).chain([self.owner]);
+        self.former_owners.len() < MAX_FORMER_OWNERS
+            && owners.all(|owner| earlier.coverage_of(owner).is_none())
+    }
+
     /// Whether the queue may lack cancels that a former owner has made.
     pub(super) fn lacks_former_cancels(&self) -> bool {
         !self.base.has_cancels && !self.former_owners.is_empty()

@@ -7,16 +7,27 @@ use super::read::QueueTail;
 use super::{Standby, Worker};
 use crate::api::journal::Replication;
 use crate::journal::copies::{Copies, MESSAGES};
+use crate::journal::header::EntryHeader;
 use crate::journal::record::Record;
 use crate::journal::view::LastEntry;
 use crate::store::Held;
 
 pub(super) struct OldCopies {
     copies: Arc<Copies>,
-    lineage: u64,
-    owner: u64,
+    /// That of the last entry that they include.
+    header: EntryHeader,
     /// The broker has lost changes that were copied, and the queue ended at this offset.
     truncated_at: Option<u64>,
+}
+
+impl OldCopies {
+    /// Whether a proxy without the owner's directory has taken what was left of the queue.
+    fn may_be_missing_from(&self, latest: &EntryHeader) -> bool {
+        let has_new_owner = latest.owner != self.header.owner;
+        latest.lineage != self.header.lineage
+            || (has_new_owner && self.truncated_at.is_some())
+            || latest.has_incomplete_claim_since(&self.header)
+    }
 }
 
 impl Worker {
@@ -40,9 +51,7 @@ impl Worker {
             old.truncated_at = truncated_at.or(old.truncated_at);
         } else if is_truncated || replay.copies.len() > 0 {
             let copies = Arc::clone(&replay.copies);
-            let lineage = header.lineage;
-            let owner = header.owner;
-            standby.old_copies = Some(OldCopies { copies, lineage, owner, truncated_at });
+            standby.old_copies = Some(OldCopies { copies, header: header.clone(), truncated_at });
         }
     }
 
@@ -57,11 +66,9 @@ impl Worker {
         let Some((old, header)) = standby.old_copies.as_ref().zip(self.view.header()) else {
             return Ok(());
         };
-        let has_new_owner = old.truncated_at.is_some() && header.owner != old.owner;
         if self.is_truncated(standby) || self.missed_move(standby).is_some() {
             return Ok(());
-        } else if header.lineage != old.lineage || has_new_owner {
-            // A proxy without the owner's directory has taken what was left of the queue.
+        } else if old.may_be_missing_from(header) {
             return self.set_old_copies_aside(standby).await;
         } else if standby.replay.as_ref().is_some_and(|it| it.is_complete()) && !header.is_refilling
         {

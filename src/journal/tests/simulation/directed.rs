@@ -235,3 +235,21 @@ fn the_takeover_timeout_restarts_if_the_broker_rejects_writes_after_the_first_pr
     assert_eq!(status(&world, B).role, Role::Owner);
     assert_nothing_lost(&world);
 }
+
+#[test]
+fn a_standby_sets_its_copies_aside_after_an_incomplete_takeover_by_another_proxy() {
+    let mut world = pair_with(20);
+    // Until a flush has all copies.
+    world.run_for(4 * LEASE);
+    world.kill(B);
+    world.replace_directory(A, None);
+    world.shared.state.lock().broker(BROKER).keep_last(1);
+    world.start_process(A);
+    world.run_for(8 * LEASE);
+    let JournalQueue { role, messages, incomplete, .. } = status(&world, A);
+    assert_eq!((role, messages, incomplete), (Role::Owner, 0, true));
+
+    world.start_process(B);
+    world.run_for(4 * LEASE);
+    assert_eq!(world.outcome().set_aside, 20);
+}
