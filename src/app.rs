@@ -152,7 +152,8 @@ struct AppContext {
 
 impl App {
     /// Binds the ports, locks the data directory and starts all tasks. Returns without waiting for
-    /// recovery, unless a used directory has no record of its cluster; see [`App::ready`].
+    /// recovery, unless a used directory has no record of its cluster or the journal is being
+    /// turned on; see [`App::ready`].
     pub async fn start(
         settings: impl Into<Settings>,
         clock: Arc<dyn Clock>,
@@ -208,7 +209,7 @@ impl App {
             settings,
             journal: None,
         };
-        context.start_journal(journal, &mut tasks)?;
+        context.start_journal(journal, &mut tasks).await?;
         let config = &context.settings.config;
         let (sessions, requests) = context.build_sessions(&store, &mut tasks)?;
         let mut app = Self {

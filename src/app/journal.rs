@@ -9,12 +9,13 @@ use crate::journal::{JournalParts, JournalSetup};
 
 impl AppContext {
     /// Adds the journal's task to `tasks`.
-    pub(super) fn start_journal(
+    pub(super) async fn start_journal(
         &mut self,
         setup: Option<JournalSetup>,
         tasks: &mut JoinSet<anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
-        let Some(setup) = setup else { return Ok(()) };
+        let Some(setup) = setup else { return JournalSetup::record_disabled(&self.settings) };
+        self.check_first_start(&setup).await?;
         let parts = JournalParts {
             overrides: Arc::clone(&self.services.overrides),
             peers: Arc::clone(&self.services.peers),
@@ -30,5 +31,20 @@ impl AppContext {
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())
+    }
+
+    /// Rejects messages from a run without a journal, if the journal is in use.
+    async fn check_first_start(&self, setup: &JournalSetup) -> anyhow::Result<()> {
+        if JournalSetup::was_enabled(&self.settings.config.data_dir) {
+            return Ok(());
+        }
+        let store = &self.services.timers.store;
+        store.wait_recovered().await;
+        if store.recovered_end().is_some() && store.pending() == 0 {
+            return Ok(());
+        }
+        let pool = self.broker_pool.clone();
+        let clock = Arc::clone(&self.clock);
+        setup.check_unused(&self.nameservers, self.cluster.clone(), pool, clock).await
     }
 }

@@ -11,10 +11,9 @@ use anyhow::Context;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::{name_of_topic, topic_of};
-use super::entry::{Entry, EntryCodec};
-use super::header::EntryKind;
 use super::known_orphans::{KnownOrphans, QueueName};
 use super::service::Journal;
+use super::tail::Tail;
 use crate::api::journal::JournalQueue;
 use crate::dispatch::overrides::{Listing, drop_command};
 
@@ -27,20 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_QUEUES: usize = 1_024;
 /// This proxy's own, 16 in `--standby-for`, and as many adopted ones. Each takes disk space.
 const MAX_FOLLOWED_NAMES: usize = 33;
-/// The number of messages at the end of a queue in which its last entry is looked for.
-const TAIL_LENGTH: u64 = 8;
-
-/// The end of a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tail {
-    NoMaster,
-    Retired,
-    /// `lease`: that of the last entry, if there is one that this proxy can read.
-    Open {
-        end: u64,
-        lease: Option<Duration>,
-    },
-}
 
 impl Journal {
     /// Adopts or reports the silent journals in the roster. Never returns.
@@ -165,21 +150,7 @@ impl Journal {
         }
         let topic = topic_of(journal);
         let connection = self.context.connect(&topic, broker, None).await?;
-        let (min, end) = connection.bounds().await?;
-        let codec = EntryCodec::new(&topic, broker);
-        for offset in (min.max(end.saturating_sub(TAIL_LENGTH))..end).rev() {
-            let pulled = connection.pull(offset, 1).await?;
-            let body = pulled.bodies.first().context("the broker does not return the entry")?;
-            match codec.open(offset, body, &self.context.keys) {
-                Entry::Valid(it) if it.header.kind == EntryKind::Retire => {
-                    return Ok(Tail::Retired);
-                }
-                Entry::Valid(it) => return Ok(Tail::Open { end, lease: Some(it.header.lease()) }),
-                Entry::Unreadable(_) => break,
-                Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
-            }
-        }
-        Ok(Tail::Open { end, lease: None })
+        Tail::read(&connection, broker, &self.context.keys).await
     }
 
     /// One row for each orphan that has not been adopted or dropped since it was found.

@@ -15,17 +15,21 @@ use super::directory::JournalDirectory;
 use super::first_start::FirstStart;
 use super::host::Host;
 use super::keys::Keyring;
-use super::owner_state::{OwnerState, lock_identity};
+use super::owner_state::{self, OwnerState, lock_identity};
 use super::peer_adapter::PeerAdapter;
 use super::queue::Queues;
 use super::service::Journal;
 use super::store_adapter::StoreAdapter;
 use super::supervisor::Supervisor;
+use super::unused_check::ensure_unused;
 use crate::acl::ProxyAccount;
+use crate::clock::Clock;
 use crate::config::Settings;
 use crate::config::journal::JournalSettings;
 use crate::store::Replicator;
 use crate::timers::TimerService;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
@@ -76,6 +80,35 @@ impl JournalSetup {
              --data-dir. To rename the proxy, run {retire} first"
         );
         Ok(())
+    }
+
+    /// Whether the last proxy on this directory had a journal.
+    pub(crate) fn was_enabled(data_dir: &Path) -> bool {
+        owner_state::dir_of(data_dir).is_dir()
+    }
+
+    /// Records that this proxy has none. Call it while the store has the directory locked.
+    pub(crate) fn record_disabled(settings: &Settings) -> anyhow::Result<()> {
+        let data_dir = &settings.config.data_dir;
+        if !Self::was_enabled(data_dir) {
+            return Ok(());
+        }
+        // Again under the lock, so that no ownership file is removed.
+        Self::check_directory(settings)?;
+        std::fs::remove_dir_all(owner_state::dir_of(data_dir))
+            .context("cannot remove journal/owned in the data directory")
+    }
+
+    /// Call it if the directory has messages, and its last proxy had no journal.
+    pub(crate) async fn check_unused(
+        &self,
+        nameservers: &NameServers,
+        cluster: Cluster,
+        pool: Pool,
+        clock: Arc<dyn Clock>,
+    ) -> anyhow::Result<()> {
+        let masters = Masters { pool, cluster, clock, has_account: self.keys.is_encrypting() };
+        ensure_unused(&self.settings.name, &masters, nameservers, &self.keys).await
     }
 
     pub(crate) fn replicator(&self) -> Arc<dyn Replicator> {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::context::JournalContext;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
@@ -18,42 +17,45 @@ use crate::remoting::code::response::{SUCCESS, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
 use crate::remoting::route::broker_addresses;
 use crate::upstream::client::Request;
+use crate::upstream::nameservers::NameServers;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl JournalContext {
-    /// Whether the broker has registered its topics at a name server, and at none with this one.
-    /// So a broken broker does not block a journal that it has never had.
-    ///
-    /// Every master registers a topic with its own name. Being listed is not enough: a slave
-    /// registers no topics, so a name server that has restarted without the master knows none.
-    pub(super) async fn lacks_topic(&self, broker: &str, topic: &str) -> bool {
-        // Before and after: a master's topics are registered together, and removed together.
-        let before = self.is_in_routes(broker, broker).await;
-        let has_topic = self.is_in_routes(broker, topic).await;
-        if has_topic.values().any(|has_topic| *has_topic) {
-            return false;
-        }
-        let after = self.is_in_routes(broker, broker).await;
-        let is_witness = |server| [&before, &after].iter().all(|it| it.get(server) == Some(&true));
-        has_topic.keys().any(is_witness)
+/// Whether the broker has registered its topics at a name server, and at none with this one.
+/// So a broken broker does not block a journal that it has never had.
+///
+/// Every master registers a topic with its own name. Being listed is not enough: a slave
+/// registers no topics, so a name server that has restarted without the master knows none.
+pub(super) async fn lacks_topic(nameservers: &NameServers, broker: &str, topic: &str) -> bool {
+    // Before and after: a master's topics are registered together, and removed together.
+    let before = is_in_routes(nameservers, broker, broker).await;
+    let has_topic = is_in_routes(nameservers, broker, topic).await;
+    if has_topic.values().any(|has_topic| *has_topic) {
+        return false;
     }
+    let after = is_in_routes(nameservers, broker, broker).await;
+    let is_witness = |server| [&before, &after].iter().all(|it| it.get(server) == Some(&true));
+    has_topic.keys().any(is_witness)
+}
 
-    /// Whether the topic's route has this broker, for each name server that responds.
-    async fn is_in_routes(&self, broker: &str, topic: &str) -> BTreeMap<String, bool> {
-        let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
-        let mut by_server = BTreeMap::new();
-        for (server, response) in self.parts.nameservers.ask_all(&Request::Command(request)).await {
-            let Ok(response) = response.map(|it| it.into_command()) else { continue };
-            let is_listed = match (response.header.code, broker_addresses(&response.body)) {
-                (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
-                (TOPIC_NOT_EXIST, _) => false,
-                _ => continue,
-            };
-            by_server.insert(server, is_listed);
-        }
-        by_server
+/// Whether the topic's route has this broker, for each name server that responds.
+async fn is_in_routes(
+    nameservers: &NameServers,
+    broker: &str,
+    topic: &str,
+) -> BTreeMap<String, bool> {
+    let request = Command::request(GET_ROUTEINFO_BY_TOPIC, &[("topic", topic)], Bytes::new());
+    let mut by_server = BTreeMap::new();
+    for (server, response) in nameservers.ask_all(&Request::Command(request)).await {
+        let Ok(response) = response.map(|it| it.into_command()) else { continue };
+        let is_listed = match (response.header.code, broker_addresses(&response.body)) {
+            (SUCCESS, Ok(all)) => all.keys().any(|it| it.name == broker),
+            (TOPIC_NOT_EXIST, _) => false,
+            _ => continue,
+        };
+        by_server.insert(server, is_listed);
     }
+    by_server
 }
 
 impl Journal {
@@ -62,7 +64,8 @@ impl Journal {
         let check = async |queue: &Arc<Queue>| {
             let lacks_topic = self.is_unreadable_and_unlisted(queue)
                 && self.context.parts.cluster.master(&queue.broker).is_some()
-                && self.context.lacks_topic(&queue.broker, &queue.topic()).await;
+                && lacks_topic(&self.context.parts.nameservers, &queue.broker, &queue.topic())
+                    .await;
             queue.report.lock().lacks_topic = lacks_topic;
         };
         loop {

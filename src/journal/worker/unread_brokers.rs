@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use super::{Standby, Worker};
 use crate::dispatch::overrides::Listing;
 use crate::journal::outbox::Mode;
+use crate::journal::topic_routes::lacks_topic;
 
 /// Why a claim must wait.
 pub(super) enum Wait {
@@ -34,7 +35,8 @@ impl Worker {
         let topic = self.queue.topic();
         let mut unread = Vec::new();
         for broker in self.unread_brokers() {
-            if broker.problem.is_none() || !self.context.lacks_topic(&broker.name, &topic).await {
+            let nameservers = &self.context.parts.nameservers;
+            if broker.problem.is_none() || !lacks_topic(nameservers, &broker.name, &topic).await {
                 unread.push(broker);
             }
         }

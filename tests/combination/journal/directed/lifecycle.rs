@@ -4,7 +4,7 @@ use super::{JOURNAL_A, Test};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
-use crate::journal::{A, B};
+use crate::journal::{A, B, copy_dir};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
 use crate::wire::response::OK;
@@ -53,6 +53,39 @@ fn enabling_protects_earlier_messages_and_disabling_needs_a_retire() {
     test.group.stop(A);
     remove_journal_flags(&mut test);
     test.group.start(A);
+    test.finish();
+}
+
+#[test]
+fn a_backup_from_a_run_without_the_journal_does_not_start() {
+    let mut test = Test::new(Setup::default());
+    let dir = test.group.data_dir(A);
+    let backup = dir.with_extension("backup");
+    // The second backup is of a directory whose journal was retired.
+    for _ in 0..2 {
+        let journal_flags = remove_journal_flags(&mut test);
+        test.group.start(A);
+        test.producer.disconnect();
+        let [cancelled, _] = [(); 2].map(|()| test.hold());
+        test.group.stop(A);
+        copy_dir(&dir, &backup);
+        test.group.flags(A).extend(journal_flags);
+        test.start_owner();
+        test.group.await_journal(A, A, |it| it["messages"] != 0 && it["unprotected"] == 0);
+        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+        test.group.stop(A);
+
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::fs::rename(&backup, &dir).unwrap();
+        // A rejected start must not make the next one pass.
+        for _ in 0..2 {
+            assert!(startup_error(&test).contains("the journal a is in use on"));
+        }
+        test.replace_machine();
+        assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 200);
+        test.group.stop(A);
+    }
+    test.start_owner();
     test.finish();
 }
 

@@ -1,0 +1,56 @@
+//! Reads the end of a queue that no worker follows.
+
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::entry::{Entry, EntryCodec};
+use super::header::EntryKind;
+use super::host::Connection;
+use super::keys::Keyring;
+
+/// The number of messages at the end of a queue in which its last entry is looked for.
+const TAIL_LENGTH: u64 = 8;
+
+/// The end of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tail {
+    NoMaster,
+    /// It was never used, or all its entries have expired.
+    Empty {
+        end: u64,
+    },
+    Retired,
+    /// `lease`: that of the last entry, if there is one that this proxy can read.
+    Open {
+        end: u64,
+        lease: Option<Duration>,
+    },
+}
+
+impl Tail {
+    pub(super) async fn read(
+        connection: &Connection,
+        broker: &str,
+        keys: &Keyring,
+    ) -> anyhow::Result<Self> {
+        let (min, end) = connection.bounds().await?;
+        if min >= end {
+            return Ok(Self::Empty { end });
+        }
+        let codec = EntryCodec::new(connection.topic(), broker);
+        for offset in (min.max(end.saturating_sub(TAIL_LENGTH))..end).rev() {
+            let pulled = connection.pull(offset, 1).await?;
+            let body = pulled.bodies.first().context("the broker does not return the entry")?;
+            match codec.open(offset, body, keys) {
+                Entry::Valid(it) if it.header.kind == EntryKind::Retire => {
+                    return Ok(Self::Retired);
+                }
+                Entry::Valid(it) => return Ok(Self::Open { end, lease: Some(it.header.lease()) }),
+                Entry::Unreadable(_) => break,
+                Entry::HandbackRequest(_) | Entry::Misplaced | Entry::Invalid => {}
+            }
+        }
+        Ok(Self::Open { end, lease: None })
+    }
+}

@@ -1,0 +1,62 @@
+//! Keeps a directory that has run without a journal from joining one that is in use.
+//!
+//! It may be a backup from before the journal was turned on. Nothing in it says which of its
+//! messages were journaled later, so they would be delivered again, even cancelled ones.
+
+use anyhow::{Context, bail, ensure};
+use futures_util::future::try_join_all;
+
+use super::connection::{Masters, topic_of};
+use super::host::{Connector, QueueAddress};
+use super::keys::Keyring;
+use super::tail::Tail;
+use super::topic_routes::lacks_topic;
+use crate::upstream::nameservers::NameServers;
+
+/// Fails unless every master shows that the journal is unused or retired.
+pub(super) async fn ensure_unused(
+    name: &str,
+    masters: &Masters,
+    nameservers: &NameServers,
+    keys: &Keyring,
+) -> anyhow::Result<()> {
+    let found = find_open_queue(&topic_of(name), masters, nameservers, keys).await;
+    let found = found.with_context(|| {
+        format!(
+            "cannot turn the journal on for the messages in --data-dir without checking that the \
+             journal {name} is unused; fix the cause, or start with --journal=false"
+        )
+    })?;
+    let Some(broker) = found else { return Ok(()) };
+    bail!(
+        "--data-dir has messages from a run without a journal, but the journal {name} is in use on \
+         {broker}. If the directory is a backup, they may have been delivered or cancelled since: \
+         start on an empty --data-dir to recover the current ones. Otherwise use another --name"
+    )
+}
+
+/// Returns the queue's broker.
+async fn find_open_queue(
+    topic: &str,
+    masters: &Masters,
+    nameservers: &NameServers,
+    keys: &Keyring,
+) -> anyhow::Result<Option<String>> {
+    let cluster = &masters.cluster;
+    cluster.refresh().await;
+    let brokers = cluster.masters();
+    let is_foreign = cluster.bound().borrow().is_foreign();
+    ensure!(!brokers.is_empty() && !is_foreign, "no name server lists a master of its cluster");
+    let checks = brokers.keys().map(|broker| async move {
+        let read = async {
+            let address = QueueAddress { topic, broker, other_broker: None };
+            Tail::read(&masters.connect(address).await?, broker, keys).await
+        };
+        match read.await {
+            Ok(tail) => Ok(matches!(tail, Tail::Open { .. }).then(|| broker.clone())),
+            Err(_) if lacks_topic(nameservers, broker, topic).await => Ok(None),
+            Err(err) => Err(err.context(format!("cannot read {topic} on {broker}"))),
+        }
+    });
+    Ok(try_join_all(checks).await?.into_iter().flatten().next())
+}
