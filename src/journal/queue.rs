@@ -88,6 +88,9 @@ pub(super) struct Report {
     pub(super) has_been_owned: bool,
     /// The queue had entries from a later state of the directory, which is an older copy.
     pub(super) was_ahead_of_directory: bool,
+    /// Since this process last owned the queue, it has ruled out that the store has a message from
+    /// before this time that a later owner had too.
+    pub(super) checked_until_ms: Option<EpochMs>,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
     pub(super) former_names: FormerNames,

@@ -14,6 +14,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
+use crate::clock::EpochMs;
 use crate::config::journal::parse_name;
 use crate::dispatch::overrides::{ListedQueue, Listing, Membership, Overrides};
 use crate::shutdown::Stage;
@@ -121,7 +122,12 @@ impl Journal {
                 Some(_) => role == Role::Owner && queue.outbox.lock().is_writable(),
                 None => {
                     let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
-                    role.is_owner() || (is_claimed && queue.report.lock().totals.messages > 0)
+                    let left_ms = overrides.listing_ms(&queue.journal, &queue.broker);
+                    let report = queue.report.lock();
+                    // The worker must first see that the queue has left.
+                    let has_messages =
+                        report.totals.messages > 0 && report.checked_until_ms >= left_ms;
+                    role.is_owner() || (is_claimed && has_messages)
                 }
             }
         });
@@ -179,6 +185,8 @@ impl Journal {
     /// After an error, the next count tries again.
     pub(super) async fn unlist_empty(&self, queue: &Queue) {
         let Queue { journal, broker, .. } = queue;
+        // No message that arrives after the count reaches the queue.
+        queue.report.lock().checked_until_ms = Some(EpochMs::MAX);
         if self.unlist(journal, broker, Listing::Ended).await.is_ok() {
             tracing::info!(journal, broker, "an empty journal queue has left with its broker");
         }

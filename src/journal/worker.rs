@@ -13,6 +13,7 @@ mod copy_before_removal;
 mod copy_space;
 mod load;
 mod moves;
+mod offline;
 mod old_copies;
 mod owner;
 mod read;
@@ -26,7 +27,6 @@ mod successor_check;
 mod unread_brokers;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -306,45 +306,6 @@ impl Worker {
             )));
             self.work_offline(phase).await?;
             sleep(MISSING_TOPIC_INTERVAL.min(self.context.settings.lease / 5)).await;
-        }
-        Ok(())
-    }
-
-    /// Applies the operator's requests that do not need the broker.
-    async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
-        let Phase::Claimed(claim) = phase else {
-            if self.queue.wants_retire.load(Ordering::Acquire) {
-                self.forget_queue(Mode::Retired);
-            }
-            return Ok(());
-        };
-        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
-        if is_forced && self.queue.mode() != Mode::Forced {
-            claim.state.needs_reset = true;
-            self.save(claim).await?;
-        }
-        self.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
-        self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
-        self.save_outdated_flag(claim).await?;
-        let Queue { journal, broker, wants_retire, .. } = &*self.queue;
-        let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
-        if wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
-            self.end_claim(claim, Mode::Retired).await?;
-            claim.stop_load().await;
-            *phase = Phase::Standby(Box::default());
-        }
-        Ok(())
-    }
-
-    /// Records that another queue has shown the directory to be an older copy. That queue is then
-    /// recovered, so it does not show this again after a restart.
-    async fn save_outdated_flag(&self, claim: &mut Claim) -> anyhow::Result<()> {
-        let queues = self.queues.of_journal(&self.queue.journal);
-        let is_older_copy = queues.iter().any(|it| it.report.lock().was_ahead_of_directory);
-        let is_unread = !self.report(|it| it.has_been_owned);
-        if is_older_copy && is_unread && !claim.state.may_be_outdated {
-            claim.state.may_be_outdated = true;
-            self.save(claim).await?;
         }
         Ok(())
     }

@@ -52,6 +52,11 @@ impl Overrides {
         })
     }
 
+    /// When the queue's listing last changed.
+    pub(crate) fn listing_ms(&self, journal: &str, broker: &str) -> Option<EpochMs> {
+        self.roster_entry(journal, broker).map(|entry| entry.at_ms)
+    }
+
     /// `None` unless the queue is in the roster.
     pub(crate) fn listed_owner(&self, journal: &str, broker: &str) -> Option<&str> {
         self.roster_entry(journal, broker)?.owner.as_deref()

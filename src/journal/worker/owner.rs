@@ -54,6 +54,7 @@ impl Worker {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
         claim.state.needs_reset |= was_retired;
         claim.state.may_be_outdated = false;
+        self.report(|it| it.checked_until_ms = None);
         self.follow_unrecorded_names();
         self.register_process(claim).await?;
         self.record_move(claim).await?;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::read::QueueTail;
 use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
@@ -36,6 +36,8 @@ enum Knowledge {
     Covers { coverage: Coverage, is_complete: bool, diverged_at: u64 },
     /// It may have had them, but does not remember this directory.
     Forgotten,
+    /// It cannot be read, and a later owner may have had the messages from before this time.
+    Unreadable { until_ms: EpochMs },
 }
 
 impl Knowledge {
@@ -43,6 +45,8 @@ impl Knowledge {
         match self {
             Self::Unrelated => Journaled::No,
             Self::Forgotten => Journaled::Unknown,
+            Self::Unreadable { until_ms } if held.hold.accepted_ms < until_ms => Journaled::Unknown,
+            Self::Unreadable { .. } => Journaled::No,
             Self::Covers { coverage, is_complete, diverged_at } => {
                 match coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()) {
                     Journaled::Yes if !is_complete || lsn.0 >= diverged_at => Journaled::Unknown,
@@ -61,13 +65,13 @@ impl Knowledge {
         match self {
             Self::Unrelated => 0,
             Self::Covers { coverage, .. } => coverage.end,
-            Self::Forgotten => u64::MAX,
+            Self::Forgotten | Self::Unreadable { .. } => u64::MAX,
         }
     }
 
     /// Whether [`Journaled::Unknown`] is more than a rare exception.
     fn needs_bodies(self) -> bool {
-        matches!(self, Self::Forgotten | Self::Covers { is_complete: false, .. })
+        !matches!(self, Self::Unrelated | Self::Covers { is_complete: true, .. })
     }
 }
 
@@ -148,6 +152,28 @@ impl Worker {
             "the journal is ahead of this data directory; removed the messages that it covers"
         );
         Ok(status)
+    }
+
+    /// The claim stays, so that the queue decides about its owner if the broker returns.
+    pub(super) async fn set_aside_accepted_before(
+        &mut self,
+        claim: &mut Claim,
+        until_ms: EpochMs,
+        owner: &str,
+    ) -> anyhow::Result<()> {
+        self.queue.outbox.lock().set_mode(Mode::Journaled);
+        claim.stop_load().await;
+        let store = self.context.store();
+        let first = store.list(&self.queue.lane_broker, PageOrder::Due(None), false).await?;
+        if first.messages.is_empty() && first.next.is_none() {
+            return Ok(());
+        }
+        claim.state.needs_reset = true;
+        self.save(claim).await?;
+        let knowledge = Knowledge::Unreadable { until_ms };
+        self.remove_all((knowledge, claim.state.log_limit()), owner, &mut Counts::default())
+            .await?;
+        Ok(self.context.store().sync().await?)
     }
 
     /// Tells the other queues if this entry shows that the directory is an older copy.

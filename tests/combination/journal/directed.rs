@@ -7,6 +7,7 @@ mod during_load;
 mod expired_queue;
 mod former_names;
 mod lifecycle;
+mod lost_broker;
 mod reassignment;
 mod renames;
 mod retried_sends;

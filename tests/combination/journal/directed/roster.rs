@@ -38,7 +38,7 @@ impl Test {
         flags.push(format!("{flag}={value}"));
     }
 
-    fn waits_for_journal(&self, at: Side) -> bool {
+    pub(super) fn waits_for_journal(&self, at: Side) -> bool {
         let ready = raw_http::request(&self.group.members[at].endpoint.admin, "GET", "/ready", "");
         ready.unwrap().json()["missing"].to_string().contains("journal")
     }
@@ -75,7 +75,7 @@ impl Test {
     }
 
     /// Replaces `broker-a` by an empty `broker-c`, which a running proxy notices at once.
-    fn remove_first_broker(&mut self) {
+    pub(super) fn remove_first_broker(&mut self) {
         self.broker.replace_broker();
         self.broker.restart_as_clone("broker-c");
         self.producer.disconnect();

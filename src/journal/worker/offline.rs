@@ -1,0 +1,101 @@
+//! What a worker does while it cannot read its queue.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{Claim, Phase, Worker};
+use crate::api::journal::Role;
+use crate::clock::EpochMs;
+use crate::dispatch::overrides::Listing;
+use crate::journal::outbox::Mode;
+use crate::journal::queue::Queue;
+
+impl Worker {
+    /// Applies the operator's requests that do not need the broker.
+    pub(super) async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
+        let Phase::Claimed(claim) = phase else {
+            if self.queue.wants_retire.load(Ordering::Acquire) {
+                self.forget_queue(Mode::Retired);
+            }
+            return Ok(());
+        };
+        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
+            && !self.awaits_other_queues();
+        self.save_outdated_flag(claim).await?;
+        self.set_outdated_messages_aside(claim, is_forced).await?;
+        if is_forced && self.queue.mode() != Mode::Forced {
+            claim.state.needs_reset = true;
+            self.save(claim).await?;
+        }
+        self.queue.outbox.lock().set_mode(if is_forced { Mode::Forced } else { Mode::Journaled });
+        self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
+        let Queue { journal, broker, wants_retire, .. } = &*self.queue;
+        let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
+        if wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
+            self.end_claim(claim, Mode::Retired).await?;
+            claim.stop_load().await;
+            *phase = Phase::Standby(Box::default());
+        }
+        Ok(())
+    }
+
+    /// Records that another queue has shown the directory to be an older copy. That queue is then
+    /// recovered, so it does not show this again after a restart.
+    async fn save_outdated_flag(&self, claim: &mut Claim) -> anyhow::Result<()> {
+        let is_unread = !self.report(|it| it.has_been_owned);
+        if self.is_older_copy() && is_unread && !claim.state.may_be_outdated {
+            claim.state.may_be_outdated = true;
+            self.save(claim).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_older_copy(&self) -> bool {
+        let queues = self.queues.of_journal(&self.queue.journal);
+        queues.iter().any(|it| it.report.lock().was_ahead_of_directory)
+    }
+
+    /// After a start, the journal's other queues may still show that this directory is outdated.
+    fn awaits_other_queues(&self) -> bool {
+        if self.queue.mode() == Mode::Forced || self.report(|it| it.has_been_owned) {
+            return false;
+        }
+        let is_being_read = |queue: &Arc<Queue>| {
+            let has_master = self.context.parts.cluster.master(&queue.broker).is_some();
+            let report = queue.report.lock();
+            let is_read = report.has_been_owned || report.has_been_read;
+            has_master && !is_read && report.problem.is_none() && report.role != Role::Retired
+        };
+        self.queues.of_journal(&self.queue.journal).iter().any(is_being_read)
+    }
+
+    /// Sets the messages aside that a later owner may have completed. Unless their delivery
+    /// `is_forced` or the queue has left the roster, they wait for the broker to tell.
+    async fn set_outdated_messages_aside(
+        &mut self,
+        claim: &mut Claim,
+        is_forced: bool,
+    ) -> anyhow::Result<()> {
+        let overrides = self.context.parts.overrides.snapshot();
+        let Queue { journal, broker, .. } = &*self.queue;
+        let has_successor = match overrides.listing(journal, broker) {
+            Some(Listing::Owned(owner)) => is_forced && owner != self.context.settings.name,
+            Some(Listing::Ended | Listing::Dropped) => true,
+            None => false,
+        };
+        let until_ms = match is_forced && claim.state.may_be_outdated {
+            true => Some(EpochMs::MAX),
+            false => overrides.listing_ms(journal, broker).filter(|_| has_successor),
+        };
+        let checked_until_ms = self.report(|it| it.checked_until_ms);
+        let Some(until_ms) = until_ms.filter(|it| Some(*it) > checked_until_ms) else {
+            return Ok(());
+        };
+        if until_ms > self.view.header().unwrap_or(&claim.state.last.header).wall_ms {
+            let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
+            self.set_aside_accepted_before(claim, until_ms, &owner).await?;
+        }
+        self.report(|it| it.checked_until_ms = Some(until_ms));
+        Ok(())
+    }
+}

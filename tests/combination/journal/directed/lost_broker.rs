@@ -1,0 +1,80 @@
+//! A broker is gone or has lost its store, so its queue cannot tell which directory is current.
+
+use serde_json::{Value, json};
+
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::producer::By;
+use crate::journal::{A, B, Side, copy_dir};
+use crate::model::Model;
+use crate::runner::TIMEOUT;
+
+const FORCED: &str = "redirects?from=broker-a&to=broker-c&force=true";
+
+impl Test {
+    #[track_caller]
+    fn await_listed_owner(&self, at: Side, owner: &Value) {
+        let roster = || self.group.api(at, "GET", "overrides", "").json()["roster"].take();
+        let is_listed = || (roster()["a"]["broker-a"].get("owner") == Some(owner)).then_some(());
+        poll_until(TIMEOUT, || roster().to_string(), is_listed);
+    }
+
+    #[track_caller]
+    fn await_set_aside(&self, at: Side, count: usize) {
+        self.await_status(at, "import --again");
+        let text = format!("messages={count}");
+        let log = self.group.process(at).log();
+        assert!(log.lines().any(|it| it.contains("are set aside") && it.contains(&text)), "{log}");
+    }
+
+    /// Leaves `a` down, on a copy of its directory whose only message has been cancelled since.
+    fn restore_outdated_copy(&mut self) -> Model {
+        let other = self.start_with_two_brokers();
+        let cancelled = self.hold();
+        self.group.crash(A);
+        let dir = self.group.data_dir(A);
+        copy_dir(&dir, &dir.with_extension("backup"));
+        self.start_owner();
+        self.await_messages(A, "broker-b", 0);
+        assert_eq!(self.producer.cancel(A, By::Id, cancelled), "never");
+        self.hold();
+        self.group.stop(A);
+        self.group.lose(A);
+        std::fs::rename(dir.with_extension("backup"), dir).unwrap();
+        other
+    }
+}
+
+#[test]
+fn a_former_owner_does_not_deliver_what_its_successor_had() {
+    for (cancels, owner) in [(1, json!("b")), (2, Value::Null)] {
+        let mut test = Test::quick();
+        test.group.start_pair();
+        let messages = [(); 2].map(|()| test.hold());
+        test.group.crash(A);
+        test.await_listed_owner(B, &json!("b"));
+        for message in &messages[..cancels] {
+            assert_eq!(test.producer.cancel(B, By::Id, *message), "never");
+        }
+        test.remove_first_broker();
+        test.await_listed_owner(B, &owner);
+        test.group.start(A);
+        test.await_messages(A, "broker-c", 0);
+        assert_eq!(test.group.api(A, "PUT", FORCED, "").status, 200);
+        test.await_set_aside(A, 2);
+        let is_exact = || (test.pending(A) == 2 - cancels).then_some(());
+        poll_until(TIMEOUT, || test.pending(A).to_string(), is_exact);
+    }
+}
+
+#[test]
+fn a_forced_redirect_sets_the_messages_of_an_outdated_directory_aside() {
+    let mut test = Test::quick();
+    let _other = test.restore_outdated_copy();
+    test.remove_first_broker();
+    test.group.start(A);
+    test.await_messages(A, "broker-c", 0);
+    assert_eq!(test.group.api(A, "PUT", FORCED, "").status, 200);
+    test.await_set_aside(A, 1);
+    test.await_queue(A, "broker-a", |it| it["role"] == "forced" && it["messages"] == 0);
+}
