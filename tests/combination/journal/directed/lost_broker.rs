@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Test;
+use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Side, copy_dir};
@@ -77,4 +77,15 @@ fn a_forced_redirect_sets_the_messages_of_an_outdated_directory_aside() {
     assert_eq!(test.group.api(A, "PUT", FORCED, "").status, 200);
     test.await_set_aside(A, 1);
     test.await_queue(A, "broker-a", |it| it["role"] == "forced" && it["messages"] == 0);
+}
+
+#[test]
+fn an_outdated_directory_refills_an_expired_queue_only_if_that_is_forced() {
+    let mut test = Test::quick();
+    let _other = test.restore_outdated_copy();
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
+    test.group.start(A);
+    test.await_problem(A, "broker-a", "is an older copy");
+    test.force_takeover();
+    test.await_queue(A, "broker-a", |it| it["role"] == "owner" && it["incomplete"] == true);
 }
