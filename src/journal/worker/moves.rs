@@ -93,7 +93,7 @@ impl Worker {
     }
 
     /// The current names of the other brokers that have had this queue.
-    fn former_holders(&self) -> BTreeSet<String> {
+    pub(super) fn former_holders(&self) -> BTreeSet<String> {
         let Queue { journal, broker, .. } = &*self.queue;
         let parts = &self.context.parts;
         let overrides = parts.overrides.snapshot();

@@ -310,7 +310,8 @@ impl Worker {
         let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
         if starts_anew {
             // First, because the new base hides the loss from the next claim.
-            if has_gap || !(is_complete || self.has_ended()) {
+            let was_reset = previous.is_none() && self.is_listed_on_this_broker();
+            if has_gap || was_reset || !(is_complete || self.has_ended()) {
                 self.record_loss().await?;
             }
             self.start_generation(&mut header, &key);
@@ -352,6 +353,14 @@ impl Worker {
         self.log_claim(standby, previous.as_ref(), is_complete);
         claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));
         Ok(Some(Box::new(claim)))
+    }
+
+    /// Whether the queue may have had messages, and no rename has taken it to another broker.
+    fn is_listed_on_this_broker(&self) -> bool {
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listed_owner(journal, broker).is_some() && self.former_holders().is_empty()
     }
 
     /// Whether the queue was empty or retired when it was last used.
