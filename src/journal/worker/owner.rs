@@ -58,6 +58,8 @@ impl Worker {
         self.follow_unrecorded_names();
         self.register_process(claim).await?;
         self.record_move(claim).await?;
+        // A forced takeover ends with its refill, or here if it needs none.
+        self.queue.skips_unreadable.fetch_and(claim.state.needs_reset, Ordering::AcqRel);
         self.record_missing_cancels().await?;
         self.probe_if_forced(claim, connection).await?;
         self.queue.outbox.lock().set_mode(Mode::Journaled);

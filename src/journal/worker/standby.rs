@@ -81,6 +81,7 @@ impl Worker {
                 self.leave_ended_queue(standby);
                 break;
             }
+            self.expire_forced_takeover(standby, &watch);
             let obstacle = self.obstacle(standby);
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
@@ -199,6 +200,13 @@ impl Worker {
         })
     }
 
+    /// The operator has not seen any obstacle that follows once the owner has removed this one.
+    fn expire_forced_takeover(&self, standby: &Standby, watch: &OwnerWatch) {
+        if watch.is_alive && self.explain_untrusted_copies(standby).is_none() {
+            self.queue.skips_unreadable.store(false, Ordering::Release);
+        }
+    }
+
     /// Why this proxy must not take the queue over.
     fn obstacle(&self, standby: &Standby) -> Option<String> {
         let replay = standby.replay.as_ref()?;
@@ -209,6 +217,12 @@ impl Worker {
         } else if self.queue.skips_unreadable.load(Ordering::Acquire) {
             return None;
         }
+        self.explain_untrusted_copies(standby)
+    }
+
+    /// The obstacles that an operator can overrule.
+    fn explain_untrusted_copies(&self, standby: &Standby) -> Option<String> {
+        let replay = standby.replay.as_ref()?;
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
             (None, None) if !self.is_truncated(standby) => match self.missed_move(standby) {

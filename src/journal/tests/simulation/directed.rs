@@ -253,3 +253,31 @@ fn a_standby_sets_its_copies_aside_after_an_incomplete_takeover_by_another_proxy
     world.run_for(4 * LEASE);
     assert_eq!(world.outcome().set_aside, 20);
 }
+
+#[test]
+fn a_forced_takeover_does_not_apply_to_a_later_loss() {
+    let lose_latest_message = |world: &mut World| {
+        world.process(A).enter(|app| app.send(BROKER, HOUR_MS, 1_000));
+        world.run_for(LEASE / 2);
+        world.kill(A);
+        let now = world.now();
+        world.shared.state.lock().broker(BROKER).restart(now);
+        world.shared.state.lock().broker(BROKER).lose_last(6);
+    };
+    let mut world = pair_with(20);
+    lose_latest_message(&mut world);
+    world.start_process(A);
+    let deadline = world.now() + 8 * LEASE;
+    while status(&world, A).role != Role::Owner {
+        assert!(world.now() < deadline, "the refill has not started");
+        world.tick();
+    }
+    world.run_for(LEASE / 2);
+    world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
+    world.settle();
+
+    lose_latest_message(&mut world);
+    world.run_for(8 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Standby);
+    assert_nothing_lost(&world);
+}
