@@ -25,6 +25,8 @@ pub(super) struct Replay {
     generation: Option<u64>,
     /// The offset of the base when the replay started.
     base_offset: Option<u64>,
+    /// The entries from this offset on were written after the copies were started or saved.
+    first_new_offset: u64,
     /// The broker had deleted the entries before this offset. Holds may be missing.
     expired_before: Option<u64>,
     /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
@@ -43,9 +45,13 @@ impl Replay {
     }
 
     /// Whether starting again at this entry's base gives a better result.
-    fn is_superseded_by(&self, header: &EntryHeader) -> bool {
+    fn is_superseded_by(&self, header: &EntryHeader, view: &QueueView) -> bool {
+        // The new owner lacks some of these messages, so it never writes their tombstones.
+        let has_incomplete_owner = view.next >= self.first_new_offset
+            && view.header().is_some_and(|last| header.has_incomplete_claim_since(last));
         let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
         self.generation != Some(header.generation)
+            || has_incomplete_owner
             || (missing_before.is_some_and(|offset| header.base.offset >= offset)
                 && self.base_offset != Some(header.base.offset))
     }
@@ -104,6 +110,7 @@ impl Worker {
             overrides,
             generation: Some(last.header.generation),
             base_offset,
+            first_new_offset: last.offset + 1,
             expired_before: None,
             gap: None,
             has_caught_up: false,
@@ -156,6 +163,7 @@ impl Worker {
             overrides: Overrides::default(),
             generation: header.map(|header| header.generation),
             base_offset: header.map(|header| header.base.offset),
+            first_new_offset: tail.max,
             expired_before: Some(tail.min)
                 .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
             gap: None,
@@ -193,7 +201,8 @@ impl Worker {
         let mut records = Vec::new();
         let mut last_applied = None;
         for entry in page.entries {
-            if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header)) {
+            if matches!(&entry, Entry::Valid(it) if replay.is_superseded_by(&it.header, &self.view))
+            {
                 return Ok(None);
             }
             let skipped = self.view.unreadable;

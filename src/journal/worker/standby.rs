@@ -243,7 +243,11 @@ impl Worker {
         let is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
         let is_complete = standby.is_complete();
         if self.view.unreadable.is_some() || !is_complete {
-            return is_abandoned && (is_own || standby.has_copies());
+            // A standby with complete copies comes first.
+            let must_wait = self.view.header().is_some()
+                && !self.queue.skips_unreadable.load(Ordering::Acquire);
+            let has_waited = self.view.is_abandoned(2 * self.context.settings.lease, since_boot());
+            return is_abandoned && (has_waited || !must_wait) && (is_own || standby.has_copies());
         }
         match self.view.header() {
             None => is_own,

@@ -238,20 +238,29 @@ fn the_takeover_timeout_restarts_if_the_broker_rejects_writes_after_the_first_pr
 
 #[test]
 fn a_standby_sets_its_copies_aside_after_an_incomplete_takeover_by_another_proxy() {
-    let mut world = pair_with(20);
-    // Until a flush has all copies.
-    world.run_for(4 * LEASE);
-    world.kill(B);
-    world.replace_directory(A, None);
-    world.shared.state.lock().broker(BROKER).keep_last(1);
-    world.start_process(A);
-    world.run_for(8 * LEASE);
-    let JournalQueue { role, messages, incomplete, .. } = status(&world, A);
-    assert_eq!((role, messages, incomplete), (Role::Owner, 0, true));
+    for is_restarted in [true, false] {
+        let mut world = pair_with(20);
+        // Until a flush has all copies.
+        world.run_for(4 * LEASE);
+        world.machines[B].process.as_mut().unwrap().frozen_until = world.now() + 9 * LEASE;
+        world.replace_directory(A, None);
+        world.shared.state.lock().broker(BROKER).keep_last(4);
+        world.start_process(A);
+        world.run_for(8 * LEASE);
+        let JournalQueue { role, messages, incomplete, .. } = status(&world, A);
+        assert_eq!((role, messages, incomplete), (Role::Owner, 0, true));
 
-    world.start_process(B);
-    world.run_for(4 * LEASE);
-    assert_eq!(world.outcome().set_aside, 20);
+        if is_restarted {
+            world.kill(B);
+            world.start_process(B);
+        }
+        world.run_for(8 * LEASE);
+        assert_eq!(
+            (world.outcome().set_aside, status(&world, B).copies),
+            (20, 0),
+            "{is_restarted}"
+        );
+    }
 }
 
 #[test]
@@ -279,5 +288,20 @@ fn a_forced_takeover_does_not_apply_to_a_later_loss() {
     lose_latest_message(&mut world);
     world.run_for(8 * LEASE);
     assert_eq!(status(&world, B).role, Role::Standby);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_standby_with_complete_copies_takes_over_before_a_proxy_without_them() {
+    let mut world = pair_with(20);
+    world.replace_directory(A, None);
+    let now = world.now();
+    world.shared.state.lock().broker(BROKER).keep_last(4);
+    world.shared.state.lock().broker(BROKER).restart(now);
+    // The takeover timeout of the standby starts later.
+    world.machines[B].process.as_mut().unwrap().frozen_until = now + LEASE / 2;
+    world.start_process(A);
+    world.settle();
+    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 20);
     assert_nothing_lost(&world);
 }
