@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -24,6 +25,7 @@ pub(super) struct JournalDirectory {
     copies_dir: PathBuf,
     /// The directories of earlier processes, by queue name.
     unopened_tables: Mutex<BTreeMap<String, PathBuf>>,
+    next_table_id: AtomicU64,
     set_aside_dir: PathBuf,
     account: Option<Arc<ProxyAccount>>,
     clock: Arc<dyn Clock>,
@@ -40,14 +42,17 @@ impl JournalDirectory {
         let dir = data_dir.join("journal");
         let copies_dir = dir.join("copies");
         std::fs::create_dir_all(&copies_dir)?;
-        let unopened_tables = Mutex::new(find_tables(&copies_dir)?);
+        let tables = find_tables(&copies_dir)?;
+        let id_of = |dir: &PathBuf| u64::from_str_radix(dir.extension()?.to_str()?, 16).ok();
+        let last_id = tables.values().filter_map(id_of).max().unwrap_or(0);
         std::fs::create_dir_all(owner_state::dir_of(data_dir))?;
         disk.sync_dir(&dir)?;
         disk.sync_dir(data_dir)?;
         Ok(Self {
             owner_files: OwnerFiles::new(disk.clone(), data_dir),
             copies_dir,
-            unopened_tables,
+            unopened_tables: Mutex::new(tables),
+            next_table_id: last_id.wrapping_add(1).into(),
             set_aside_dir: dir.join("set-aside"),
             account,
             clock,
@@ -60,11 +65,13 @@ impl JournalDirectory {
     }
 }
 
-/// A table's directory is named `QUEUE.ID`. Deletes everything else, and all but one of a queue.
+/// A table's directory is named `QUEUE.ID`, and ids ascend. Deletes everything but the oldest table
+/// of each queue: it still exists only if it may have messages that the queue has lost.
 fn find_tables(copies_dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     let mut tables = BTreeMap::new();
-    for entry in std::fs::read_dir(copies_dir)? {
-        let entry = entry?;
+    let mut entries = std::fs::read_dir(copies_dir)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for entry in entries.into_iter().rev() {
         if !entry.file_type()?.is_dir() {
             std::fs::remove_file(entry.path())?;
             continue;
@@ -90,7 +97,8 @@ impl JournalFiles for JournalDirectory {
         self.owner_files.remove(state).boxed()
     }
 
-    fn create_table(&self, queue: String, id: u64) -> TableFuture<'_, Box<dyn Table>> {
+    fn create_table(&self, queue: String) -> TableFuture<'_, Box<dyn Table>> {
+        let id = self.next_table_id.fetch_add(1, Ordering::Relaxed);
         self.open_database(self.copies_dir.join(format!("{queue}.{id:016x}"))).boxed()
     }
 

@@ -118,8 +118,8 @@ pub(super) trait JournalFiles: Send + Sync {
     fn save_state(&self, state: OwnerState, urgency: Urgency) -> BoxFuture<'_, io::Result<()>>;
     fn remove_state<'a>(&'a self, state: &'a OwnerState) -> BoxFuture<'a, io::Result<()>>;
     /// An empty table for a standby's copies of the queue with this name.
-    fn create_table(&self, queue: String, id: u64) -> TableFuture<'_, Box<dyn Table>>;
-    /// The table that an earlier process has left for the queue. Each is opened only once.
+    fn create_table(&self, queue: String) -> TableFuture<'_, Box<dyn Table>>;
+    /// The oldest table that an earlier process has left for the queue. Each is opened only once.
     fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>>;
     /// Deletes the tables of earlier processes that have not been opened.
     fn delete_unopened_tables(&self) -> BoxFuture<'_, ()>;

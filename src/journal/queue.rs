@@ -1,7 +1,7 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -44,6 +44,8 @@ pub(super) struct Queue {
     pub(super) report: Mutex<Report>,
     /// Set while this proxy follows or loads the queue.
     pub(super) copies: ArcSwapOption<Copies>,
+    /// Those from before the queue lost entries, while the worker keeps them.
+    pub(super) old_copies: Mutex<Weak<Copies>>,
     /// Operators' requests to the worker.
     pub(super) wants_retire: AtomicBool,
     pub(super) wants_compaction: AtomicBool,
@@ -236,6 +238,7 @@ impl Queues {
             wakeup: Notify::new(),
             report: Mutex::default(),
             copies: ArcSwapOption::empty(),
+            old_copies: Mutex::default(),
             wants_retire: false.into(),
             wants_compaction: false.into(),
             skips_unreadable: false.into(),

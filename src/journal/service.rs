@@ -271,7 +271,8 @@ impl Journal {
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
     pub(crate) async fn stop(&self) {
         // Before the workers drop them.
-        let copies = self.queues.all().iter().filter_map(|it| it.copies.load_full()).collect();
+        let oldest = |it: &Arc<Queue>| it.old_copies.lock().upgrade().or(it.copies.load_full());
+        let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);
         self.wake_all();
         let release = self.wait_while(STOP_TIMEOUT, |queue| queue.role().is_owner());

@@ -2,6 +2,7 @@
 //! part of the table survives a crash says from which entry on it must be continued.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,13 @@ impl Copies {
 
     pub(in crate::journal) fn flush(&self) -> anyhow::Result<()> {
         self.table.flush()
+    }
+
+    /// After an error, the next process continues from an earlier entry.
+    pub(in crate::journal) async fn flush_or_warn(self: &Arc<Self>) {
+        if let Err(err) = self.run(Self::flush).await {
+            tracing::warn!(%err, "cannot save journal/copies");
+        }
     }
 
     /// Makes the changes so far durable, and keeps the table for the next process.

@@ -9,7 +9,6 @@ use crate::api::journal::Replication;
 use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::header::EntryHeader;
 use crate::journal::record::Record;
-use crate::journal::view::LastEntry;
 use crate::store::Held;
 
 pub(super) struct OldCopies {
@@ -31,26 +30,31 @@ impl OldCopies {
 }
 
 impl Worker {
-    /// Call it before the replay is dropped. Older copies take precedence, as the more complete ones.
-    pub(super) fn keep_old_copies(
-        &mut self,
-        standby: &mut Standby,
+    /// Where the queue ends, if the broker has lost changes that it may have acknowledged.
+    pub(super) fn find_truncation(
+        &self,
         tail: &QueueTail,
         replication: Replication,
-    ) {
+    ) -> Option<u64> {
+        let known = self.view.header()?;
+        let last = &tail.last.as_ref()?.header;
+        let is_behind = last.lineage == known.lineage && last.changes < known.changes;
+        // A broker that replicates loses only entries that it has not acknowledged with 0.
+        (replication == Replication::None && is_behind).then_some(tail.max)
+    }
+
+    /// Call it before the replay is dropped. Older copies take precedence, as the more complete ones.
+    pub(super) async fn keep_old_copies(&self, standby: &mut Standby, truncated_at: Option<u64>) {
         let Some((replay, header)) = standby.replay.as_ref().zip(self.view.header()) else {
             return;
         };
-        let is_behind = |it: &LastEntry| {
-            it.header.lineage == header.lineage && it.header.changes < header.changes
-        };
-        // A broker that replicates loses only entries that it has not acknowledged with 0.
-        let is_truncated = replication == Replication::None && tail.last.iter().any(is_behind);
-        let truncated_at = is_truncated.then_some(tail.max);
         if let Some(old) = &mut standby.old_copies {
             old.truncated_at = truncated_at.or(old.truncated_at);
-        } else if is_truncated || replay.copies.len() > 0 {
+        } else if truncated_at.is_some() || replay.copies.len() > 0 {
             let copies = Arc::clone(&replay.copies);
+            // The next process continues these, and so finds the same loss.
+            *self.queue.old_copies.lock() = Arc::downgrade(&copies);
+            copies.flush_or_warn().await;
             standby.old_copies = Some(OldCopies { copies, header: header.clone(), truncated_at });
         }
     }

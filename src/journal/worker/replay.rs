@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use rand::Rng;
 use tokio::task::spawn_blocking;
 
 use super::read::INDEX_LAG;
@@ -146,10 +145,10 @@ impl Worker {
             return Ok(());
         }
         let is_new_name = self.inspect_other_name(connection, &tail).await;
-        self.keep_old_copies(standby, &tail, connection.facts().replication);
+        let truncated_at = self.find_truncation(&tail, connection.facts().replication);
+        self.keep_old_copies(standby, truncated_at).await;
         self.drop_replay(standby);
-        let table =
-            self.context.host.files.create_table(self.table_name(), self.rng.random()).await;
+        let table = self.context.host.files.create_table(self.table_name()).await;
         let table = table.context("cannot create a database in journal/copies")?;
         let copies = Arc::new(Copies::new(table));
         let header = tail.last.as_ref().map(|last| &last.header);
@@ -242,9 +241,7 @@ impl Worker {
         }
         if page.is_last && !std::mem::replace(&mut replay.has_caught_up, true) && copies.len() > 0 {
             // The store may have just removed these messages, and their entries may expire.
-            if let Err(err) = copies.run(Copies::flush).await {
-                tracing::warn!(%err, "cannot save journal/copies");
-            }
+            copies.flush_or_warn().await;
         }
         self.reclaim_space(standby);
         self.report(|it| it.lacks_copies = !standby.is_complete());

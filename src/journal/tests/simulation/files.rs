@@ -96,7 +96,7 @@ impl JournalFiles for MemoryDisk {
         Box::pin(self.write(false, |it| drop(it.states.remove(&key_of(state)))))
     }
 
-    fn create_table(&self, queue: String, _: u64) -> TableFuture<'_, Box<dyn Table>> {
+    fn create_table(&self, queue: String) -> TableFuture<'_, Box<dyn Table>> {
         Box::pin(self.table(queue, Entries::new()))
     }
 

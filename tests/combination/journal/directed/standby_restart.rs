@@ -3,7 +3,7 @@
 use super::{JOURNAL_A, Test};
 use crate::accounts::Account;
 use crate::journal::producer::By;
-use crate::journal::{A, B};
+use crate::journal::{A, B, Group};
 
 #[test]
 fn a_restarted_standby_needs_only_the_entries_since_its_stop() {
@@ -66,5 +66,26 @@ fn damaged_copies_are_read_from_the_queue_again() {
         test.group.start(B);
         test.group.await_journal(B, A, |it| it["role"] == "owner" && it["messages"] == 1);
         test.finish();
+    }
+}
+
+#[test]
+fn a_restart_does_not_lift_the_block_after_lost_entries() {
+    let mut test = Test::quick();
+    test.broker.configure(|it| it.role = "ASYNC_MASTER");
+    test.group.start_pair();
+    let cancelled = test.hold();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.hold();
+    test.hold();
+    test.group.await_journal(B, A, |it| it["copies"] == 2);
+    test.group.lose(A);
+    test.broker.truncate(JOURNAL_A, offset);
+    test.group.await_problem(B, A, "the broker has lost entries");
+    for end in [Group::crash, Group::stop] {
+        end(&mut test.group, B);
+        test.group.start(B);
+        test.group.await_problem(B, A, "the broker has lost entries");
     }
 }
