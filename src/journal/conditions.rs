@@ -105,7 +105,8 @@ fn of_queue(code: ConditionCode, queue: &Queue) -> Condition {
 fn explain_missing(queue: &Queue) -> String {
     format!(
         "its messages are not recovered here: start the broker, or redirect it if it was renamed. \
-         If it is lost for good and no proxy has them, run `{}`",
+         If it is lost for good and no proxy owns them, run `{}`, which sets the standbys' copies \
+         aside",
         drop_command(&queue.journal, &queue.broker)
     )
 }

@@ -14,7 +14,7 @@ use rocksdb::{
 use tokio::runtime::Handle;
 
 use super::copies::is_expired;
-use super::host::{Table, TableBatch, TableVisitor};
+use super::host::{OnOpenError, Table, TableBatch, TableVisitor};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::util::database::{check_room, limit_log};
@@ -49,11 +49,16 @@ struct DatabaseBatch<'a> {
 }
 
 impl Database {
-    /// Creates the directory if it is missing. After an error, it is deleted.
-    pub(super) fn open(path: PathBuf, clock: Arc<dyn Clock>) -> anyhow::Result<Self> {
-        let dir = DirGuard { path, is_kept: AtomicBool::new(false) };
+    /// Creates the directory if it is missing.
+    pub(super) fn open(
+        path: PathBuf,
+        clock: Arc<dyn Clock>,
+        on_error: OnOpenError,
+    ) -> anyhow::Result<Self> {
+        let dir = DirGuard { path, is_kept: AtomicBool::new(on_error == OnOpenError::Keep) };
         check_room(&Disk::default(), &dir.path)?;
         let db = DB::open(&options(clock)?, &dir.path)?;
+        dir.is_kept.store(false, Ordering::Release);
         Ok(Self { open: Some(OpenDatabase { db, dir }) })
     }
 

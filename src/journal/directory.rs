@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 
 use super::database::Database;
-use super::host::{JournalFiles, Table, TableFuture};
+use super::host::{JournalFiles, OnOpenError, Table, TableFuture};
 use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
@@ -59,9 +59,13 @@ impl JournalDirectory {
         })
     }
 
-    async fn open_database(&self, dir: PathBuf) -> anyhow::Result<Box<dyn Table>> {
+    async fn open_database(
+        &self,
+        dir: PathBuf,
+        on_error: OnOpenError,
+    ) -> anyhow::Result<Box<dyn Table>> {
         let clock = Arc::clone(&self.clock);
-        Ok(Box::new(spawn_blocking(move || Database::open(dir, clock)).await??))
+        Ok(Box::new(spawn_blocking(move || Database::open(dir, clock, on_error)).await??))
     }
 }
 
@@ -99,19 +103,29 @@ impl JournalFiles for JournalDirectory {
 
     fn create_table(&self, queue: String) -> TableFuture<'_, Box<dyn Table>> {
         let id = self.next_table_id.fetch_add(1, Ordering::Relaxed);
-        self.open_database(self.copies_dir.join(format!("{queue}.{id:016x}"))).boxed()
+        self.open_database(self.copies_dir.join(format!("{queue}.{id:016x}")), OnOpenError::Delete)
+            .boxed()
     }
 
-    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>> {
+    fn open_table(
+        &self,
+        queue: String,
+        on_error: OnOpenError,
+    ) -> TableFuture<'_, Option<Box<dyn Table>>> {
         let dir = self.unopened_tables.lock().remove(&queue);
         Box::pin(async move {
             let Some(dir) = dir else { return Ok(None) };
-            self.open_database(dir).await.map(Some)
+            let opened = self.open_database(dir.clone(), on_error).await;
+            if opened.is_err() && on_error == OnOpenError::Keep {
+                self.unopened_tables.lock().insert(queue, dir);
+            }
+            opened.map(Some)
         })
     }
 
-    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()> {
-        let dirs = std::mem::take(&mut *self.unopened_tables.lock());
+    fn delete_unopened_tables(&self, kept: &[String]) -> BoxFuture<'_, ()> {
+        let is_unused = |queue: &String, _: &mut PathBuf| !kept.contains(queue);
+        let dirs: BTreeMap<_, _> = self.unopened_tables.lock().extract_if(.., is_unused).collect();
         let delete = move || {
             for dir in dirs.into_values() {
                 if let Err(err) = std::fs::remove_dir_all(&dir) {

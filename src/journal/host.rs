@@ -113,6 +113,14 @@ pub(super) trait PeerCancels: Send + Sync {
 
 pub(super) type TableFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;
 
+/// What happens to a table that cannot be opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnOpenError {
+    Delete,
+    /// It can be opened again.
+    Keep,
+}
+
 /// The files in `journal/`.
 pub(super) trait JournalFiles: Send + Sync {
     fn save_state(&self, state: OwnerState, urgency: Urgency) -> BoxFuture<'_, io::Result<()>>;
@@ -120,9 +128,13 @@ pub(super) trait JournalFiles: Send + Sync {
     /// An empty table for a standby's copies of the queue with this name.
     fn create_table(&self, queue: String) -> TableFuture<'_, Box<dyn Table>>;
     /// The oldest table that an earlier process has left for the queue. Each is opened only once.
-    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>>;
-    /// Deletes the tables of earlier processes that have not been opened.
-    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()>;
+    fn open_table(
+        &self,
+        queue: String,
+        on_error: OnOpenError,
+    ) -> TableFuture<'_, Option<Box<dyn Table>>>;
+    /// Deletes the tables of earlier processes that have not been opened, except for these queues.
+    fn delete_unopened_tables(&self, kept: &[String]) -> BoxFuture<'_, ()>;
     fn set_aside_dir(&self) -> &Path;
     /// Writes the messages to a new export file in [`Self::set_aside_dir`].
     fn set_aside(&self, file_name: &str, messages: Vec<Held>) -> BoxFuture<'_, anyhow::Result<()>>;

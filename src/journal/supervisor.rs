@@ -13,7 +13,7 @@ use super::context::JournalContext;
 use super::coverage::Coverage;
 use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
-use super::owner_state::OwnerState;
+use super::owner_state::{OwnerState, file_stem};
 use super::queue::Queues;
 use super::retry_check;
 use super::service::Journal;
@@ -28,7 +28,7 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(250);
 /// Counting scans every index, so the pause after it is a second for this many messages.
 const SAMPLED_PER_SECOND: u64 = 50_000;
 const MAX_SAMPLE_SECONDS: u64 = 60;
-/// How long the copies of an earlier process wait for their broker.
+/// How long the copies of an earlier process are kept if their queue is not in the roster.
 const UNOPENED_COPIES_TTL: Duration = Duration::from_secs(600);
 
 pub(super) struct Supervisor {
@@ -103,11 +103,7 @@ impl Supervisor {
         self.tasks.spawn(self.journal().watch_group());
         self.tasks.spawn(self.journal().watch_topics());
         self.tasks.spawn(watch_files(Arc::clone(&self.journal)));
-        let context = Arc::clone(&self.journal.context);
-        self.tasks.spawn(async move {
-            sleep(UNOPENED_COPIES_TTL).await;
-            context.host.files.delete_unopened_tables().await;
-        });
+        self.tasks.spawn(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
             let now = since_boot();
@@ -199,6 +195,20 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
         }
         sleep(Duration::from_secs((messages / SAMPLED_PER_SECOND).clamp(1, MAX_SAMPLE_SECONDS)))
             .await;
+    }
+}
+
+/// The copies of a listed queue that cannot be read stay, because they may be the only ones.
+async fn delete_unused_copies(journal: Arc<Journal>) {
+    loop {
+        sleep(UNOPENED_COPIES_TTL).await;
+        let overrides = journal.context.parts.overrides.snapshot();
+        let mut queues = journal.queues.all();
+        queues.retain(|it| {
+            overrides.listed_owner(&it.journal, &it.broker).is_some() && journal.is_unrecovered(it)
+        });
+        let kept: Vec<_> = queues.iter().map(|it| file_stem(&it.journal, &it.broker)).collect();
+        journal.context.host.files.delete_unopened_tables(&kept).await;
     }
 }
 

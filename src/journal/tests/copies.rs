@@ -11,13 +11,18 @@ use crate::journal::copies::{
     Copies, MESSAGES, ReplayPosition, ReplayUpdate, SavedCopies, TOMBSTONES, cancels_from,
 };
 use crate::journal::database::Database;
+use crate::journal::host::OnOpenError;
 use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
 use crate::store::{CancelRecord, LookupNames};
 
 fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
-    let database = Database::open(dir.path().join("db"), Arc::new(ManualClock::new(NOW_MS)));
+    let database = Database::open(
+        dir.path().join("db"),
+        Arc::new(ManualClock::new(NOW_MS)),
+        OnOpenError::Delete,
+    );
     (dir, Copies::new(Box::new(database.unwrap())))
 }
 
@@ -163,7 +168,8 @@ fn apply_at(copies: &Copies, records: &[Record], offset: u64, overrides: Option<
 }
 
 fn reopen(dir: &Path) -> Option<SavedCopies> {
-    let database = Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)));
+    let database =
+        Database::open(dir.to_owned(), Arc::new(ManualClock::new(NOW_MS)), OnOpenError::Delete);
     Copies::reopen(Box::new(database.unwrap())).unwrap()
 }
 

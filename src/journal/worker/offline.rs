@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Claim, Phase, Worker};
+use super::{Claim, Phase, Standby, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Listing;
@@ -13,11 +13,9 @@ use crate::journal::queue::Queue;
 impl Worker {
     /// Applies the operator's requests that do not need the broker.
     pub(super) async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
-        let Phase::Claimed(claim) = phase else {
-            if self.queue.wants_retire.load(Ordering::Acquire) {
-                self.forget_queue(Mode::Retired);
-            }
-            return Ok(());
+        let claim = match phase {
+            Phase::Claimed(claim) => claim,
+            Phase::Standby(standby) => return self.stand_by_offline(standby).await,
         };
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
@@ -35,6 +33,17 @@ impl Worker {
             self.end_claim(claim, Mode::Retired).await?;
             claim.stop_load().await;
             *phase = Phase::Standby(Box::default());
+        }
+        Ok(())
+    }
+
+    async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
+        let overrides = self.context.parts.overrides.snapshot();
+        if overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Dropped) {
+            self.set_dropped_copies_aside(standby).await?;
+        }
+        if self.queue.wants_retire.load(Ordering::Acquire) {
+            self.forget_queue(Mode::Retired);
         }
         Ok(())
     }

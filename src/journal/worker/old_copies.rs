@@ -8,6 +8,7 @@ use super::{Standby, Worker};
 use crate::api::journal::Replication;
 use crate::journal::copies::{Copies, MESSAGES};
 use crate::journal::header::EntryHeader;
+use crate::journal::host::OnOpenError;
 use crate::journal::record::Record;
 use crate::store::Held;
 
@@ -90,6 +91,35 @@ impl Worker {
             return Ok(());
         };
         self.record_loss().await?;
+        self.set_copies_aside(&copies).await?;
+        standby.old_copies = None;
+        Ok(())
+    }
+
+    /// Saves what this proxy has of a queue that an operator has given up.
+    pub(super) async fn set_dropped_copies_aside(
+        &mut self,
+        standby: &mut Standby,
+    ) -> anyhow::Result<()> {
+        if standby.old_copies.is_none()
+            && let Some(saved) = self.open_copies(OnOpenError::Keep).await?
+        {
+            let header = saved.position.last.header;
+            let copies = Arc::new(saved.copies);
+            standby.old_copies = Some(OldCopies { copies, header, truncated_at: None });
+        }
+        if let Some(old) = &standby.old_copies {
+            self.set_copies_aside(&old.copies).await?;
+            standby.old_copies = None;
+        }
+        if let Some(replay) = &standby.replay {
+            self.set_copies_aside(&replay.copies).await?;
+            self.drop_replay(standby);
+        }
+        Ok(())
+    }
+
+    async fn set_copies_aside(&self, copies: &Arc<Copies>) -> anyhow::Result<()> {
         let mut cursor = vec![MESSAGES];
         loop {
             let (page, next) = copies.next_page(cursor).await?;
@@ -104,7 +134,6 @@ impl Worker {
             });
             self.set_aside(messages.collect(), true).await?;
         }
-        standby.old_copies = None;
         Ok(())
     }
 }

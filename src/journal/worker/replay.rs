@@ -1,18 +1,19 @@
 //! Applies a queue's entries to a standby's copies, from its base or from a saved position.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use tokio::task::spawn_blocking;
 
 use super::read::INDEX_LAG;
-use super::{Standby, Worker};
+use super::{Obstacle, Standby, Worker};
 use crate::clock::since_boot;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::EntryHeader;
-use crate::journal::host::Connection;
+use crate::journal::host::{Connection, OnOpenError};
 use crate::journal::owner_state::file_stem;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::QueueView;
@@ -87,19 +88,23 @@ impl Worker {
             return Ok(false);
         }
         let tail = self.read_tail(connection).await?;
-        let saved = self.open_copies().await.unwrap_or_else(|err| {
-            let journal = &self.queue.journal;
-            let broker = &self.queue.broker;
-            tracing::warn!(journal, broker, %err, "cannot open the copies; reading them again");
-            None
-        });
+        let may_delete = tail.is_complete() || self.queue.skips_unreadable.load(Ordering::Acquire);
+        let on_error = if may_delete { OnOpenError::Delete } else { OnOpenError::Keep };
+        let saved = match self.open_copies(on_error).await {
+            Ok(saved) => saved,
+            Err(err) if may_delete => {
+                let journal = &self.queue.journal;
+                let broker = &self.queue.broker;
+                tracing::warn!(journal, broker, %err, "cannot open the copies; reading them again");
+                None
+            }
+            Err(err) => bail!(Obstacle(format!(
+                "cannot open the copies, whose entries the broker has deleted: {err:#}. {}",
+                self.force_hint()
+            ))),
+        };
         let Some(SavedCopies { copies, position, overrides }) = saved else { return Ok(false) };
         let ReplayPosition { last, base_offset } = position;
-        // An account does not trust the copies of an unencrypted journal.
-        let key_ids = [last.key_id, last.header.base.key_id];
-        if key_ids.into_iter().any(|id| self.context.keys.get(id).is_none()) {
-            return Ok(false);
-        }
         let has_later_base = tail.is_complete()
             && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
         let copies = Arc::new(copies);
@@ -119,12 +124,21 @@ impl Worker {
         Ok(!has_later_base && tail.tag_mismatch.is_none())
     }
 
-    async fn open_copies(&self) -> anyhow::Result<Option<SavedCopies>> {
-        match self.context.host.files.open_table(self.table_name()).await? {
-            Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await?,
-            Some(table) => Copies::reopen(table),
-            None => Ok(None),
-        }
+    pub(super) async fn open_copies(
+        &self,
+        on_error: OnOpenError,
+    ) -> anyhow::Result<Option<SavedCopies>> {
+        let saved = match self.context.host.files.open_table(self.table_name(), on_error).await? {
+            Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await??,
+            Some(table) => Copies::reopen(table)?,
+            None => None,
+        };
+        // An account does not trust the copies of an unencrypted journal.
+        Ok(saved.filter(|saved| {
+            let last = &saved.position.last;
+            let key_ids = [last.key_id, last.header.base.key_id];
+            key_ids.into_iter().all(|id| self.context.keys.get(id).is_some())
+        }))
     }
 
     /// Discards the copies, and positions the view at the start of the last complete pass.
@@ -174,6 +188,14 @@ impl Worker {
     pub(super) fn drop_replay(&self, standby: &mut Standby) {
         standby.replay = None;
         self.release_copies();
+    }
+
+    /// Frees the copies' space only if the queue can replace them.
+    async fn drop_unwritable_replay(&self, standby: &mut Standby, connection: &Connection) {
+        if !self.read_tail(connection).await.is_ok_and(|tail| tail.is_complete()) {
+            self.keep_old_copies(standby, None).await;
+        }
+        self.drop_replay(standby);
     }
 
     /// Stops requests from searching the copies.
@@ -236,7 +258,7 @@ impl Worker {
         if (update.is_some() || !records.is_empty())
             && let Err(err) = copies.run(move |copies| copies.apply(&records, update)).await
         {
-            self.drop_replay(standby);
+            self.drop_unwritable_replay(standby, connection).await;
             return Err(err.context("cannot write to journal/copies"));
         }
         if page.is_last && !std::mem::replace(&mut replay.has_caught_up, true) && copies.len() > 0 {

@@ -305,3 +305,18 @@ fn a_standby_with_complete_copies_takes_over_before_a_proxy_without_them() {
     assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 20);
     assert_nothing_lost(&world);
 }
+
+#[test]
+fn copies_of_expired_entries_outlast_a_start_on_a_full_disk() {
+    let mut world = pair_with(20);
+    // Until a flush has all copies.
+    world.run_for(4 * LEASE);
+    world.kill(A);
+    world.kill(B);
+    world.shared.state.lock().broker(BROKER).keep_last(24);
+    world.shared.state.lock().full_until[B] = world.now() + LEASE;
+    world.start_process(B);
+    world.run_for(6 * LEASE);
+    let JournalQueue { role, messages, incomplete, .. } = status(&world, B);
+    assert_eq!((role, messages, incomplete), (Role::Owner, 20, false));
+}

@@ -14,7 +14,9 @@ use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStorage;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::{LOOKUP_KEYS, MESSAGES};
-use crate::journal::host::{JournalFiles, Table, TableBatch, TableFuture, TableVisitor};
+use crate::journal::host::{
+    JournalFiles, OnOpenError, Table, TableBatch, TableFuture, TableVisitor,
+};
 use crate::journal::owner_state::{OwnerState, Urgency};
 use crate::store::{CancelRecord, Completion, Found, Held, TimerId};
 use crate::sync::Mutex;
@@ -100,16 +102,24 @@ impl JournalFiles for MemoryDisk {
         Box::pin(self.table(queue, Entries::new()))
     }
 
-    fn open_table(&self, queue: String) -> TableFuture<'_, Option<Box<dyn Table>>> {
+    fn open_table(
+        &self,
+        queue: String,
+        on_error: OnOpenError,
+    ) -> TableFuture<'_, Option<Box<dyn Table>>> {
         let entries = self.unopened_tables.lock().remove(&queue);
-        Box::pin(async {
+        Box::pin(async move {
             let Some(entries) = entries else { return Ok(None) };
-            self.table(queue, entries).await.map(Some)
+            let opened = self.table(queue.clone(), entries.clone()).await;
+            if opened.is_err() && on_error == OnOpenError::Keep {
+                self.unopened_tables.lock().insert(queue, entries);
+            }
+            opened.map(Some)
         })
     }
 
-    fn delete_unopened_tables(&self) -> BoxFuture<'_, ()> {
-        self.unopened_tables.lock().clear();
+    fn delete_unopened_tables(&self, kept: &[String]) -> BoxFuture<'_, ()> {
+        self.unopened_tables.lock().retain(|queue, _| kept.contains(queue));
         Box::pin(ready(()))
     }
 

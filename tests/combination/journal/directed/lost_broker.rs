@@ -100,3 +100,23 @@ fn a_listed_queue_that_starts_at_offset_0_again_is_reported_as_a_loss() {
     test.start_owner();
     test.await_problem(A, "broker-a", "journal --acknowledge-loss a");
 }
+
+#[test]
+fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
+    for is_restarted in [false, true] {
+        let mut test = Test::pair();
+        test.hold();
+        test.group.await_journal(B, A, |it| it["copies"] == 1);
+        test.await_listed_owner(B, &json!("a"));
+        test.remove_first_broker();
+        test.group.lose(A);
+        if is_restarted {
+            test.group.stop(B);
+            test.group.start(B);
+        }
+        test.await_problem(B, "broker-a", "journal --drop a");
+        let dropped = test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "");
+        assert_eq!(dropped.status, 200, "{dropped:?}");
+        test.await_set_aside(B, 1);
+    }
+}
