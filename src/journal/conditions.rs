@@ -42,6 +42,12 @@ impl Journal {
         if report.role == Role::Standby && lag_of(queue, report) > Some(MAX_LAG) {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
+        let is_following = report.role == Role::Standby && report.problem.is_none();
+        if is_following && !queue.is_own() && report.lacks_copies && !report.is_unused {
+            let detail = "the broker has deleted entries, so this standby lacks messages until \
+                the owner has compacted the queue. Keep the owner's data directory";
+            add(JournalStandbyBlocked, detail);
+        }
         if let Some(loss) = self.explain_loss(queue) {
             add(JournalLoss, &loss);
         }

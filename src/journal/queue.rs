@@ -114,6 +114,8 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
+    /// Whether a running owner has to write them again. `None` until a page has been read.
+    pub(super) awaits_rewrite: Option<bool>,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,

@@ -87,6 +87,20 @@ impl Journal {
             && self.is_unrecovered(queue)
     }
 
+    /// Whether a running peer may have messages that neither its queue nor this proxy has. A rolling
+    /// update must not go on to that peer. If both are in that state, neither waits.
+    pub(super) fn awaits_copies(&self, queue: &Queue) -> bool {
+        let has_expired_base = |it: &Arc<Queue>| it.report.lock().has_expired_base;
+        if queue.mode() != Mode::Local || self.queues.all().iter().any(has_expired_base) {
+            return false;
+        }
+        let report = queue.report.lock();
+        match report.awaits_rewrite {
+            Some(awaits_rewrite) => awaits_rewrite && report.role == Role::Standby,
+            None => report.problem.is_none(),
+        }
+    }
+
     /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not
     /// go on to the proxy that still has the messages.
     pub(super) fn delays_readiness(&self, queue: &Queue) -> bool {

@@ -89,3 +89,25 @@ fn a_restart_does_not_lift_the_block_after_lost_entries() {
         test.group.await_problem(B, A, "the broker has lost entries");
     }
 }
+
+#[test]
+fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
+    let mut test = Test::quick();
+    test.group.has_small_segments = false;
+    test.group.start_pair();
+    test.producer.body = Some(vec![7; 400_000]);
+    for _ in 0..4 {
+        test.hold();
+    }
+    test.broker.configure(|it| it.disk_usage = 0.87);
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A) - 1);
+    test.group.lose(B);
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    test.group.await_problem(B, A, "this standby lacks messages");
+    assert!(test.waits_for_journal(B));
+
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.group.await_journal(B, A, |it| it["copies"] == 4 && it["problems"][0].is_null());
+    assert!(!test.waits_for_journal(B));
+}
