@@ -78,3 +78,12 @@ fn a_takeover_is_not_charted_as_accepted() {
     test.hold(A, TOPICS[1], Kind::Batch, HOUR);
     test.wait_until("the batch in the chart", || has_accepted(&test));
 }
+
+/// Grafana's default is red from 80, and a range query keeps showing a dead proxy's last value.
+#[test]
+fn each_single_value_is_current_and_has_its_own_thresholds() {
+    for panel in panels().iter().filter(|it| it["type"] == "stat") {
+        assert!(panel["fieldConfig"]["defaults"]["thresholds"].is_object(), "{}", panel["title"]);
+        assert_eq!(panel["targets"][0]["instant"], true, "{}", panel["title"]);
+    }
+}
