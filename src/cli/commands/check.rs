@@ -100,7 +100,12 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     if let Some(contents) = contents.filter(|it| !matches!(it, Contents::New)) {
         let has_messages =
             data_dir::check_contents(report, &config.data_dir, contents, running.as_ref());
-        data_dir::check_binding(report, config, &cluster.name_servers, options, has_messages).await;
+        let bound =
+            data_dir::check_binding(report, config, &cluster.name_servers, options, has_messages)
+                .await;
+        if let Some((name_servers, cluster)) = bound.filter(|_| has_messages) {
+            journal::check_first_start(report, settings, &name_servers, cluster, &signed).await;
+        }
     } else if config.adopt_store {
         report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);
     }

@@ -95,26 +95,28 @@ pub(super) async fn check_binding(
     name_servers: &[String],
     options: ConnectOptions,
     has_messages: bool,
-) {
+) -> Option<(NameServers, Cluster)> {
     const UNKNOWN: &str = "its cluster is not checked, because no name server lists a broker";
     if name_servers.is_empty() {
-        return report.warn(SUBJECT, UNKNOWN);
+        report.warn(SUBJECT, UNKNOWN);
+        return None;
     }
+    let name_servers = NameServers::with_options(
+        name_servers,
+        NameServerSettings::default(),
+        Metrics::new(),
+        options,
+    );
     let cluster = Cluster::start_with_store(
         &Disk::new(Arc::new(ReadOnly)),
-        NameServers::with_options(
-            name_servers,
-            NameServerSettings::default(),
-            Metrics::new(),
-            options,
-        ),
+        name_servers.clone(),
         ClusterSettings::in_dir(&config.data_dir),
         // Otherwise an empty directory would be rebound, and the difference not reported.
         Arc::new(|| Some(true)),
         async { !has_messages },
     )
     .await;
-    let Some(cluster) = report.require(SUBJECT, cluster) else { return };
+    let cluster = report.require(SUBJECT, cluster)?;
     cluster.refresh().await;
     let binding = cluster.bound().borrow().clone();
     let is_known = *cluster.answered().borrow() && !cluster.is_blank();
@@ -131,4 +133,5 @@ pub(super) async fn check_binding(
         None if config.adopt_store => report.warn("--adopt-store", NOTHING_TO_ADOPT),
         None => report.pass(SUBJECT, "it belongs to this cluster"),
     }
+    Some((name_servers, cluster))
 }

@@ -1,12 +1,14 @@
 //! The checks for `--journal`: what each broker promises, and what the journal costs it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::{CheckReport, REQUEST_TIMEOUT};
 use crate::acl::{Grant, is_denial};
 use crate::api::journal::Replication;
+use crate::clock::SystemClock;
 use crate::config::Settings;
 use crate::config::units::{Millis, approximate_size};
 use crate::journal::{BrokerFacts, JournalSetup, disk_usage, topic_of};
@@ -17,7 +19,10 @@ use crate::remoting::code::request::{
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::remoting::command::Command;
 use crate::upstream::client::Client;
+use crate::upstream::cluster::Cluster;
 use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::nameservers::NameServers;
+use crate::upstream::pool::{Pool, PoolSettings};
 
 /// A million messages of 1 KiB, with their headers.
 const EXAMPLE_BYTES: f64 = 1.5e9;
@@ -36,6 +41,23 @@ pub(super) async fn check_journal(
         if let Err(err) = check_broker(report, &subject, settings, address, options).await {
             report.fail(&subject, format!("{err:#}"));
         }
+    }
+}
+
+/// Call it if the data directory has messages.
+pub(super) async fn check_first_start(
+    report: &CheckReport,
+    settings: &Settings,
+    name_servers: &NameServers,
+    cluster: Cluster,
+    options: &ConnectOptions,
+) {
+    // An error has been reported already.
+    let Ok(Some(setup)) = JournalSetup::new(settings, options.account.clone()) else { return };
+    if !JournalSetup::was_enabled(&settings.config.data_dir) {
+        let pool = Pool::with_options(PoolSettings::brokers(), Metrics::new(), options.clone());
+        let clock = Arc::new(SystemClock::new());
+        report.require("journal", setup.check_unused(name_servers, cluster, pool, clock).await);
     }
 }
 
