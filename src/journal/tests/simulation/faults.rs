@@ -200,7 +200,7 @@ impl Run {
         }
     }
 
-    /// A copy from before a queue's claim cannot be recognized, and the guide says so.
+    /// A copy from before a queue's claim has unjournaled messages, which every copy delivers.
     fn copy_of(&self, machine: usize) -> Option<Directory> {
         let name = &self.world.machines[machine].name;
         let directory = self.world.machines[machine].directory.lock().clone();

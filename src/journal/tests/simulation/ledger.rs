@@ -57,7 +57,8 @@ pub(super) struct Message {
     pub(super) broker: String,
     /// The guarantees apply from then on.
     is_acknowledged: bool,
-    /// Its directory was copied and started before then, and each copy delivers it.
+    /// Its directory was copied and started before then, and each copy delivers it. Or an operator
+    /// has forced a takeover at an outdated directory.
     is_in_two_directories: bool,
     earliest_due_ms: EpochMs,
     reschedules: u32,
@@ -112,6 +113,13 @@ impl Ledger {
     pub(super) fn start_copy_of(&mut self, journal: &str) {
         for message in self.messages.iter_mut().filter(|it| it.journal == journal) {
             message.is_in_two_directories |= !message.is_acknowledged;
+        }
+    }
+
+    /// The command warns that it can restore completed messages.
+    pub(super) fn force_outdated_directory(&mut self, journal: &str, broker: &str) {
+        for message in &mut self.messages {
+            message.is_in_two_directories |= message.journal == journal && message.broker == broker;
         }
     }
 

@@ -292,7 +292,7 @@ impl World {
 
     /// Does what the guide asks of an operator if a queue has lost all its entries.
     fn force_last_owners(&self) {
-        for machine in &self.machines {
+        for (index, machine) in self.machines.iter().enumerate() {
             for queue in machine.process.iter().flat_map(|it| it.app.journal.queues.all()) {
                 let problem = queue.report.lock().problem.clone().unwrap_or_default();
                 let key = (queue.journal.clone(), queue.broker.clone());
@@ -308,6 +308,10 @@ impl World {
                         == self.machines.iter().filter_map(last_entry_ms).max()
                 {
                     queue.skips_unreadable.store(true, Ordering::Release);
+                    // The last owner crashed during its load, so no directory is current.
+                    if self.holders.get(&key).is_some_and(|holder| *holder != index) {
+                        self.shared.ledger.lock().force_outdated_directory(&key.0, &key.1);
+                    }
                 }
             }
         }
