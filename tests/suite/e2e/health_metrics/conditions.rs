@@ -134,7 +134,8 @@ async fn a_cached_master_makes_a_restart_ready_and_a_later_outage_keeps_it_so() 
     proxy.stop().await;
 
     let empty = namesrv_for(&[]).await;
-    let proxy = Proxy::start_in(dir, vec![empty.address()], TestClock::new()).await;
+    let mut proxy = Proxy::start_in(dir, vec![empty.address()], TestClock::new()).await;
+    proxy.app.ready().await.unwrap();
     until_json(&proxy, "/ready", |it| it["ready"] == true).await;
     broker.stop().await;
     until_json(&proxy, STATUS, |it| pages(it) == ["broker-unreachable"]).await;
