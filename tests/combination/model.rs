@@ -389,6 +389,7 @@ impl State {
                     self.other_broker,
                     &self.broker.topics,
                     self.other_role,
+                    self.broker.options.permission,
                 );
             }
             Role::Broker { generation } if generation != self.generation => return None,

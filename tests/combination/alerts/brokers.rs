@@ -1,6 +1,9 @@
 //! Faults of brokers and name servers.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
 
 use test_support::fault::Fault::{Pass, Refuse, Stall};
 
@@ -200,5 +203,33 @@ fn unknown_acl_setting() {
     test.traffic_delay_ms = Some(HOUR);
     test.expect("TimerProxySendsRejected page sends-rejected");
     test.broker.heal();
+    test.expect_recovery();
+}
+
+/// Returns its URL.
+fn start_address_server(list: Arc<Mutex<String>>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/rocketmq/nsaddr", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().map_while(Result::ok) {
+            if BufReader::new(&socket).lines().map_while(Result::ok).any(|it| it.is_empty()) {
+                drop(write!(socket, "HTTP/1.0 200 OK\r\n\r\n{}", list.lock().unwrap()));
+            }
+        }
+    });
+    url
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn address_server_lists_nothing() {
+    let mut test = Deployment::new();
+    let list = Arc::new(Mutex::new(test.settings[A].upstream.clone()));
+    test.settings[A].upstream = start_address_server(Arc::clone(&list));
+    let mut test = test.single();
+    test.hold_everywhere(HOUR);
+    let servers = std::mem::take(&mut *list.lock().unwrap());
+    test.expect("TimerProxyNoNameServer ticket address-server");
+    *list.lock().unwrap() = servers;
     test.expect_recovery();
 }

@@ -11,6 +11,7 @@ use super::{A, B, TOPICS};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::from_env;
+use crate::endpoint::Endpoint;
 use crate::model::Model;
 use crate::proxy::metric_of;
 use crate::runner::TIMEOUT;
@@ -193,4 +194,40 @@ fn returning_peer_cannot_save_a_pause() {
     test.expect("TimerProxyOverridesNotWritable page overrides-not-writable");
     fs::remove_dir(obstacle).unwrap();
     test.expect_recovery();
+}
+
+fn files_of(test: &Deployment, directory: &str, extension: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(test.settings[A].data_dir.join(directory)).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension() == Some(extension.as_ref())).collect()
+}
+
+/// Sends far messages until the timerlog has nothing of what it has now.
+fn roll_timerlog(test: &Deployment) {
+    let segments = files_of(test, "timerlog", "log");
+    test.wait_until("the removal of the segments", || {
+        test.hold(A, TOPICS[2], Kind::Batch, 30 * HOUR);
+        !segments.iter().any(|it| it.exists())
+    });
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn the_cancels_of_a_slot_are_deleted() {
+    let mut test = Deployment::new().single();
+    let cancelled = test.hold(A, TOPICS[0], Kind::Single, 30 * HOUR);
+    roll_timerlog(&test);
+    let path = format!("timers/{}", cancelled.get("msgId"));
+    let cancel = || Endpoint::of(test.proxy(A)).api("DELETE", &path, "");
+    test.wait_until("the cancel", || cancel().status == 200);
+    roll_timerlog(&test);
+    test.kill(A);
+    for extension in ["ends", "cancels"] {
+        let files = files_of(&test, "far", extension);
+        assert!(!files.is_empty(), "no .{extension} file");
+        files.iter().for_each(|file| fs::remove_file(file).unwrap());
+    }
+    test.start(A);
+    test.expect("TimerProxyDamage page damage");
+    test.expect_effect("slots-set-aside");
 }

@@ -55,6 +55,14 @@ impl Deployment {
         self.await_absence(r#"ALERTS{alertstate="pending"}"#);
     }
 
+    /// Waits for a condition that follows from the fault, and must raise no alert of its own.
+    pub(super) fn expect_effect(&self, code: &str) {
+        self.await_series(&format!(
+            r#"rocketmq_timer_proxy_health_condition{{code="{code}", cause!="", severity!="info"}}"#
+        ));
+        self.await_absence(r#"ALERTS{alertstate="pending"}"#);
+    }
+
     /// Needs no Prometheus.
     pub(super) fn await_status(&self, at: usize, text: &str) {
         let status = || {

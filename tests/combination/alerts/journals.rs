@@ -3,7 +3,13 @@
 use std::fs;
 
 use super::deployment::Deployment;
+use super::prometheus::Files;
 use super::{A, B, TOPICS};
+use crate::backend::Backend;
+use crate::child_guard::now_ms;
+use crate::clock::Clock;
+use crate::cluster::from_env;
+use crate::pair::relay::{Mode, Relay};
 use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::request::{ALL_SENDS, PULL};
 use crate::wire::response::{BUSY, NO_SLAVE, OK};
@@ -34,6 +40,7 @@ fn topic_cannot_be_created() {
     test.monitor();
     test.traffic_delay_ms = Some(HOUR);
     test.expect(BLOCKED);
+    test.expect_effect("journal-unprotected");
     test.broker.configure(|it| it.creates_topics = true);
     test.expect_recovery();
 }
@@ -77,17 +84,42 @@ fn foreign_entry() {
     test.expect_recovery();
 }
 
-#[test]
-#[ignore = "run by tests/alerts.sh"]
-fn broker_disk_is_too_full_to_compact() {
-    let test = Deployment::new();
+/// Starts a pair in which `a` is asked to compact its journal, and cannot.
+fn block_compaction(test: Deployment) -> Deployment {
     test.broker.configure(|it| it.disk_usage = 0.82);
-    let mut test = test.pair();
+    let test = test.pair();
     // A small journal is compacted anyway.
     for _ in 0..40 {
         test.hold(A, TOPICS[0], Kind::Batch, HOUR);
     }
     test.command(A, &["journal", "--compact", "a"]);
+    test
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn full_broker_deletes_entries() {
+    let mut test = block_compaction(Deployment::new());
+    test.broker.expire(JOURNAL_A, 20);
+    test.expect("TimerProxyJournalUnprotected page journal-entries-expired");
+    test.broker.configure(|it| it.disk_usage = 0.3);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn an_earlier_release_cannot_compact() {
+    let mut test = Deployment::new();
+    test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    let mut test = block_compaction(test);
+    test.expect_alerts(&["TimerProxyJournalProblems ticket other", "TimerProxyOutdated ticket"]);
+    test.await_status(B, "TICKET other");
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn broker_disk_is_too_full_to_compact() {
+    let mut test = block_compaction(Deployment::new());
     test.expect("TimerProxyJournalProblems ticket journal-compaction-paused");
     test.broker.configure(|it| it.disk_usage = 0.3);
     test.expect_recovery();
@@ -158,4 +190,93 @@ fn entries_expire_and_the_lost_directory_returns() {
     test.expect("TimerProxyJournalSetAside page journal-set-aside");
     fs::remove_dir_all(test.path(A, "data/journal/set-aside")).unwrap();
     test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn clocks_differ() {
+    const SKEW_MS: i64 = 30_000;
+    let mut test = Deployment::new();
+    let (mut clock, mut timeline) = Clock::install(&mut test.settings[A], 0);
+    let offset_ms = timeline.now() - now_ms();
+    clock.step(&mut timeline, -offset_ms);
+    let mut test = test.pair();
+    clock.step(&mut timeline, -SKEW_MS);
+    test.expect("TimerProxyJournalProblems ticket journal-clock-skew");
+    clock.step(&mut timeline, SKEW_MS);
+    test.expect_recovery();
+}
+
+/// Leaves `a` stopped, with messages in its journal and an empty directory.
+fn lose_disk(batches: usize, delay_ms: i64) -> Deployment {
+    let mut test = Deployment::new();
+    test.enable_journal(A);
+    test.start(A);
+    for _ in 0..batches {
+        test.hold(A, TOPICS[0], Kind::Batch, delay_ms);
+    }
+    test.kill(A);
+    test.settings[A].data_dir = test.path(A, "empty");
+    test
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn recovery_waits_for_a_long_lease() {
+    let mut test = Deployment::new();
+    test.enable_journal(A);
+    test.flag(A, "--journal-lease=1m");
+    test.start(A);
+    test.await_owner(A);
+    test.settings[A].data_dir = test.path(A, "empty");
+    test.start(A);
+    // The wait of 96 s must outlast the alert's period.
+    test.monitor_with(&Files::shortened_by(12));
+    test.expect("TimerProxyStarting ticket journal-starting");
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn recovery_exceeds_near_memory() {
+    let mut test = lose_disk(30, 280_000);
+    test.flag(A, "--near-memory=64KiB");
+    let mut test = test.single();
+    test.expect("TimerProxyMemoryFull page memory-full");
+    test.expect_effect("journal-load-paused");
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn broker_is_renamed_before_a_recovery() {
+    let test = lose_disk(1, HOUR);
+    test.broker.rename_broker("broker-c");
+    let mut test = test.single();
+    test.expect("TimerProxyJournalBlocked page journal-not-recovered");
+    test.command(A, &["redirect", "broker-a", "broker-c"]);
+    test.expect_recovery();
+}
+
+/// Two faults, so two alerts.
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn unjournaled_messages_wait_for_a_silent_peer() {
+    let mut test = Deployment::new();
+    test.broker.create_topic(JOURNAL_A);
+    test.broker.inject(ALL_SENDS, Fault::Reject(BUSY));
+    let relay = Relay::start();
+    relay.attach(&test.settings[B].admin);
+    test.configure_pair();
+    test.settings[A].flags.retain(|it| !it.starts_with("--peers"));
+    test.flag(A, format!("--peers={}", relay.address));
+    test.start(B);
+    test.start(A);
+    test.await_status(A, "journal-unavailable");
+    test.wait_until("a held message", || {
+        test.send(A, TOPICS[0], Kind::Single, HOUR).is_some_and(|it| it.code != BUSY)
+    });
+    relay.set_mode(Mode::DropAll);
+    test.monitor();
+    test.expect_alerts(&[BLOCKED, "TimerProxyPeerUnreachable ticket peer-unreachable"]);
+    test.expect_effect("journal-check-blocked");
 }

@@ -12,8 +12,8 @@ use crate::clock::Clock;
 use crate::cluster::scratch_dir;
 use crate::pair::relay::{Mode, Relay};
 use crate::scenario::{Decision, Fault, HOUR, Kind};
-use crate::wire::request::VIEW;
-use crate::wire::response::BUSY;
+use crate::wire::request::{ALL_SENDS, VIEW};
+use crate::wire::response::{BUSY, FORBIDDEN};
 use crate::wire::{Packet, offset_of};
 
 #[test]
@@ -159,5 +159,20 @@ fn interrupted_evacuation() {
     let _command = ChildGuard::spawn(&evacuate.map(String::from), &[], scratch_dir("evacuate"));
     test.expect("TimerProxyHandoffInDoubt page handoff-in-doubt");
     relay.set_mode(Mode::Open);
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
+fn read_only_topics() {
+    let mut test = Deployment::new().single();
+    test.with_due_messages(|| {
+        test.broker.configure(|it| it.permission = 4);
+        test.broker.inject(ALL_SENDS, Fault::Reject(FORBIDDEN));
+    });
+    test.expect("TimerProxyMessagesRejected page topic-not-writable");
+    test.expect_explained_lateness();
+    test.broker.configure(|it| it.permission = 6);
+    test.broker.heal();
     test.expect_recovery();
 }

@@ -50,11 +50,17 @@ fn the_runbook_has_each_alert_with_its_codes() {
 }
 
 #[test]
-fn each_alert_has_a_fault() {
+fn each_alert_and_each_of_its_codes_has_a_fault() {
     let modules = ["brokers", "disks", "journals", "messages", "proxies"];
     let tests =
         modules.map(|it| read_source(&format!("tests/combination/alerts/{it}.rs"))).concat();
-    for (name, _) in alerts(&read_source("deploy/monitoring/alerts.yml")) {
+    for (name, codes) in alerts(&read_source("deploy/monitoring/alerts.yml")) {
         assert!(tests.contains(&format!("\"{name} ")), "{name}");
+        for code in codes {
+            let is_cause = ["page", "ticket"]
+                .iter()
+                .any(|it| tests.contains(&format!("{name} {it} {code}\"")));
+            assert!(is_cause || tests.contains(&format!("expect_effect({code:?})")), "{code}");
+        }
     }
 }

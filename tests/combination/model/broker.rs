@@ -34,6 +34,8 @@ pub(crate) struct BrokerOptions {
     /// By request 17, or by a send.
     pub(crate) creates_topics: bool,
     pub(crate) disk_usage: f64,
+    /// What the routes list: 6 to read and write, or 4 to read only.
+    pub(crate) permission: u8,
     /// The code for a stored message: 0, or 10 to 12.
     pub(crate) stored_code: i32,
     /// A send is rejected if its body contains this.
@@ -44,6 +46,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     role: "SYNC_MASTER",
     creates_topics: true,
     disk_usage: 0.3,
+    permission: 6,
     stored_code: OK,
     rejected_text: None,
 };

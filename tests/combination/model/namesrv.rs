@@ -39,6 +39,7 @@ pub(super) fn handle(
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
     other_role: OtherRole,
+    permission: u8,
 ) -> Option<Packet> {
     let is_route = request.code == request::ROUTE;
     let is_own_topic = is_route && request.get("topic") == OTHER;
@@ -59,7 +60,7 @@ pub(super) fn handle(
         let addresses = json!({id: address});
         json!({"brokerAddrs": addresses, "brokerName": name, "cluster": cluster_of(name)})
     };
-    let queues = |(name, _)| json!({"brokerName": name, "perm": 6, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
+    let queues = |(name, _)| json!({"brokerName": name, "perm": permission, "readQueueNums": QUEUES, "topicSysFlag": 0, "writeQueueNums": QUEUES});
     let body = match request.code {
         request::ROUTE if topics.contains(request.get("topic")) || is_own_topic => json!({
             "brokerDatas": Value::from_iter(masters().map(broker)),
