@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use test_support::fault::Fault::Refuse;
+
+use super::brokers::UNREACHABLE;
 use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B, TOPICS};
@@ -276,7 +279,9 @@ fn unjournaled_messages_wait_for_a_silent_peer() {
         test.send(A, TOPICS[0], Kind::Single, HOUR).is_some_and(|it| it.code != BUSY)
     });
     relay.set_mode(Mode::DropAll);
+    // A proxy that can read its queue need not ask its peers.
+    test.set_broker_link(Refuse);
     test.monitor();
-    test.expect_alerts(&[BLOCKED, "TimerProxyPeerUnreachable ticket peer-unreachable"]);
+    test.expect_alerts(&[UNREACHABLE, "TimerProxyPeerUnreachable ticket peer-unreachable"]);
     test.expect_effect("journal-check-blocked");
 }
