@@ -17,9 +17,9 @@ use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
-use crate::store::{HistoryRecord, MessageKey, TimerId};
+use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
-/// If the key index is not ready by then, the messages are loaded from the queue instead.
+/// If the key index is not ready by then, the messages are loaded from the queue, if it has them all.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const UNREADABLE_WRITER: &str = "entries with an unknown key or version are being written; this \
@@ -50,7 +50,7 @@ impl Worker {
                 self.is_verified = false;
                 return Ok(ClaimStatus::Kept);
             };
-            if !self.apply_own_entries(claim, page.entries).await? {
+            if !self.apply_own_entries(claim, connection, page.entries).await? {
                 return self.give_up(claim, connection).await;
             } else if !page.is_last {
                 continue;
@@ -203,6 +203,7 @@ impl Worker {
     async fn apply_own_entries(
         &mut self,
         claim: &mut Claim,
+        connection: &Connection,
         entries: Vec<Entry>,
     ) -> anyhow::Result<bool> {
         let mut tombstones = Tombstones::new();
@@ -236,7 +237,7 @@ impl Worker {
                 }
             }
         }
-        if self.complete_all(tombstones).await.is_err() {
+        if self.complete_all(tombstones, connection).await.is_err() {
             // The store may have messages that the queue has completed.
             claim.state.is_loaded = false;
             return Ok(false);
@@ -245,12 +246,23 @@ impl Worker {
     }
 
     /// A completion reaches the queue before the disk, so a crash can leave it unrecorded.
-    async fn complete_all(&self, tombstones: Tombstones) -> anyhow::Result<()> {
+    async fn complete_all(
+        &self,
+        tombstones: Tombstones,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
         if tombstones.is_empty() {
             return Ok(());
         }
         let store = self.context.store();
-        store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
+        while let Err(err) = store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await {
+            let may_load = self.read_tail(connection).await.is_ok_and(|tail| tail.is_complete());
+            if may_load || self.is_done() || !matches!(err, LookupError::NotReady) {
+                return Err(err.into());
+            }
+            self.set_problem(Some(format!("waiting for the key index: {err}")));
+            sleep(POLL_INTERVAL).await;
+        }
         let completions: Vec<_> = tombstones.into_values().collect();
         Ok(store.discard_all(&completions).await.map(drop)?)
     }

@@ -90,6 +90,12 @@ impl Broker {
         }
     }
 
+    pub(super) fn expire_before(&mut self, topic: &str, offset: u64) {
+        let queue = self.queues.get_mut(topic).unwrap();
+        queue.entries.drain(..usize::try_from(offset - queue.min).unwrap());
+        queue.min = offset;
+    }
+
     pub(super) fn store_late_appends(&mut self, now: Duration) {
         for (topic, body, _) in self.late.extract_if(.., |(_, _, arrival)| *arrival <= now) {
             self.queues.entry(topic).or_default().entries.push_back(body);

@@ -202,7 +202,8 @@ impl JournalStore for MemoryStore {
     }
 
     fn wait_ready(&self, _: Instant) -> LookupFuture<'_, ()> {
-        Box::pin(ready(Ok(())))
+        let is_ready = self.disk.shared.state.lock().has_key_index;
+        Box::pin(ready(if is_ready { Ok(()) } else { Err(LookupError::NotReady) }))
     }
 
     fn sync(&self) -> StoreFuture<'_, ()> {

@@ -56,6 +56,7 @@ pub(super) struct State {
     pub(super) brokers: BTreeMap<String, Broker>,
     /// Some packets and syncs take very long.
     pub(super) loses_packets: bool,
+    pub(super) has_key_index: bool,
     /// By machine.
     pub(super) cut_until: [Duration; MACHINES],
     pub(super) full_until: [Duration; MACHINES],
@@ -86,6 +87,7 @@ impl Shared {
             now: Duration::ZERO,
             rng: StdRng::seed_from_u64(seed),
             brokers: BTreeMap::from([(BROKERS[0].to_owned(), Broker::default())]),
+            has_key_index: true,
             loses_packets: false,
             cut_until: Default::default(),
             full_until: Default::default(),
