@@ -227,7 +227,10 @@ impl Worker {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
             (None, None) if !self.is_truncated(standby) => match self.missed_move(standby) {
                 Some(missed) => self.explain_outdated(&missed),
-                None => self.explain_possible_clone().filter(|_| replay.copies.len() > 0)?,
+                None => {
+                    let clone = self.explain_possible_clone().filter(|_| replay.copies.len() > 0);
+                    clone.or_else(|| self.explain_expired_base(standby))?
+                }
             },
             _ => format!(
                 "the broker has lost entries, or they are corrupt; a running owner writes them \
@@ -238,16 +241,42 @@ impl Worker {
         Some(format!("cannot take over: {cause}"))
     }
 
+    /// The silent owner may only be restarting. After a takeover, it would set its messages aside.
+    fn explain_expired_base(&self, standby: &Standby) -> Option<String> {
+        let settings = &self.context.settings;
+        let owner = &self.view.header()?.writer;
+        let is_blocked = !standby.is_complete()
+            && *owner != settings.name
+            && self.view.is_abandoned(settings.lease, since_boot());
+        is_blocked.then(|| {
+            let hint = self.force_hint();
+            format!(
+                "the broker has deleted entries, and {owner} has their messages: start it on its \
+                 directory. {hint}"
+            )
+        })
+    }
+
+    fn may_claim_incomplete(&self, standby: &Standby) -> bool {
+        let settings = &self.context.settings;
+        let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
+        match self.view.header() {
+            None => self.queue.is_own() || standby.has_copies(),
+            Some(_) if is_forced => true,
+            // This proxy has lost its directory. A standby with complete copies comes first.
+            Some(header) => {
+                header.writer == settings.name
+                    && self.view.is_abandoned(2 * settings.lease, since_boot())
+            }
+        }
+    }
+
     fn may_claim(&self, standby: &Standby) -> bool {
         let is_own = self.queue.is_own();
         let is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
         let is_complete = standby.is_complete();
         if self.view.unreadable.is_some() || !is_complete {
-            // A standby with complete copies comes first.
-            let must_wait = self.view.header().is_some()
-                && !self.queue.skips_unreadable.load(Ordering::Acquire);
-            let has_waited = self.view.is_abandoned(2 * self.context.settings.lease, since_boot());
-            return is_abandoned && (has_waited || !must_wait) && (is_own || standby.has_copies());
+            return is_abandoned && self.may_claim_incomplete(standby);
         }
         match self.view.header() {
             None => is_own,

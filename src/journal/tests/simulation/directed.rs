@@ -240,6 +240,7 @@ fn the_takeover_timeout_restarts_if_the_broker_rejects_writes_after_the_first_pr
 fn a_standby_sets_its_copies_aside_after_an_incomplete_takeover_by_another_proxy() {
     for is_restarted in [true, false] {
         let mut world = pair_with(20);
+        world.allows_set_aside = true;
         // Until a flush has all copies.
         world.run_for(4 * LEASE);
         world.machines[B].process.as_mut().unwrap().frozen_until = world.now() + 9 * LEASE;
@@ -319,4 +320,47 @@ fn copies_of_expired_entries_outlast_a_start_on_a_full_disk() {
     world.run_for(6 * LEASE);
     let JournalQueue { role, messages, incomplete, .. } = status(&world, B);
     assert_eq!((role, messages, incomplete), (Role::Owner, 20, false));
+}
+
+#[test]
+fn a_slow_restart_does_not_take_the_queue_from_the_only_proxy_that_has_its_messages() {
+    let mut world = pair_with(20);
+    world.replace_directory(A, None);
+    world.run_for(4 * LEASE);
+    world.kill(B);
+    world.shared.state.lock().broker(BROKER).keep_last(1);
+    world.start_process(A);
+    world.run_for(8 * LEASE);
+    let JournalQueue { role, problems, .. } = status(&world, A);
+    assert_eq!(role, Role::Standby);
+    assert!(problems[0].contains("b has their messages"), "{problems:?}");
+
+    world.start_process(B);
+    world.settle();
+    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 20);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn an_owner_waits_for_its_key_index_if_the_queue_lacks_its_messages() {
+    let mut world = pair_with(20);
+    world.run_for(8 * LEASE);
+    world.kill(B);
+    let states = world.machines[A].directory.lock().states.clone();
+    let saved_offset = states[&("a".to_owned(), BROKER.to_owned())].last.offset;
+    world.process(A).enter(|app| app.send(BROKER, 0, 10));
+    world.run_for(LEASE / 2);
+    world.kill(A);
+    // So the next process has to apply the tombstone of that message.
+    world.machines[A].directory.lock().states = states;
+    world.shared.state.lock().broker(BROKER).expire_before("RTP_JOURNAL_a", saved_offset);
+    world.shared.state.lock().has_key_index = false;
+    world.start_process(A);
+    world.run_for(4 * LEASE);
+    assert!(status(&world, A).problems[0].contains("waiting for the key index"));
+
+    world.shared.state.lock().has_key_index = true;
+    world.run_for(4 * LEASE);
+    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 20);
+    assert_nothing_lost(&world);
 }
