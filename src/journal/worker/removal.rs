@@ -179,10 +179,13 @@ impl Worker {
     /// Tells the other queues if this entry shows that the directory is an older copy.
     fn report_if_outdated(&self, claim: &Claim, latest: &EntryHeader) {
         let state = &claim.state;
+        // After a crash, the ownership file lacks the directory's own last entries.
+        let is_reloading = !state.is_loaded && claim.is_own_entry(latest);
         let is_outdated = claim.diverged_at.is_some()
             || latest.coverage_of(state.owner()).is_some_and(|it| it.end > state.log_limit())
             || latest.writer == self.context.settings.name
-                && latest.changes != state.last.header.changes;
+                && latest.changes != state.last.header.changes
+                && !is_reloading;
         self.report(|it| it.was_ahead_of_directory |= is_outdated);
     }
 
