@@ -51,8 +51,9 @@ impl Worker {
     /// Records that another queue has shown the directory to be an older copy. That queue is then
     /// recovered, so it does not show this again after a restart.
     async fn save_outdated_flag(&self, claim: &mut Claim) -> anyhow::Result<()> {
-        let is_unread = !self.report(|it| it.has_been_owned);
-        if self.is_older_copy() && is_unread && !claim.state.may_be_outdated {
+        let is_checked =
+            self.report(|it| it.has_been_owned || it.checked_until_ms == Some(EpochMs::MAX));
+        if self.is_older_copy() && !is_checked && !claim.state.may_be_outdated {
             claim.state.may_be_outdated = true;
             self.save(claim).await?;
         }
@@ -92,7 +93,8 @@ impl Worker {
             Some(Listing::Ended | Listing::Dropped) => true,
             None => false,
         };
-        let until_ms = match is_forced && claim.state.may_be_outdated {
+        let is_outdated = is_forced && claim.state.may_be_outdated;
+        let until_ms = match is_outdated {
             true => Some(EpochMs::MAX),
             false => overrides.listing_ms(journal, broker).filter(|_| has_successor),
         };
@@ -103,6 +105,12 @@ impl Worker {
         if until_ms > self.view.header().unwrap_or(&claim.state.last.header).wall_ms {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;
+        }
+        if is_outdated {
+            // The messages that were accepted after the copy are missing.
+            self.record_loss().await?;
+            claim.state.may_be_outdated = false;
+            self.save(claim).await?;
         }
         self.report(|it| it.checked_until_ms = Some(until_ms));
         Ok(())

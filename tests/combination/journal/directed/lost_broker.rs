@@ -77,6 +77,7 @@ fn a_forced_redirect_sets_the_messages_of_an_outdated_directory_aside() {
     assert_eq!(test.group.api(A, "PUT", FORCED, "").status, 200);
     test.await_set_aside(A, 1);
     test.await_queue(A, "broker-a", |it| it["role"] == "forced" && it["messages"] == 0);
+    test.await_problem(A, "broker-a", "journal --acknowledge-loss a");
 }
 
 #[test]
