@@ -102,7 +102,11 @@ impl Worker {
         let Some(until_ms) = until_ms.filter(|it| Some(*it) > checked_until_ms) else {
             return Ok(());
         };
-        if until_ms > self.view.header().unwrap_or(&claim.state.last.header).wall_ms {
+        let last_entry_ms = self.view.header().unwrap_or(&claim.state.last.header).wall_ms;
+        // An operator can drop a queue at a standby while this proxy has it.
+        let is_dropped_in_use = overrides.listing(journal, broker) == Some(Listing::Dropped)
+            && (self.queue.mode() == Mode::Forced || self.report(|it| it.has_been_owned));
+        if is_outdated || (until_ms > last_entry_ms && !is_dropped_in_use) {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;
         }

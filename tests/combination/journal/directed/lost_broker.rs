@@ -121,3 +121,15 @@ fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
         test.await_set_aside(B, 1);
     }
 }
+
+#[test]
+fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
+    let mut test = Test::pair();
+    test.hold();
+    test.await_listed_owner(B, &json!("a"));
+    test.remove_first_broker();
+    test.await_problem(B, "broker-a", "journal --drop a");
+    assert_eq!(test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "").status, 200);
+    test.await_listed_owner(B, &json!("a"));
+    assert_eq!(test.pending(A), 1);
+}
