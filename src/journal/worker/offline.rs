@@ -70,13 +70,18 @@ impl Worker {
         if self.queue.mode() == Mode::Forced || self.report(|it| it.has_been_owned) {
             return false;
         }
-        let is_being_read = |queue: &Arc<Queue>| {
-            let has_master = self.context.parts.cluster.master(&queue.broker).is_some();
+        let is_read = |queue: &Arc<Queue>| {
             let report = queue.report.lock();
-            let is_read = report.has_been_owned || report.has_been_read;
-            has_master && !is_read && report.problem.is_none() && report.role != Role::Retired
+            report.has_been_owned || report.has_been_read || report.role == Role::Retired
         };
-        self.queues.of_journal(&self.queue.journal).iter().any(is_being_read)
+        let is_being_read = |queue: &Arc<Queue>| {
+            self.context.parts.cluster.master(&queue.broker).is_some()
+                && !is_read(queue)
+                && queue.report.lock().problem.is_none()
+        };
+        let mut queues = self.queues.all();
+        queues.retain(|it| it.is_own() || it.journal == self.queue.journal);
+        !queues.iter().any(is_read) || queues.iter().any(is_being_read)
     }
 
     /// Sets the messages aside that a later owner may have completed. Unless their delivery
