@@ -94,11 +94,9 @@ impl Journal {
         if queue.mode() != Mode::Local || self.queues.all().iter().any(has_expired_base) {
             return false;
         }
+        let has_master = self.context.parts.cluster.master(&queue.broker).is_some();
         let report = queue.report.lock();
-        match report.awaits_rewrite {
-            Some(awaits_rewrite) => awaits_rewrite && report.role == Role::Standby,
-            None => report.problem.is_none(),
-        }
+        report.awaits_rewrite.unwrap_or(has_master && report.problem.is_none())
     }
 
     /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not

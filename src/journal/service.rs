@@ -303,7 +303,7 @@ impl Journal {
         let is_starting = self
             .relevant_queues()
             .iter()
-            .any(|it| has_master(it) && (is_awaited(it) || lacks_copies(it)))
+            .any(|it| (has_master(it) && is_awaited(it)) || lacks_copies(it))
             || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
         self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
         is_starting

@@ -4,6 +4,10 @@ use super::{JOURNAL_A, Test};
 use crate::accounts::Account;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Group};
+use crate::model::INJECTED;
+use crate::scenario::Fault;
+use crate::wire::request::PULL;
+use crate::wire::response::BUSY;
 
 #[test]
 fn a_restarted_standby_needs_only_the_entries_since_its_stop() {
@@ -106,6 +110,10 @@ fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
     test.group.await_owner(B, B);
     test.group.await_problem(B, A, "this standby lacks messages");
     assert!(test.waits_for_journal(B));
+    test.broker.inject(&[PULL], Fault::Reject(BUSY));
+    test.group.await_problem(B, A, INJECTED);
+    assert!(test.waits_for_journal(B));
+    test.broker.heal();
 
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.await_journal(B, A, |it| it["copies"] == 4 && it["problems"][0].is_null());
