@@ -90,6 +90,8 @@ struct Standby {
     replay: Option<replay::Replay>,
     old_copies: Option<old_copies::OldCopies>,
     reclaim: Option<copy_space::Reclaim>,
+    /// A probe or a claim has failed, and nothing has been appended since.
+    has_failed_append: bool,
 }
 
 /// The store may have messages that are in the queue. On each connection the worker resumes the

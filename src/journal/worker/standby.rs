@@ -85,7 +85,7 @@ impl Worker {
             let obstacle = self.obstacle(standby);
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
-                && self.could_owner_have_written(connection, &mut watch).await?
+                && self.could_owner_have_written(standby, connection, &mut watch).await?
                 && self.may_claim(standby);
             let wait =
                 if may_claim { self.check_other_brokers(standby, &watch).await } else { None };
@@ -94,12 +94,8 @@ impl Worker {
                 sleep(BLOCKED_INTERVAL).await;
                 continue;
             }
-            match &obstacle {
-                Some(cause) => self.set_obstacle(cause.clone()),
-                None => {
-                    self.set_problem(self.name_conflict(standby, &watch).or(watch.refusal.clone()))
-                }
-            }
+            standby.has_failed_append &= !watch.is_alive && (self.queue.is_own() || !is_unused);
+            self.report_standby(standby, &watch, obstacle.clone());
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
             if obstacle.is_none() && is_running && wait.is_none() {
                 if may_claim {
@@ -123,12 +119,22 @@ impl Worker {
         Ok(None)
     }
 
+    /// A successful read does not end the report of a failed append.
+    fn report_standby(&self, standby: &Standby, watch: &OwnerWatch, obstacle: Option<String>) {
+        match obstacle {
+            Some(cause) => self.set_obstacle(cause),
+            None if standby.has_failed_append => {}
+            None => self.set_problem(self.name_conflict(standby, watch).or(watch.refusal.clone())),
+        }
+    }
+
     /// An owner that has not written during this connection may be unable to, because the broker is
     /// busy. It may be about to announce that entries were lost, so its silence counts only from
     /// the time at which the broker has stored something. A broker that does not replicate is probed
     /// until the takeover timeout ends. A rejected probe restarts that timeout.
     async fn could_owner_have_written(
         &self,
+        standby: &mut Standby,
         connection: &Connection,
         watch: &mut OwnerWatch,
     ) -> anyhow::Result<bool> {
@@ -147,7 +153,9 @@ impl Worker {
             Some(_) => may_lose_entries && is_waiting && now >= watch.next_probe,
         };
         if needs_probe {
-            connection.append(Bytes::from_static(PROBE), false).await?;
+            let appended = connection.append(Bytes::from_static(PROBE), false).await;
+            standby.has_failed_append = appended.is_err();
+            appended?;
             watch.probed_at.get_or_insert_with(since_boot);
             watch.next_probe = now + lease / 5;
         }
@@ -367,8 +375,9 @@ impl Worker {
             // A former owner may have the only copy of a message, and must not just remove it.
             header.former_owners.clear();
         }
-        let appended = self.append(connection, (header, &[]), &key, true).await?;
-        let Some(last) = appended.and(self.view.last.clone()) else { return Ok(None) };
+        let appended = self.append(connection, (header, &[]), &key, true).await;
+        standby.has_failed_append = appended.is_err();
+        let Some(last) = appended?.and(self.view.last.clone()) else { return Ok(None) };
         if !is_complete && !starts_anew {
             self.record_loss().await?;
         }
@@ -388,6 +397,7 @@ impl Worker {
         });
         self.save(&mut claim).await?;
         claim.is_process_saved = true;
+        self.set_problem(None);
         self.is_verified = true;
         self.is_handback_requested = false;
         self.queue.outbox.lock().set_mode(Mode::Journaled);

@@ -364,3 +364,19 @@ fn an_owner_waits_for_its_key_index_if_the_queue_lacks_its_messages() {
     assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 20);
     assert_nothing_lost(&world);
 }
+
+#[test]
+fn a_broker_that_rejects_the_takeover_is_reported_without_a_break() {
+    let mut world = pair_with(1);
+    world.replace_directory(A, None);
+    let until = world.now() + 6 * LEASE;
+    world.shared.state.lock().broker(BROKER).busy_until = until;
+    world.start_process(A);
+    world.run_for(2 * LEASE);
+    while world.now() < until {
+        assert!(!status(&world, A).problems.is_empty());
+        world.tick();
+    }
+    world.settle();
+    assert_nothing_lost(&world);
+}
