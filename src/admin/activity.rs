@@ -17,6 +17,7 @@ const INTERVALS: usize = 120;
 pub(super) struct Sample {
     at: Duration,
     accepted: u64,
+    produced: u64,
     delivered: u64,
     lateness: Vec<Bucket>,
 }
@@ -26,7 +27,8 @@ impl Sample {
     pub(super) fn of(metrics: &Metrics, at: Duration) -> Self {
         Self {
             at,
-            accepted: metrics.intercept_accepted.get(),
+            accepted: metrics.store_accepted.get(),
+            produced: metrics.intercept_accepted.get(),
             delivered: metrics.dispatch_delivered.get(),
             lateness: lateness_buckets(metrics).unwrap_or_default(),
         }
@@ -42,6 +44,7 @@ impl Sample {
         let lateness: Vec<_> = self.lateness.iter().zip(&first.lateness).map(difference).collect();
         ActivityInterval {
             accepted_per_second: rate(self.accepted, first.accepted) / 100.0,
+            produced_per_second: Some(rate(self.produced, first.produced) / 100.0),
             delivered_per_second: rate(self.delivered, first.delivered) / 100.0,
             lateness_p99_ms: quantile(&lateness, 0.99),
             ..ActivityInterval::default()
@@ -96,7 +99,7 @@ mod tests {
     fn each_interval_has_only_its_own_messages() {
         let (mut log, metrics) = (ActivityLog::default(), Metrics::new());
         record(&mut log, &metrics, 0, 0);
-        metrics.intercept_accepted.inc_by(100);
+        metrics.store_accepted.inc_by(100);
         metrics.dispatch_lateness_seconds.observe(3.0);
         record(&mut log, &metrics, 10, 7_000);
         record(&mut log, &metrics, 20, 0);

@@ -19,13 +19,21 @@ pub(crate) struct Activity {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ActivityInterval {
     pub(crate) from_ms: i64,
-    /// From producers, so without imported and recovered messages.
+    /// Includes imported and recovered messages.
     pub(crate) accepted_per_second: f64,
+    /// Only from producers, except at peers of earlier releases.
+    pub(crate) produced_per_second: Option<f64>,
     pub(crate) delivered_per_second: f64,
     /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.
     pub(crate) lateness_p99_ms: Option<f64>,
     /// The greatest lateness of a message that was still waiting, except in paused topics.
     pub(crate) oldest_late_ms: i64,
+}
+
+impl ActivityInterval {
+    fn produced(&self) -> f64 {
+        self.produced_per_second.unwrap_or(self.accepted_per_second)
+    }
 }
 
 impl Merge for Activity {
@@ -35,12 +43,16 @@ impl Merge for Activity {
             other.intervals,
             |it| it.from_ms,
             |own, other| {
+                own.produced_per_second = Some(own.produced() + other.produced());
                 own.accepted_per_second += other.accepted_per_second;
                 own.delivered_per_second += other.delivered_per_second;
                 own.oldest_late_ms = own.oldest_late_ms.max(other.oldest_late_ms);
                 combine(&mut own.lateness_p99_ms, other.lateness_p99_ms, f64::max);
             },
         );
+        for interval in &mut self.intervals {
+            interval.produced_per_second = Some(interval.produced());
+        }
         self.intervals.sort_by_key(|it| it.from_ms);
     }
 }

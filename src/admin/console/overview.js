@@ -49,7 +49,7 @@ function activityCharts({ stepMs, intervals }, fullWidth) {
   };
   const rates = data(
     [
-      ["Accepted", "first", "acceptedPerSecond"],
+      ["Accepted", "first", "producedPerSecond"],
       ["Delivered", "second", "deliveredPerSecond"],
     ],
     formatNumber,

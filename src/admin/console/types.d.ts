@@ -134,7 +134,7 @@ export interface Bar {
 
 export interface Interval {
   fromMs: number;
-  acceptedPerSecond: number;
+  producedPerSecond: number;
   deliveredPerSecond: number;
   latenessP99Ms: number | null;
   oldestLateMs: number;

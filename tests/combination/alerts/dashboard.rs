@@ -66,7 +66,7 @@ fn a_takeover_is_not_charted_as_accepted() {
     let mut test = Deployment::new().pair();
     let has_accepted = |test: &Deployment| {
         let activity = Endpoint::of(test.proxy(A)).api("GET", "activity", "").json();
-        activity["intervals"].as_array().unwrap().iter().any(|it| it["acceptedPerSecond"] != 0.0)
+        activity["intervals"].as_array().unwrap().iter().any(|it| it["producedPerSecond"] != 0.0)
     };
     test.hold(B, TOPICS[0], Kind::Batch, HOUR);
     test.kill(B);
