@@ -109,8 +109,12 @@ mod tests {
         let [first, second] = activity.intervals.clone().try_into().unwrap();
         assert_eq!((first.accepted_per_second, first.oldest_late_ms), (5.0, 7_000));
         assert!(first.lateness_p99_ms > Some(1_000.0), "{first:?}");
-        let expected =
-            ActivityInterval { from_ms: 30_000, delivered_per_second: 3.0, ..Default::default() };
+        let expected = ActivityInterval {
+            from_ms: 30_000,
+            produced_per_second: Some(0.0),
+            delivered_per_second: 3.0,
+            ..Default::default()
+        };
         assert_eq!(second, expected);
 
         activity.merge(log.snapshot());
