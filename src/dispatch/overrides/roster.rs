@@ -18,6 +18,9 @@ pub(crate) struct RosterEntry {
     /// An operator has given its messages up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     dropped: bool,
+    /// Its owner at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dropped_owner: Option<String>,
 }
 
 /// What the roster says about a queue.
@@ -62,6 +65,11 @@ impl Overrides {
         self.roster_entry(journal, broker)?.owner.as_deref()
     }
 
+    /// The last listed owner of a queue that an operator has dropped.
+    pub(crate) fn dropped_owner(&self, journal: &str, broker: &str) -> Option<&str> {
+        self.roster_entry(journal, broker)?.dropped_owner.as_deref()
+    }
+
     pub(crate) fn has_left_roster(&self, journal: &str, broker: &str) -> bool {
         self.roster_entry(journal, broker).is_some_and(|entry| entry.owner.is_none())
     }
@@ -83,6 +91,7 @@ impl Overrides {
         now_ms: EpochMs,
     ) {
         let last = self.roster_entry(journal, broker);
+        let last_owner = last.and_then(|it| it.owner.as_ref().or(it.dropped_owner.as_ref()));
         let entry = RosterEntry {
             at_ms: last.map_or(now_ms, |last| now_ms.max(last.at_ms.saturating_add(1))),
             owner: match listing {
@@ -90,6 +99,7 @@ impl Overrides {
                 Listing::Ended | Listing::Dropped => None,
             },
             dropped: listing == Listing::Dropped,
+            dropped_owner: last_owner.filter(|_| listing == Listing::Dropped).cloned(),
         };
         self.roster.entry(journal.to_owned()).or_default().insert(broker.to_owned(), entry);
     }

@@ -1,7 +1,9 @@
 //! A broker is gone or has lost its store, so its queue cannot tell which directory is current.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
@@ -132,4 +134,22 @@ fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
     assert_eq!(test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "").status, 200);
     test.await_listed_owner(B, &json!("a"));
     assert_eq!(test.pending(A), 1);
+}
+
+#[test]
+fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
+    let mut test = Test::quick();
+    test.group.start_pair();
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    test.group.process(A).signal(Signal::STOP);
+    test.await_listed_owner(B, &json!("b"));
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    test.remove_first_broker();
+    await_entry(&test.broker, "RTP_JOURNAL_b", r#""roster""#);
+    test.group.lose(B);
+    test.group.start(B);
+    test.await_problem(B, "broker-a", "journal --drop a");
+    assert_eq!(test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "").status, 200);
+    test.group.process(A).signal(Signal::CONT);
+    test.await_set_aside(A, 2);
 }

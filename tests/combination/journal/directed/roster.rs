@@ -96,7 +96,7 @@ impl Test {
 }
 
 #[track_caller]
-fn await_entry(broker: &Model, topic: &str, text: &str) {
+pub(super) fn await_entry(broker: &Model, topic: &str, text: &str) {
     let has_text = |body: &[u8]| String::from_utf8_lossy(body).contains(text);
     let is_written = || broker.read_topic(topic).iter().any(|it| has_text(&it.body)).then_some(());
     poll_until(TIMEOUT, || format!("{text} in {topic}"), is_written);
