@@ -88,6 +88,8 @@ pub(super) struct Report {
     pub(super) has_been_read: bool,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
+    /// A removal has compared the directory with the queue.
+    pub(super) has_been_compared: bool,
     /// The queue had entries from a later state of the directory, which is an older copy.
     pub(super) was_ahead_of_directory: bool,
     /// Since this process last owned the queue, it has ruled out that the store has a message from

@@ -71,7 +71,7 @@ impl Journal {
         let queues = self.queues.of_journal(&self.context.settings.name);
         let is_known = |queue: &Arc<Queue>| {
             let report = queue.report.lock();
-            report.has_been_owned || report.has_been_read
+            report.has_been_owned || report.has_been_read || report.has_been_compared
         };
         let is_current = queues.iter().any(is_known)
             && !queues.iter().any(|queue| queue.report.lock().was_ahead_of_directory);

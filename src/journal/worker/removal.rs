@@ -186,7 +186,10 @@ impl Worker {
             || latest.writer == self.context.settings.name
                 && latest.changes != state.last.header.changes
                 && !is_reloading;
-        self.report(|it| it.was_ahead_of_directory |= is_outdated);
+        self.report(|it| {
+            it.was_ahead_of_directory |= is_outdated;
+            it.has_been_compared = true;
+        });
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
