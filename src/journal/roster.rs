@@ -36,13 +36,13 @@ impl Journal {
         settings.name == name || settings.standby_for.iter().any(|it| it == name)
     }
 
-    /// The journals in the flags, those that were adopted, and those that this proxy had last.
+    /// The journals in the flags, those that their proxies had last, and those that were adopted.
     pub(super) fn followed_names(&self, overrides: &Overrides) -> BTreeSet<String> {
         let settings = &self.context.settings;
         let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
         names.insert(settings.name.clone());
         names.extend(self.queues.all().iter().map(|queue| queue.journal.clone()));
-        let had_last = valid_queues(overrides).filter(|it| it.owner == settings.name);
+        let had_last = valid_queues(overrides).filter(|it| self.is_configured(it.owner));
         names.extend(had_last.map(|it| it.journal.to_owned()));
         names
     }
