@@ -323,10 +323,13 @@ impl ImportCounts {
 }
 
 async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
+    /// Under continuing sends, no pass may ever be empty.
+    const MAX_PASSES: u32 = 10;
     let (mut progress, mut rejected) = (TransferProgress::new(), BTreeMap::<String, usize>::new());
     let mut after = None;
     // New messages may arrive meanwhile, so repeat until a full pass transfers none.
     let mut moved = 0;
+    let mut pass = 1;
     loop {
         let page =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
@@ -353,7 +356,8 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = page.stopping && after.is_none();
-        if all_rejected || rest_follows || after.is_none() && (moved == 0 || has_failed) {
+        let is_last_pass = moved == 0 || has_failed || pass == MAX_PASSES;
+        if all_rejected || rest_follows || after.is_none() && is_last_pass {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",
                 plural(progress.done, "message"),
@@ -377,6 +381,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         }
         if after.is_none() {
             moved = 0;
+            pass += 1;
         }
     }
 }
