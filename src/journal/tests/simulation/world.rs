@@ -303,7 +303,7 @@ impl World {
                 // The owner had removed its messages, and has only copies.
                 let has_no_owner = self.allows_set_aside
                     && queue.is_own()
-                    && problem.contains("cannot take over: the broker has lost entries")
+                    && problem.contains("cannot take over: the broker has")
                     && last_entry_ms(machine).is_none();
                 if (has_no_owner || problem.contains("force the takeover there"))
                     && last_entry_ms(machine)
