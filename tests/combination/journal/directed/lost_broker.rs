@@ -145,7 +145,7 @@ fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
     test.await_listed_owner(B, &json!("b"));
     assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
     test.remove_first_broker();
-    await_entry(&test.broker, "RTP_JOURNAL_b", r#""roster""#);
+    await_entry(&test.broker, "RTP_JOURNAL_b", r#""broker-c":{"at_ms""#);
     test.group.lose(B);
     test.group.start(B);
     test.await_problem(B, "broker-a", "journal --drop a");
