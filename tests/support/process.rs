@@ -10,6 +10,9 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
+use crate::ports::ReservedPort;
+
+const ANY_PORT: &str = "127.0.0.1:0";
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of the proxy's log a failing test prints.
 const LOG_TAIL_BYTES: usize = 4000;
@@ -42,12 +45,11 @@ impl Settings {
     /// Uses free ports on 127.0.0.1 and keeps the data and the log in `dir`. Cargo gives the
     /// path of this build's binary only to test targets.
     pub fn new(binary: impl Into<PathBuf>, upstream: impl Into<String>, dir: &Path) -> Self {
-        let any = || "127.0.0.1:0".to_owned();
         Self {
             binary: binary.into(),
             upstream: upstream.into(),
-            listen: any(),
-            admin: any(),
+            listen: ANY_PORT.to_owned(),
+            admin: ANY_PORT.to_owned(),
             broker_ports: "0".to_owned(),
             data_dir: dir.join("data"),
             min_free: "0B".to_owned(),
@@ -61,6 +63,19 @@ impl Settings {
     pub fn flags(mut self, flags: &[&str]) -> Self {
         self.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         self
+    }
+
+    /// Replaces port 0, because any socket can get an ephemeral port during a restart.
+    fn reserve_ports(&mut self) -> Vec<ReservedPort> {
+        let mut ports = Vec::new();
+        for address in [&mut self.listen, &mut self.admin] {
+            if address == ANY_PORT {
+                let reserved = ReservedPort::new();
+                *address = format!("127.0.0.1:{}", reserved.port);
+                ports.push(reserved);
+            }
+        }
+        ports
     }
 
     /// Builds the command, removing inherited environment variables that would affect the proxy.
@@ -98,25 +113,21 @@ pub struct ProxyProcess {
     pub settings: Settings,
     child: Child,
     stdout: Receiver<String>,
+    ports: Vec<ReservedPort>,
 }
 
 impl ProxyProcess {
     /// Starts the proxy and waits until it is ready. The bound ports are saved in the settings, so
     /// a restart reuses them.
     pub fn start(settings: Settings) -> Self {
-        let (child, stdout) = spawn(&settings);
-        let (namesrv, admin) = (settings.listen.clone(), settings.admin.clone());
-        let ready_line = String::new();
-        let mut proxy = Self { namesrv, admin, ready_line, settings, child, stdout };
+        let mut proxy = Self::launch(settings);
         proxy.await_ready();
         proxy
     }
 
     /// Like [`ProxyProcess::start`], but returns the log if the proxy exits with code 1 instead.
     pub fn try_start(settings: Settings) -> Result<Self, String> {
-        let (child, stdout) = spawn(&settings);
-        let [namesrv, admin, ready_line] = [const { String::new() }; 3];
-        let mut proxy = Self { namesrv, admin, ready_line, settings, child, stdout };
+        let mut proxy = Self::launch(settings);
         match proxy.stdout.recv_timeout(READY_TIMEOUT) {
             Ok(line) => proxy.accept_ready(line),
             Err(RecvTimeoutError::Timeout) => panic!("the proxy was not ready in time"),
@@ -128,6 +139,20 @@ impl ProxyProcess {
         Ok(proxy)
     }
 
+    fn launch(mut settings: Settings) -> Self {
+        let ports = settings.reserve_ports();
+        let (child, stdout) = spawn(&settings);
+        Self {
+            namesrv: settings.listen.clone(),
+            admin: settings.admin.clone(),
+            ready_line: String::new(),
+            settings,
+            child,
+            stdout,
+            ports,
+        }
+    }
+
     /// Kills the process with SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).expect("kill the proxy");
@@ -135,6 +160,7 @@ impl ProxyProcess {
 
     /// Starts a new process after the previous one has exited, without waiting until it is ready.
     pub fn spawn(&mut self) {
+        self.ports.extend(self.settings.reserve_ports());
         (self.child, self.stdout) = spawn(&self.settings);
     }
 
