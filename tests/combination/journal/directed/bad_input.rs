@@ -324,9 +324,16 @@ fn await_compactions(test: &Test, count: usize) {
     poll_until(TIMEOUT, || format!("{count} compactions"), || is_done().then_some(()));
 }
 
+/// Waits for the first file, because a loss is reported before its messages are saved.
 pub(super) fn set_aside(test: &Test, side: Side) -> String {
-    let files = std::fs::read_dir(test.group.data_dir(side).join("journal/set-aside")).unwrap();
-    files.map(|it| std::fs::read_to_string(it.unwrap().path()).unwrap()).collect()
+    let dir = test.group.data_dir(side).join("journal/set-aside");
+    let read = || {
+        let paths = std::fs::read_dir(&dir).ok()?.map(|it| it.unwrap().path());
+        let exports = paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl"));
+        let text: String = exports.map(|path| std::fs::read_to_string(path).unwrap()).collect();
+        (!text.is_empty()).then_some(text)
+    };
+    poll_until(TIMEOUT, || format!("a file in {}", dir.display()), read)
 }
 
 #[test]
