@@ -33,10 +33,9 @@ impl Worker {
         let is_replaced = tail.last.as_ref().is_some_and(|last| {
             let header = &last.header;
             header.base.offset >= self.view.next
-                && !header.is_refilling
                 && self.view.header().is_some_and(|it| header.coverage_of(it.owner).is_some())
         });
-        if is_replaced && tail.is_complete() {
+        if is_replaced && tail.has_all_messages() {
             self.drop_replay(standby);
         }
         bail!("cannot keep copies: {low}")

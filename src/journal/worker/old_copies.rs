@@ -75,8 +75,7 @@ impl Worker {
             return Ok(());
         } else if old.may_be_missing_from(header) {
             return self.set_old_copies_aside(standby).await;
-        } else if standby.replay.as_ref().is_some_and(|it| it.is_complete()) && !header.is_refilling
-        {
+        } else if standby.is_complete() {
             standby.old_copies = None;
         }
         Ok(())

@@ -38,9 +38,18 @@ pub(super) struct QueueTail {
 }
 
 impl QueueTail {
-    /// Whether the queue still has every pending message.
+    /// Whether the queue still has the entries from its base on.
     pub(super) fn is_complete(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.header.base.offset >= self.min)
+    }
+
+    pub(super) fn is_refilling(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| last.header.is_refilling)
+    }
+
+    /// Whether a reader gets every pending message.
+    pub(super) fn has_all_messages(&self) -> bool {
+        self.is_complete() && !self.is_refilling()
     }
 }
 

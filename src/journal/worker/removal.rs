@@ -97,9 +97,8 @@ impl Worker {
             self.copy_before_removal(claim, connection).await?;
             tail = self.read_tail(connection).await?;
         }
-        let is_refilling = tail.last.as_ref().is_some_and(|last| last.header.is_refilling);
-        let has_other_copy = (tail.is_complete() && !is_refilling)
-            || self.await_successor(claim, connection, &mut tail).await?;
+        let has_other_copy =
+            tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;

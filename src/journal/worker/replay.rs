@@ -31,13 +31,15 @@ pub(super) struct Replay {
     expired_before: Option<u64>,
     /// Entries before this offset are missing, for this reason. Tombstones may be missing too.
     pub(super) gap: Option<(u64, Option<Unreadable>)>,
+    /// The owner has not written all its messages again, as of the queue's latest known entry.
+    pub(super) is_refilling: bool,
     /// It has reached the end of the queue before.
     has_caught_up: bool,
 }
 
 impl Replay {
     pub(super) fn is_complete(&self) -> bool {
-        self.expired_before.is_none() && self.gap.is_none()
+        self.expired_before.is_none() && self.gap.is_none() && !self.is_refilling
     }
 
     pub(super) fn has_unreadable_gap(&self) -> bool {
@@ -88,7 +90,8 @@ impl Worker {
             return Ok(false);
         }
         let tail = self.read_tail(connection).await?;
-        let may_delete = tail.is_complete() || self.queue.skips_unreadable.load(Ordering::Acquire);
+        let may_delete =
+            tail.has_all_messages() || self.queue.skips_unreadable.load(Ordering::Acquire);
         let on_error = if may_delete { OnOpenError::Delete } else { OnOpenError::Keep };
         let saved = match self.open_copies(on_error).await {
             Ok(saved) => saved,
@@ -117,6 +120,7 @@ impl Worker {
             first_new_offset: last.offset + 1,
             expired_before: None,
             gap: None,
+            is_refilling: tail.is_refilling(),
             has_caught_up: false,
         });
         self.view = QueueView::at(last.offset + 1, Some(last), since_boot());
@@ -180,6 +184,7 @@ impl Worker {
             expired_before: Some(tail.min)
                 .filter(|min| *min > 0 && !tail.is_complete() && !is_new_name),
             gap: None,
+            is_refilling: tail.is_refilling(),
             has_caught_up: false,
         });
         Ok(())
@@ -192,7 +197,7 @@ impl Worker {
 
     /// Frees the copies' space only if the queue can replace them.
     async fn drop_unwritable_replay(&self, standby: &mut Standby, connection: &Connection) {
-        if !self.read_tail(connection).await.is_ok_and(|tail| tail.is_complete()) {
+        if !self.read_tail(connection).await.is_ok_and(|tail| tail.has_all_messages()) {
             self.keep_old_copies(standby, None).await;
         }
         self.drop_replay(standby);
@@ -242,6 +247,9 @@ impl Worker {
             if self.view.header().is_some_and(|it| it.is_last_part) {
                 last_applied.clone_from(&self.view.last);
             }
+        }
+        if page.is_last {
+            replay.is_refilling = self.view.header().is_some_and(|it| it.is_refilling);
         }
         let mut has_overrides = false;
         for (record, _) in &records {

@@ -256,7 +256,8 @@ impl Worker {
         }
         let store = self.context.store();
         while let Err(err) = store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await {
-            let may_load = self.read_tail(connection).await.is_ok_and(|tail| tail.is_complete());
+            let may_load =
+                self.read_tail(connection).await.is_ok_and(|tail| tail.has_all_messages());
             if may_load || self.is_done() || !matches!(err, LookupError::NotReady) {
                 return Err(err.into());
             }

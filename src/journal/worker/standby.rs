@@ -233,7 +233,9 @@ impl Worker {
         let replay = standby.replay.as_ref()?;
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
-            (None, None) if !self.is_truncated(standby) => match self.missed_move(standby) {
+            (None, None) if !self.is_truncated(standby) && !replay.is_refilling => match self
+                .missed_move(standby)
+            {
                 Some(missed) => self.explain_outdated(&missed),
                 None => {
                     let clone = self.explain_possible_clone().filter(|_| replay.copies.len() > 0);
@@ -346,7 +348,7 @@ impl Worker {
         self.set_old_copies_aside(standby).await?;
         let previous = self.view.header().cloned();
         let has_gap = self.view.unreadable.is_some()
-            || standby.replay.iter().any(|it| it.gap.is_some())
+            || standby.replay.iter().any(|it| it.gap.is_some() || it.is_refilling)
             || self.missed_move(standby).is_some();
         let is_complete = !has_gap && standby.is_complete();
         let owner = self.rng.random();

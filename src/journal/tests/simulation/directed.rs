@@ -33,6 +33,10 @@ fn status(world: &World, machine: usize) -> JournalQueue {
     world.process(machine).enter(|app| app.journal.describe()).remove(0)
 }
 
+fn is_starting(world: &World, machine: usize) -> bool {
+    world.process(machine).enter(|app| app.journal.is_starting())
+}
+
 #[track_caller]
 fn assert_nothing_lost(world: &World) {
     let Outcome { violation, set_aside, .. } = world.outcome();
@@ -378,5 +382,34 @@ fn a_broker_that_rejects_the_takeover_is_reported_without_a_break() {
         world.tick();
     }
     world.settle();
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
+    let mut world = pair_with(200);
+    world.replace_directory(B, None);
+    let now = world.now();
+    world.shared.state.lock().broker(BROKER).restart(now);
+    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
+    world.run_for(LEASE / 2);
+    world.process(A).enter(|app| app.journal.force_takeover("a")).unwrap();
+    world.run_for(3 * LEASE);
+    // The refill takes about ten seconds.
+    world.start_process(B);
+    world.run_for(4 * LEASE);
+    assert_eq!(status(&world, A).role, Role::Owner);
+    assert!((1..200).contains(&status(&world, B).copies));
+    assert!(is_starting(&world, B));
+
+    world.kill(A);
+    world.run_for(4 * LEASE);
+    let JournalQueue { role, problems, .. } = status(&world, B);
+    assert_eq!(role, Role::Standby);
+    assert!(problems[0].contains("the broker has lost entries"), "{problems:?}");
+
+    world.start_process(A);
+    world.settle();
+    assert_eq!(status(&world, B).copies, 200);
     assert_nothing_lost(&world);
 }
