@@ -109,6 +109,8 @@ pub(super) struct Report {
     pub(super) rewrite_problem: Option<String>,
     /// The broker has deleted entries that a recovery would need.
     pub(super) has_expired_base: bool,
+    /// That value at this process's first check.
+    pub(super) started_with_expired_base: Option<bool>,
     pub(super) is_compacting: bool,
     pub(super) compacted_ms: Option<EpochMs>,
     pub(super) replay_bytes: u64,

@@ -88,10 +88,14 @@ impl Journal {
     }
 
     /// Whether a running peer may have messages that neither its queue nor this proxy has. A rolling
-    /// update must not go on to that peer. If both are in that state, neither waits.
+    /// update must not go on to that peer. A proxy that has started in that state does not wait,
+    /// because the peer may be waiting for it.
     pub(super) fn awaits_copies(&self, queue: &Queue) -> bool {
-        let has_expired_base = |it: &Arc<Queue>| it.report.lock().has_expired_base;
-        if queue.mode() != Mode::Local || self.queues.all().iter().any(has_expired_base) {
+        let may_be_awaited = |it: &Arc<Queue>| {
+            let report = it.report.lock();
+            report.has_expired_base && report.started_with_expired_base == Some(true)
+        };
+        if queue.mode() != Mode::Local || self.queues.all().iter().any(may_be_awaited) {
             return false;
         }
         let has_master = self.context.parts.cluster.master(&queue.broker).is_some();

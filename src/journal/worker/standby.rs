@@ -82,6 +82,7 @@ impl Worker {
                 break;
             }
             self.expire_forced_takeover(standby, &watch);
+            self.probe_while_incomplete(standby, connection, &mut watch).await?;
             let obstacle = self.obstacle(standby);
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
@@ -139,9 +140,7 @@ impl Worker {
         watch: &mut OwnerWatch,
     ) -> anyhow::Result<bool> {
         let lease = self.context.settings.lease;
-        let is_other_owner =
-            |it: &EntryHeader| it.kind == EntryKind::Data && it.process != self.context.process.id;
-        if watch.is_alive || !self.view.header().is_some_and(is_other_owner) {
+        if watch.is_alive || !self.has_other_owner() {
             return Ok(true);
         }
         let now = since_boot();
@@ -149,17 +148,57 @@ impl Worker {
         let is_waiting = !has_waited || !self.view.is_abandoned(lease, now);
         let may_lose_entries = connection.facts().replication == Replication::None;
         let needs_probe = match watch.probed_at {
-            None => self.view.silent_for(now) >= lease * 2 / 5,
+            None => self.has_missed_heartbeat(now),
             Some(_) => may_lose_entries && is_waiting && now >= watch.next_probe,
         };
         if needs_probe {
-            let appended = connection.append(Bytes::from_static(PROBE), false).await;
-            standby.has_failed_append = appended.is_err();
-            appended?;
-            watch.probed_at.get_or_insert_with(since_boot);
-            watch.next_probe = now + lease / 5;
+            self.probe(standby, connection, watch).await?;
         }
         Ok(has_waited)
+    }
+
+    /// A new standby waits for the messages that it lacks until their owner has been silent for the
+    /// takeover timeout. A broker that rejects writes must not end that wait.
+    async fn probe_while_incomplete(
+        &self,
+        standby: &mut Standby,
+        connection: &Connection,
+        watch: &mut OwnerWatch,
+    ) -> anyhow::Result<()> {
+        let now = since_boot();
+        let needs_probe = !standby.is_complete()
+            && self.has_other_owner()
+            && self.has_missed_heartbeat(now)
+            && !self.view.is_abandoned(self.context.settings.lease, now)
+            && now >= watch.next_probe;
+        if needs_probe {
+            self.probe(standby, connection, watch).await?;
+        }
+        Ok(())
+    }
+
+    /// A failure ends the connection, which restarts the takeover timeout.
+    async fn probe(
+        &self,
+        standby: &mut Standby,
+        connection: &Connection,
+        watch: &mut OwnerWatch,
+    ) -> anyhow::Result<()> {
+        watch.next_probe = since_boot() + self.context.settings.lease / 5;
+        let appended = connection.append(Bytes::from_static(PROBE), false).await;
+        standby.has_failed_append = appended.is_err();
+        appended?;
+        watch.probed_at.get_or_insert_with(since_boot);
+        Ok(())
+    }
+
+    fn has_other_owner(&self) -> bool {
+        let process = self.context.process.id;
+        self.view.header().is_some_and(|it| it.kind == EntryKind::Data && it.process != process)
+    }
+
+    fn has_missed_heartbeat(&self, now: Duration) -> bool {
+        self.view.silent_for(now) >= self.context.settings.lease * 2 / 5
     }
 
     /// An owner that has written during this connection has shown that this copy is current.
