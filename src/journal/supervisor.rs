@@ -205,7 +205,10 @@ async fn delete_unused_copies(journal: Arc<Journal>) {
         let overrides = journal.context.parts.overrides.snapshot();
         let mut queues = journal.queues.all();
         queues.retain(|it| {
-            overrides.listed_owner(&it.journal, &it.broker).is_some() && journal.is_unrecovered(it)
+            // A restart may have interrupted the load of a claimed queue.
+            let may_need_load = it.mode() != Mode::Local && !it.report.lock().has_been_owned;
+            let is_listed = overrides.listed_owner(&it.journal, &it.broker).is_some();
+            may_need_load || (is_listed && journal.is_unrecovered(it))
         });
         let kept: Vec<_> = queues.iter().map(|it| file_stem(&it.journal, &it.broker)).collect();
         journal.context.host.files.delete_unopened_tables(&kept).await;

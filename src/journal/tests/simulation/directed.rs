@@ -1,5 +1,7 @@
 //! Routine events, simulated one at a time.
 
+mod readiness;
+
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -31,10 +33,6 @@ fn pair_with(messages: u64) -> World {
 /// What a machine reports about the journal of `a`.
 fn status(world: &World, machine: usize) -> JournalQueue {
     world.process(machine).enter(|app| app.journal.describe()).remove(0)
-}
-
-fn is_starting(world: &World, machine: usize) -> bool {
-    world.process(machine).enter(|app| app.journal.is_starting())
 }
 
 #[track_caller]
@@ -386,30 +384,47 @@ fn a_broker_that_rejects_the_takeover_is_reported_without_a_break() {
 }
 
 #[test]
-fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
+fn the_copies_of_an_interrupted_load_outlast_a_long_broker_outage() {
     let mut world = pair_with(200);
-    world.replace_directory(B, None);
-    let now = world.now();
-    world.shared.state.lock().broker(BROKER).restart(now);
-    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
-    world.run_for(LEASE / 2);
-    world.process(A).enter(|app| app.journal.force_takeover("a")).unwrap();
-    world.run_for(3 * LEASE);
-    // The refill takes about ten seconds.
-    world.start_process(B);
+    // Until a flush has all copies.
     world.run_for(4 * LEASE);
-    assert_eq!(status(&world, A).role, Role::Owner);
-    assert!((1..200).contains(&status(&world, B).copies));
-    assert!(is_starting(&world, B));
+    start_takeover(&mut world);
+    world.kill(B);
+    let outage = Duration::from_secs(11 * 60);
+    let until = world.now() + outage;
+    world.shared.state.lock().broker(BROKER).restart(until);
+    world.start_process(B);
+    world.run_for(outage - LEASE);
+
+    // The copies are now the only trace of the messages that were not loaded.
+    world.allows_set_aside = true;
+    world.shared.state.lock().broker(BROKER).keep_last(1);
+    world.drain();
+    assert_eq!(world.outcome().violation, None);
+}
+
+#[test]
+fn an_owner_announces_a_refill_although_the_broker_rejects_its_first_attempts() {
+    let mut world = pair_with(20);
+    // So that no standby has read the lost entries.
+    world.replace_directory(B, None);
+    world.process(A).enter(|app| app.send(BROKER, HOUR_MS, 1_000));
+    world.run_for(LEASE / 2);
+    let now = world.now();
+    let mut state = world.shared.state.lock();
+    state.broker(BROKER).restart(now);
+    state.broker(BROKER).lose_last(6);
+    state.broker(BROKER).busy_appends = 2;
+    drop(state);
+    // The first check waits a second for the lost entry, and the refill a takeover timeout.
+    world.run_for(2 * LEASE);
+    assert_eq!(world.shared.state.lock().broker(BROKER).busy_appends, 0);
+    assert_eq!(status(&world, A).role, Role::Waiting);
 
     world.kill(A);
-    world.run_for(4 * LEASE);
+    world.start_process(B);
+    world.run_for(6 * LEASE);
     let JournalQueue { role, problems, .. } = status(&world, B);
     assert_eq!(role, Role::Standby);
     assert!(problems[0].contains("the broker has lost entries"), "{problems:?}");
-
-    world.start_process(A);
-    world.settle();
-    assert_eq!(status(&world, B).copies, 200);
-    assert_nothing_lost(&world);
 }

@@ -1,0 +1,102 @@
+//! A rolling update must not go on to a proxy that has the only copy of a message.
+
+use std::time::Duration;
+
+use super::{A, B, BROKER, HOUR_MS, assert_nothing_lost, pair_with, status};
+use crate::api::journal::{JournalQueue, Replication, Role};
+use crate::journal::tests::simulation::world::{LEASE, Shared, World};
+
+fn is_starting(world: &World, machine: usize) -> bool {
+    world.process(machine).enter(|app| app.journal.is_starting())
+}
+
+#[test]
+fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
+    let mut world = pair_with(200);
+    world.replace_directory(B, None);
+    let now = world.now();
+    world.shared.state.lock().broker(BROKER).restart(now);
+    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
+    world.run_for(3 * LEASE);
+    world.process(A).enter(|app| app.journal.force_takeover("a")).unwrap();
+    world.run_for(3 * LEASE);
+    // The refill takes about ten seconds.
+    world.start_process(B);
+    world.run_for(4 * LEASE);
+    assert_eq!(status(&world, A).role, Role::Owner);
+    assert!((1..200).contains(&status(&world, B).copies));
+    assert!(is_starting(&world, B));
+
+    world.kill(A);
+    world.run_for(4 * LEASE);
+    let JournalQueue { role, problems, .. } = status(&world, B);
+    assert_eq!(role, Role::Standby);
+    assert!(problems[0].contains("the broker has lost entries"), "{problems:?}");
+
+    world.start_process(A);
+    world.settle();
+    assert_eq!(status(&world, B).copies, 200);
+    assert_nothing_lost(&world);
+}
+
+/// Replaces `b` after the broker has deleted entries of `a`. Compaction is too slow to matter.
+fn pair_with_new_standby() -> World {
+    let mut world = World::start(Shared { rate: 500, ..Shared::new(1, Replication::Sync) });
+    for machine in [A, B] {
+        for _ in 0..100 {
+            world.process(machine).enter(|app| app.send(BROKER, HOUR_MS, 1_000));
+            world.tick();
+        }
+    }
+    world.run_for(LEASE);
+    world.shared.state.lock().broker(BROKER).expire_before("RTP_JOURNAL_a", 50);
+    world.replace_directory(B, None);
+    world.start_process(B);
+    assert_keeps_starting(&mut world, 8 * LEASE);
+    assert_eq!(world.process(B).app.store.waiting(|_| true).len(), 100);
+    world
+}
+
+#[track_caller]
+fn assert_keeps_starting(world: &mut World, duration: Duration) {
+    let end = world.now() + duration;
+    while world.now() < end && !world.has_failed() {
+        world.tick();
+        assert!(is_starting(world, B), "b is ready at {:?}", world.now());
+    }
+}
+
+#[test]
+fn a_new_standby_keeps_waiting_if_its_own_entries_expire_too() {
+    let mut world = pair_with_new_standby();
+    world.shared.state.lock().broker(BROKER).keep_last(10);
+    assert_keeps_starting(&mut world, 12 * LEASE);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_new_standby_waits_through_a_busy_broker_but_not_for_a_dead_owner() {
+    let mut world = pair_with_new_standby();
+    let until = world.now() + 4 * LEASE;
+    world.shared.state.lock().broker(BROKER).busy_until = until;
+    assert_keeps_starting(&mut world, 8 * LEASE);
+
+    world.kill(A);
+    world.run_for(3 * LEASE);
+    assert!(!is_starting(&world, B));
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn two_proxies_that_start_with_expired_entries_do_not_wait_for_each_other() {
+    let mut world = pair_with_new_standby();
+    world.shared.state.lock().broker(BROKER).keep_last(10);
+    for machine in [A, B] {
+        world.kill(machine);
+        world.machines[machine].directory.lock().tables.clear();
+        world.start_process(machine);
+    }
+    world.run_for(6 * LEASE);
+    assert!(!is_starting(&world, A) && !is_starting(&world, B));
+    assert_nothing_lost(&world);
+}
