@@ -109,9 +109,11 @@ impl Worker {
         };
         let last_entry_ms = self.view.header().unwrap_or(&claim.state.last.header).wall_ms;
         // An operator can drop a queue at a standby while this proxy has it.
-        let is_dropped_in_use = overrides.dropped_owner(journal, broker)
-            == Some(self.context.settings.name.as_str())
-            && (self.queue.mode() == Mode::Forced || self.report(|it| it.has_been_owned));
+        let was_running = until_ms > self.context.started_ms
+            || self.queue.mode() == Mode::Forced
+            || self.report(|it| it.has_been_owned);
+        let is_dropped_in_use = was_running
+            && overrides.dropped_owner(journal, broker) == Some(&self.context.settings.name);
         if is_outdated || (until_ms > last_entry_ms && !is_dropped_in_use) {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;

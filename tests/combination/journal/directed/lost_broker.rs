@@ -126,14 +126,21 @@ fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
 
 #[test]
 fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
-    let mut test = Test::pair();
-    test.hold();
-    test.await_listed_owner(B, &json!("a"));
-    test.remove_first_broker();
-    test.await_problem(B, "broker-a", "journal --drop a");
-    assert_eq!(test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "").status, 200);
-    test.await_listed_owner(B, &json!("a"));
-    assert_eq!(test.pending(A), 1);
+    for is_restarted in [false, true] {
+        let mut test = Test::pair();
+        test.hold();
+        test.await_listed_owner(B, &json!("a"));
+        test.remove_first_broker();
+        if is_restarted {
+            test.group.stop(A);
+            test.group.start(A);
+        }
+        test.await_problem(B, "broker-a", "journal --drop a");
+        let dropped = test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "");
+        assert_eq!(dropped.status, 200, "{dropped:?}");
+        test.await_listed_owner(B, &json!("a"));
+        assert_eq!(test.pending(A), 1, "{is_restarted}");
+    }
 }
 
 #[test]
