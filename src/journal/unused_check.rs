@@ -20,28 +20,32 @@ pub(super) async fn ensure_unused(
     nameservers: &NameServers,
     keys: &Keyring,
 ) -> anyhow::Result<()> {
-    let found = find_open_queue(&topic_of(name), masters, nameservers, keys).await;
+    let found = find_used_queue(&topic_of(name), masters, nameservers, keys).await;
     let found = found.with_context(|| {
         format!(
             "cannot turn the journal on for the messages in --data-dir without checking that the \
              journal {name} is unused; fix the cause, or start with --journal=false"
         )
     })?;
-    let Some(broker) = found else { return Ok(()) };
+    let Some((broker, tail)) = found else { return Ok(()) };
+    let state = match tail {
+        Tail::Empty { .. } => format!("has been used on {broker}, and its entries have expired"),
+        _ => format!("is in use on {broker}"),
+    };
     bail!(
-        "--data-dir has messages from a run without a journal, but the journal {name} is in use on \
-         {broker}. If the directory is a backup, they may have been delivered or cancelled since: \
-         start on an empty --data-dir to recover the current ones. Otherwise use another --name"
+        "--data-dir has messages from a run without a journal, but the journal {name} {state}. If \
+         the directory is a backup, they may have been delivered or cancelled since: start on an \
+         empty --data-dir to recover the current ones. Otherwise use another --name"
     )
 }
 
-/// Returns the queue's broker.
-async fn find_open_queue(
+/// Returns the queue's broker and its end. Expired entries do not show whether it was retired.
+async fn find_used_queue(
     topic: &str,
     masters: &Masters,
     nameservers: &NameServers,
     keys: &Keyring,
-) -> anyhow::Result<Option<String>> {
+) -> anyhow::Result<Option<(String, Tail)>> {
     let cluster = &masters.cluster;
     cluster.refresh().await;
     let brokers = cluster.masters();
@@ -53,7 +57,8 @@ async fn find_open_queue(
             Tail::read(&masters.connect(address).await?, broker, keys).await
         };
         match read.await {
-            Ok(tail) => Ok(matches!(tail, Tail::Open { .. }).then(|| broker.clone())),
+            Ok(Tail::Empty { end: 0 } | Tail::Retired) => Ok(None),
+            Ok(tail) => Ok(Some((broker.clone(), tail))),
             Err(_) if lacks_topic(nameservers, broker, topic).await => Ok(None),
             Err(err) => Err(err.context(format!("cannot read {topic} on {broker}"))),
         }

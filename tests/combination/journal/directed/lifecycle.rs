@@ -96,6 +96,19 @@ fn a_backup_from_a_run_without_the_journal_does_not_start() {
 }
 
 #[test]
+fn a_directory_without_a_journal_does_not_join_one_whose_entries_have_expired() {
+    let mut test = Test::single();
+    test.group.lose(A);
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
+    let journal_flags = remove_journal_flags(&mut test);
+    test.group.start(A);
+    test.hold();
+    test.group.stop(A);
+    test.group.flags(A).extend(journal_flags);
+    assert!(startup_error(&test).contains("its entries have expired"));
+}
+
+#[test]
 fn compaction_waits_for_disk_space_and_shortens_the_replay() {
     let mut test = Test::with_large_messages();
     test.producer.body = Some(vec![7; 400_000]);
