@@ -113,6 +113,19 @@ async fn send_restores_the_original_message_from_a_backup_or_an_export() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_undoes_a_cancel_at_once() {
+    let cluster = Cluster::start().await;
+    let (_, backup) = cluster.cancelled_message().await;
+    // Half a minute before the cancel.
+    let born_ms = (DUE_MS - 120_000).to_string();
+    let backup = backup.replace("1700000000000", &born_ms);
+    assert!(backup.contains(&born_ms));
+    cluster.send_file(&backup).await.unwrap();
+    let [a, b] = cluster.deliver(1).await;
+    assert_eq!((a.len(), b.len()), (0, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn send_replaces_a_broker_or_queue_that_is_gone() {
     let cluster = Cluster::start().await;
     let (_, backup) = cluster.cancelled_message().await;

@@ -98,9 +98,18 @@ impl Producer {
             .await
             .map_err(|err| to.explain(&err))?,
         };
-        let request = client.sign(request(record, &to)?, Some(Grant::for_operator()));
-        let response =
-            client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))?;
+        let attempt = async |request| {
+            let request = client.sign(request, Some(Grant::for_operator()));
+            client.request(request, REQUEST_TIMEOUT).await.map_err(|err| to.explain(&err))
+        };
+        let mut request = request(record, &to)?;
+        let mut response = attempt(request.clone()).await?;
+        if response.header.code == response::SYSTEM_BUSY {
+            // With its original born time, the message looks like a send from before its cancel.
+            let key = SendField::BornTimestamp.key(request.header.code);
+            request.header.ext.set(key.into(), now_ms.to_string().into());
+            response = attempt(request).await?;
+        }
         self.connections.insert(to.address, client);
         if !STORED_CODES.contains(&response.header.code) {
             bail!("rejected with code {}: {}", response.header.code, response.remark());
