@@ -129,7 +129,7 @@ impl Worker {
             for entry in page.entries {
                 match entry {
                     Entry::Valid(_) | Entry::Unreadable(_) => return Ok(false),
-                    _ => self.note_entry(&entry),
+                    _ => self.note_entry(&entry, self.view.next),
                 }
                 self.view.observe(entry, since_boot());
             }

@@ -150,28 +150,31 @@ impl Worker {
     }
 
     /// Counts an entry that is skipped, and notes a handback request.
-    pub(super) fn note_entry(&mut self, entry: &Entry) {
+    pub(super) fn note_entry(&mut self, entry: &Entry, offset: u64) {
         match entry {
             Entry::HandbackRequest(owner) => {
                 self.is_handback_requested |=
                     !self.queue.is_own() && self.view.header().is_some_and(|it| it.owner == *owner);
             }
-            Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(),
+            Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(offset),
             Entry::Valid(_) | Entry::Misplaced => {}
         }
     }
 
-    pub(super) fn count_invalid(&self) {
+    /// Each entry counts once, although a blocked worker keeps reading it.
+    fn count_invalid(&self, offset: u64) {
+        if self.report(|it| it.invalid_entries > 0 && offset <= it.last_invalid_offset) {
+            return;
+        }
         self.metrics.invalid_entries.inc();
         let count = self.report(|it| {
-            it.last_invalid_offset = it.last_invalid_offset.max(self.view.next);
+            it.last_invalid_offset = offset;
             it.invalid_entries += 1;
             it.invalid_entries
         });
         if count.is_power_of_two() {
             let topic = self.queue.topic();
             let broker = &self.queue.broker;
-            let offset = self.view.next;
             tracing::warn!(topic, broker, offset, count, "skipping a foreign or unreadable entry");
         }
     }

@@ -217,7 +217,9 @@ impl Worker {
     ) -> anyhow::Result<Option<bool>> {
         self.check_space(standby, connection).await?;
         let Some(page) = self.read(connection).await? else { return Ok(None) };
-        page.entries.iter().for_each(|entry| self.note_entry(entry));
+        for (offset, entry) in (self.view.next..).zip(&page.entries) {
+            self.note_entry(entry, offset);
+        }
         let Some(replay) = &mut standby.replay else { return Ok(None) };
         let unreadable = replay.gap.and_then(|(_, why)| why).or(self.view.unreadable);
         if matches!(unreadable, Some(Unreadable::Key(id)) if self.context.keys.get(id).is_some()) {

@@ -225,7 +225,7 @@ impl Worker {
                 }
                 is_earlier_process = header.process != self.context.process.id;
             }
-            self.note_entry(&entry);
+            self.note_entry(&entry, self.view.next);
             let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
             if observed.follows_gap {
                 claim.state.needs_reset = true;

@@ -96,6 +96,10 @@ impl Broker {
         queue.min = offset;
     }
 
+    pub(super) fn append_foreign(&mut self, topic: &str) {
+        self.queue(topic).entries.push_back(Bytes::from_static(b"another program's message"));
+    }
+
     pub(super) fn store_late_appends(&mut self, now: Duration) {
         for (topic, body, _) in self.late.extract_if(.., |(_, _, arrival)| *arrival <= now) {
             self.queues.entry(topic).or_default().entries.push_back(body);

@@ -428,3 +428,17 @@ fn an_owner_announces_a_refill_although_the_broker_rejects_its_first_attempts() 
     assert_eq!(role, Role::Standby);
     assert!(problems[0].contains("the broker has lost entries"), "{problems:?}");
 }
+
+#[test]
+fn a_foreign_entry_counts_once_however_often_it_is_read() {
+    let mut world = pair_with(1);
+    world.kill(A);
+    // No valid entry follows, so each connection reads it again.
+    let until = world.now() + 9 * LEASE;
+    world.shared.state.lock().broker(BROKER).busy_until = until;
+    world.run_for(LEASE / 2);
+    world.shared.state.lock().broker(BROKER).append_foreign("RTP_JOURNAL_a");
+    world.run_for(6 * LEASE);
+    let problems = status(&world, B).problems;
+    assert!(problems.iter().any(|it| it.starts_with("1 foreign")), "{problems:?}");
+}
