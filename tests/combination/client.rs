@@ -62,10 +62,40 @@ impl Transaction {
 
 /// The master's address in the route of a topic.
 pub(crate) fn broker_address(namesrv: &str, topic: &str) -> Option<String> {
+    route(namesrv, topic)?["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
+}
+
+/// A broker in the route of a topic.
+#[derive(Debug)]
+pub(crate) struct RoutedBroker {
+    pub(crate) master: Option<String>,
+    /// The addresses of the master and its replicas.
+    pub(crate) members: Vec<String>,
+    pub(crate) is_writable: bool,
+}
+
+/// The brokers of a topic by name. Empty if there is no route.
+pub(crate) fn brokers(namesrv: &str, topic: &str) -> BTreeMap<String, RoutedBroker> {
+    const WRITE_PERMISSION: u64 = 2;
+    let route = route(namesrv, topic).unwrap_or_default();
+    let rows = |name: &str| route[name].as_array().into_iter().flatten();
+    let parse = |broker: &Value| {
+        let (name, addresses) = (&broker["brokerName"], broker["brokerAddrs"].as_object()?);
+        let queues = rows("queueDatas").find(|it| it["brokerName"] == *name)?;
+        let routed = RoutedBroker {
+            master: addresses.get("0").and_then(Value::as_str).map(String::from),
+            members: addresses.values().filter_map(Value::as_str).map(String::from).collect(),
+            is_writable: queues["perm"].as_u64()? & WRITE_PERMISSION != 0,
+        };
+        Some((name.as_str()?.to_owned(), routed))
+    };
+    rows("brokerDatas").filter_map(parse).collect()
+}
+
+fn route(namesrv: &str, topic: &str) -> Option<Value> {
     let route = Client::connect(namesrv, Transactions::default())?
         .call(Packet::new(request::ROUTE, &[("topic", topic)]), CLIENT_TIMEOUT)?;
-    let route: Value = serde_json::from_slice(&route.body).ok()?;
-    route["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
+    serde_json::from_slice(&route.body).ok()
 }
 
 pub(crate) struct Client {

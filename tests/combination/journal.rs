@@ -6,12 +6,14 @@
 //! ```
 //!
 //! `seeded` injects random faults under load, `stock` loses machines in front of replicated stock
-//! brokers, `directed` covers bad input, and `released` the journals of earlier releases. A
-//! [`Producer`] records what each response promises, and `audit` checks that at the end.
+//! brokers, `directed` covers bad input, `released` the journals of earlier releases, and
+//! `operations` what operators do to a stock cluster and its proxies. A [`Producer`] records what
+//! each response promises, and `audit` checks that at the end.
 
 mod audit;
 mod directed;
 mod imports;
+mod operations;
 mod producer;
 mod released;
 mod seeded;
@@ -39,7 +41,7 @@ use crate::runner::TIMEOUT;
 type Side = usize;
 const A: Side = 0;
 const B: Side = 1;
-const NAMES: [&str; 2] = ["a", "b"];
+const NAMES: [&str; 3] = ["a", "b", "c"];
 
 const TOPIC: &str = "Orders";
 /// The producer group, and a key of every message.
@@ -62,8 +64,23 @@ struct Member {
     dir: TempDir,
 }
 
+impl Member {
+    fn new(side: Side, namesrv: &str, lease: Duration) -> Self {
+        let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
+        let [listen, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)));
+        let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
+        let name = format!("--name={}", NAMES[side]);
+        let lease = format!("--journal-lease={}ms", lease.as_millis());
+        let mut settings =
+            Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
+                .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
+        settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
+        Self { endpoint, settings, process: None, dir }
+    }
+}
+
 struct Group {
-    members: [Member; 2],
+    members: Vec<Member>,
     lease: Duration,
     /// The times at which a delivery may go unrecorded, and so be repeated.
     faults: Vec<Range<i64>>,
@@ -77,20 +94,8 @@ struct Group {
 impl Group {
     /// Two proxies with journals, not started yet.
     fn new(namesrv: &str, lease: Duration) -> Self {
-        let members = NAMES.map(|name| {
-            let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
-            let [listen, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)));
-            let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
-            let (name, lease) =
-                (format!("--name={name}"), format!("--journal-lease={}ms", lease.as_millis()));
-            let mut settings =
-                Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
-                    .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
-            settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
-            Member { endpoint, settings, process: None, dir }
-        });
         Self {
-            members,
+            members: [A, B].map(|side| Member::new(side, namesrv, lease)).into(),
             lease,
             faults: Vec::new(),
             may_repeat_commits: false,
@@ -128,6 +133,10 @@ impl Group {
 
     fn process(&self, side: Side) -> &ProxyProcess {
         self.members[side].process.as_ref().expect("the proxy is running")
+    }
+
+    fn running(&self) -> Vec<Side> {
+        (0..self.members.len()).filter(|side| self.members[*side].process.is_some()).collect()
     }
 
     /// Starts a proxy if it is down.
@@ -171,21 +180,25 @@ impl Group {
     }
 
     fn producer(&self) -> Producer {
-        Producer::new(self.members.each_ref().map(|member| member.endpoint.clone()))
+        Producer::new(self.members.iter().map(|member| member.endpoint.clone()).collect())
     }
 
     fn api(&self, at: Side, method: &str, path: &str, body: &str) -> Response {
         self.members[at].endpoint.api(method, path, body)
     }
 
-    /// What the proxy `at` itself reports about the journal of `of` on the first broker.
-    fn journal(&self, at: Side, of: Side) -> Value {
+    /// The rows of `journal` at a proxy, without those of its peers.
+    fn own_queues(&self, at: Side) -> Vec<Value> {
         let request = raw_http::encode("GET", "/api/v1/journal", "x-timer-proxy-peer: 1\r\n", "");
         let text = raw_http::exchange(&self.members[at].endpoint.admin, &request, TIMEOUT);
         let body = text.as_deref().and_then(Response::parse).unwrap_or_default().json();
-        let mut journals = body["journals"].as_array().into_iter().flatten();
-        let is_wanted = |it: &&Value| it["journal"] == NAMES[of] && it["broker"] != "broker-b";
-        journals.find(is_wanted).cloned().unwrap_or_default()
+        body["journals"].as_array().cloned().unwrap_or_default()
+    }
+
+    /// What the proxy `at` itself reports about the journal of `of` on the first broker.
+    fn journal(&self, at: Side, of: Side) -> Value {
+        let is_wanted = |it: &Value| it["journal"] == NAMES[of] && it["broker"] != "broker-b";
+        self.own_queues(at).into_iter().find(is_wanted).unwrap_or_default()
     }
 
     #[track_caller]

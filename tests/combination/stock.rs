@@ -120,6 +120,11 @@ fn call(client: &mut Client, code: i32, ext: &[(&str, &str)]) -> Packet {
 }
 
 fn pull(client: &mut Client, topic: &str, queue: i32, offset: usize) -> Packet {
+    client.call(pull_request(topic, queue, offset), TIMEOUT).expect("the stock cluster responds")
+}
+
+/// A signed request for the messages of a queue from an offset on.
+pub(crate) fn pull_request(topic: &str, queue: i32, offset: usize) -> Packet {
     let ext = [
         ("consumerGroup", "TOOLS_CONSUMER"),
         ("topic", topic),
@@ -133,5 +138,5 @@ fn pull(client: &mut Client, topic: &str, queue: i32, offset: usize) -> Packet {
         ("subVersion", "0"),
         ("expressionType", "TAG"),
     ];
-    call(client, request::PULL, &ext)
+    Account::Operator.sign(Packet::new(request::PULL, &ext))
 }

@@ -94,7 +94,7 @@ impl Cluster {
 /// Startup options for a stock name server or broker.
 pub(crate) struct StockOptions<'a> {
     jars: PathBuf,
-    /// Additional JVM flags.
+    /// Additional JVM flags, which take precedence.
     pub(crate) flags: Vec<String>,
     /// The content of `plain_acl.yml`.
     pub(crate) accounts: Option<&'a str>,
@@ -189,9 +189,9 @@ pub(crate) fn start_stock(
     let text = log_config(&dir.join("server.log"));
     fs::write(&shaded_config, text.replace("ch.qos", "org.apache.rocketmq.logging.ch.qos"))
         .expect("logback file is written");
-    let mut command = vec!["java".to_owned()];
+    // The guard ignores SIGTERM, and a JVM that inherits that cannot be shut down gracefully.
+    let mut command = ["env", "--default-signal=TERM", "java"].map(String::from).to_vec();
     command.extend(JVM_FLAGS.iter().map(|&flag| flag.to_owned()));
-    command.extend(options.flags.iter().cloned());
     command.extend([
         format!("-Duser.home={}", dir.display()),
         format!("-Drmq.logback.configurationFile={}", shaded_config.display()),
@@ -199,6 +199,9 @@ pub(crate) fn start_stock(
         "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
         "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
         "-Ddledger.disk.ratio.clean=0.97".to_owned(),
+    ]);
+    command.extend(options.flags.iter().cloned());
+    command.extend([
         "-cp".to_owned(),
         format!("{}/*", options.jars.display()),
         class.to_owned(),

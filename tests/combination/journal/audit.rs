@@ -22,7 +22,16 @@ type Deliveries = BTreeMap<String, Vec<Record>>;
 impl Group {
     /// Waits until the running proxies have delivered everything, and checks the deliveries.
     pub(super) fn audit(&self, mut producer: Producer, read: impl Fn() -> Vec<Record>) -> Report {
-        let running: Vec<_> = (0..2).filter(|at| self.members[*at].process.is_some()).collect();
+        self.audit_so_far(&mut producer, read)
+    }
+
+    /// Like [`Self::audit`], but the producer keeps its messages for a later audit.
+    pub(super) fn audit_so_far(
+        &self,
+        producer: &mut Producer,
+        read: impl Fn() -> Vec<Record>,
+    ) -> Report {
+        let running = self.running();
         for index in 0..producer.messages.len() {
             let message = &producer.messages[index];
             if message.promise == Promise::Arrives && message.earliest_ms > now_ms() + HOUR / 2 {
@@ -33,7 +42,7 @@ impl Group {
         producer.disconnect();
         let deadline = Instant::now() + TIMEOUT;
         let deliveries = loop {
-            running.iter().for_each(|at| _ = producer.connect(*at));
+            running.iter().for_each(|at| _ = producer.connect_all(*at));
             let is_idle = running.iter().all(|at| self.is_idle(*at));
             let mut deliveries = Deliveries::new();
             read()
@@ -51,7 +60,7 @@ impl Group {
             }
             sleep(POLL_INTERVAL);
         };
-        let mut report = Report { proxy_log: self.logs(), ..producer.report };
+        let mut report = Report { proxy_log: self.logs(), ..std::mem::take(&mut producer.report) };
         for message in &producer.messages {
             let copies = deliveries.get(message.record.key()).map_or(&[][..], Vec::as_slice);
             let transactions = producer.transactions.lock().unwrap();

@@ -1,6 +1,7 @@
 //! A producer that sends, cancels and reschedules through either proxy, and records what the
 //! responses promise.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use super::{Endpoint, GROUP, Group, Side, TOPIC};
 use crate::accounts::Sender;
 use crate::child_guard::{now_ms, poll_until};
-use crate::client::{CLIENT_TIMEOUT, Client, Transaction, Transactions, broker_address};
+use crate::client::{CLIENT_TIMEOUT, Client, Transaction, Transactions, broker_address, brokers};
 use crate::producer::{record, send_request};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
@@ -43,6 +44,7 @@ pub(super) enum Promise {
 pub(super) struct SentMessage {
     pub(super) record: Record,
     pub(super) kind: Kind,
+    pub(super) broker: Option<String>,
     pub(super) response: Packet,
     pub(super) id: String,
     pub(super) earliest_ms: i64,
@@ -52,8 +54,10 @@ pub(super) struct SentMessage {
 }
 
 pub(super) struct Producer {
-    endpoints: [Endpoint; 2],
-    clients: [Option<Client>; 2],
+    endpoints: Vec<Endpoint>,
+    clients: BTreeMap<(Side, Option<String>), Client>,
+    /// The name of the broker that gets the requests. By default, the first one in the route.
+    pub(super) broker: Option<String>,
     pub(super) transactions: Transactions,
     /// Replaces the generated body.
     pub(super) body: Option<Vec<u8>>,
@@ -64,26 +68,45 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(endpoints: [Endpoint; 2]) -> Self {
-        let (clients, transactions, body, messages, report) = Default::default();
-        Self { endpoints, clients, transactions, body, clock_lead_ms: 0, messages, report }
+    pub(super) fn new(endpoints: Vec<Endpoint>) -> Self {
+        let (clients, broker, transactions, body, messages, report) = Default::default();
+        Self { endpoints, clients, broker, transactions, body, clock_lead_ms: 0, messages, report }
     }
 
-    fn trace(&mut self, line: String) {
+    pub(super) fn trace(&mut self, line: String) {
         self.report.trace.push((now_ms(), line));
     }
 
     /// Connects unless it is connected, and so receives check-backs.
     pub(super) fn connect(&mut self, at: Side) -> Option<&mut Client> {
-        if !self.clients[at].as_ref().is_some_and(Client::is_open) {
-            let address = broker_address(&self.endpoints[at].namesrv, TOPIC)?;
-            self.clients[at] = Client::producer(&address, GROUP, self.transactions.clone());
+        let key = (at, self.broker.clone());
+        if !self.clients.get(&key).is_some_and(Client::is_open) {
+            let namesrv = &self.endpoints[at].namesrv;
+            let address = match &self.broker {
+                Some(name) => brokers(namesrv, TOPIC).remove(name)?.master?,
+                None => broker_address(namesrv, TOPIC)?,
+            };
+            let client = Client::producer(&address, GROUP, self.transactions.clone())?;
+            self.clients.insert(key.clone(), client);
         }
-        self.clients[at].as_mut()
+        self.clients.get_mut(&key)
+    }
+
+    /// Connects to every broker in a proxy's route. Returns the names of the writable ones.
+    pub(super) fn connect_all(&mut self, at: Side) -> Vec<String> {
+        let (selected, mut writable) = (self.broker.take(), Vec::new());
+        for (name, broker) in brokers(&self.endpoints[at].namesrv, TOPIC) {
+            self.broker = Some(name.clone());
+            if self.connect(at).is_some() && broker.is_writable {
+                writable.push(name);
+            }
+        }
+        self.broker = selected;
+        writable
     }
 
     pub(super) fn disconnect(&mut self) {
-        self.clients = Default::default();
+        self.clients.clear();
     }
 
     /// Code -1 means no response.
@@ -118,6 +141,7 @@ impl Producer {
                 response: response.clone(),
                 record,
                 kind,
+                broker: self.broker.clone(),
                 unknown_ms: None,
             });
         }

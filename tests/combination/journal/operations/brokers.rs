@@ -1,0 +1,203 @@
+//! Brokers and the name server are restarted, upgraded, drained, renamed, added and removed.
+
+use super::claims::NOTHING_LOST;
+use super::servers::{NodeId, RELEASE_4, RELEASE_5, Servers, update_setting};
+use super::{A, B, BROKER_A, BROKER_B, BROKER_C, Disk, Site};
+use crate::child_guard::{free_ports, now_ms};
+use crate::journal::producer::{By, Promise};
+use crate::scenario::HOUR;
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn the_servers_are_restarted() {
+    let mut site = Site::start();
+    site.event("cancels during a broker restart", |site| {
+        let first = site.ledger.messages.len();
+        let messages = [A, B].repeat(10).into_iter().map(|at| site.hold(at, BROKER_B, 20_000));
+        let messages: Vec<_> = messages.collect();
+        site.stop_broker(1);
+        // One request, so that all of them are made before the due time.
+        let ids: Vec<_> = messages.iter().map(|it| &*site.ledger.messages[*it].id).collect();
+        site.group.api(A, "POST", "timers/cancel", &ids.join("\n"));
+        let due_ms = site.ledger.messages[*messages.last().unwrap()].earliest_ms;
+        site.await_that("the due time", || now_ms() > due_ms);
+        site.servers.start(&[1]);
+        site.await_standbys();
+        for index in messages {
+            assert_eq!(site.ledger.cancel(B, By::Id, index), "never");
+        }
+        site.stop_traffic();
+        site.promise_unreplicated(first);
+        site.start_traffic();
+    });
+    site.event("a proxy starts on an empty disk while a broker is down", |site| {
+        let message = site.hold(A, BROKER_B, HOUR);
+        site.stop_broker(1);
+        site.stop(&[A, B], Disk::Empty);
+        [A, B].into_iter().for_each(|side| site.group.start(side));
+        site.await_that("the recovery of the other queues", || {
+            [A, B].into_iter().all(|side| site.queue(side, side, BROKER_A)["role"] == "owner")
+        });
+        let path = format!("timers/{}", site.ledger.messages[message].id);
+        for at in [A, B] {
+            let response = site.group.api(at, "DELETE", &path, "");
+            assert_eq!(response.status, 503, "{response:?}");
+            assert!(!site.status(at).to_string().contains(NOTHING_LOST), "{}", site.describe());
+        }
+        site.ledger.messages[message].promise = Promise::Open;
+        site.servers.start(&[1]);
+        site.await_standbys();
+        assert_eq!(site.ledger.cancel(A, By::Id, message), "never");
+    });
+    site.event("the name server restarts, and a proxy with it, Empty", |site| {
+        site.servers.kill_namesrv();
+        site.await_traffic();
+        site.stop(&[A], Disk::Empty);
+        site.servers.start_namesrv();
+        site.group.start(A);
+        (0..2).for_each(|node| site.servers.await_registration(node));
+        site.await_standbys();
+    });
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn the_cluster_is_upgraded() {
+    let mut site = Site::start();
+    site.event("rolling upgrade of the cluster from 4.9.7 to 5.3.3", |site| {
+        site.servers.kill_namesrv();
+        site.servers.release = RELEASE_5;
+        site.servers.start_namesrv();
+        (0..2).for_each(|node| site.servers.await_registration(node));
+        for node in 0..2 {
+            site.restart_broker(node, |site| site.servers.nodes[node].release = RELEASE_5);
+            site.await_traffic();
+        }
+        site.restart_both(Disk::Empty);
+    });
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn a_broker_is_renamed() {
+    let mut site = Site::start();
+    // The old queue stays for an hour, and the redirect with it.
+    site.expected_conditions.push("journal-redirected");
+    site.event("a broker returns under a new name", |site| {
+        site.restart_broker(1, |site| site.servers.nodes[1].name = BROKER_C.to_owned());
+        site.await_that("the queues of the old name", || {
+            [A, B].into_iter().all(|side| site.queue(side, side, BROKER_B)["role"] == "owner")
+        });
+        site.quiesce();
+        site.start_traffic();
+        site.roll(Disk::Kept);
+        site.roll(Disk::Empty);
+    });
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn brokers_are_added_and_removed_with_disks() {
+    add_and_remove(Disk::Kept);
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn brokers_are_added_and_removed_without_disks() {
+    add_and_remove(Disk::Empty);
+}
+
+fn add_and_remove(disk: Disk) {
+    // The proxies must create their topics on each broker.
+    let settings = "autoCreateTopicEnable=false\nautoCreateSubscriptionGroup=false";
+    let mut site = Site::new(Servers::with_two_masters(settings));
+    site.start_pair();
+    let added = site.servers.add(BROKER_C, settings);
+    site.event(&format!("add a broker, without automatic creation, {disk:?}"), |site| {
+        site.servers.start(&[added]);
+        site.await_standbys();
+        site.hold_everywhere();
+        site.roll(disk);
+    });
+    site.event(&format!("drain a broker, {disk:?}"), |site| {
+        drain(site, added);
+        site.roll(disk);
+    });
+    site.event(&format!("remove an empty broker, {disk:?}"), |site| {
+        remove(site, added);
+        site.restart_both(disk);
+    });
+    site.event(&format!("redirect --force from a live broker, and remove it, {disk:?}"), |site| {
+        drain(site, 1);
+        site.command(A, &["redirect", BROKER_B, BROKER_A, "--force"]);
+        // The broker's open transactions must end before it stops.
+        site.quiesce();
+        site.start_traffic();
+        remove(site, 1);
+        site.restart_both(disk);
+    });
+}
+
+fn drain(site: &Site, id: NodeId) {
+    let node = &site.servers.nodes[id];
+    update_setting(&node.address(), "brokerPermission=4");
+    site.await_that("a drained route", || !site.servers.writable_brokers().contains(&node.name));
+    site.await_traffic();
+}
+
+/// Stops a broker once `journal` shows no messages on it, and waits until its rows have left.
+fn remove(site: &mut Site, id: NodeId) {
+    let name = site.servers.nodes[id].name.clone();
+    let rows = |site: &Site| site.queues(A).into_iter().filter(|it| it["broker"] == name);
+    site.await_that("empty queues", || rows(site).all(|it| it["messages"] == 0));
+    site.servers.consumer.unsubscribe(&name);
+    site.servers.stop(id);
+    site.await_that("the rows to leave", || rows(site).count() == 0);
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn synchronous_brokers_and_their_proxies_are_restarted() {
+    let mut servers = Servers::new(RELEASE_4);
+    let roles = ["brokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
+    let nodes = [BROKER_A, BROKER_B].map(|name| roles.map(|role| servers.add(name, role)));
+    servers.start(nodes.as_flattened());
+    restart_replicated(servers, "sync", &nodes[0]);
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn dledger_brokers_and_their_proxies_are_restarted() {
+    let mut servers = Servers::new(RELEASE_4);
+    // A second group of three would be too much for a small machine.
+    let nodes = [(BROKER_A, 3), (BROKER_B, 1)].map(|(name, size)| {
+        let peers: Vec<_> =
+            (0..size).map(|n| format!("n{n}-127.0.0.1:{}", free_ports(1))).collect();
+        let peers = peers.join(";");
+        let settings =
+            format!("enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerPeers={peers}");
+        let add = |n| servers.add(name, &format!("{settings}\ndLegerSelfId=n{n}"));
+        (0..size).map(add).collect::<Vec<_>>()
+    });
+    servers.start(&nodes.concat());
+    restart_replicated(servers, "dledger", &nodes[0]);
+}
+
+fn restart_replicated(servers: Servers, replication: &str, replicas: &[NodeId]) {
+    let mut site = Site::new(servers);
+    site.expected_conditions.clear();
+    site.start_pair();
+    assert_eq!(site.queue(A, A, BROKER_A)["replication"], replication);
+    site.event(&format!("rolling restarts of the proxies, {replication}"), |site| {
+        site.roll(Disk::Kept);
+        site.roll(Disk::Empty);
+    });
+    site.event(&format!("rolling restart of a broker's replicas, {replication}"), |site| {
+        for node in replicas.iter().rev() {
+            site.restart_broker(*node, |_| {});
+            // Code 0 shows that the broker replicates again.
+            site.hold_everywhere();
+        }
+        site.restart_both(Disk::Empty);
+    });
+}

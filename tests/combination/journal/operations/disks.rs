@@ -1,0 +1,218 @@
+//! Backups of a proxy are restored, and a broker's disk is nearly full or busy.
+
+use std::fs;
+use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
+use serde_json::Value;
+
+use super::servers::{NodeId, RELEASE_4, Servers, administer, update_setting};
+use super::{A, B, BROKER_A, BROKER_B, DISKS, Disk, Site};
+use crate::journal::producer::By;
+use crate::journal::{GROUP, Side, copy_dir, journal_topic};
+use crate::producer::send_request;
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind, Send};
+use crate::wire::response::BUSY;
+use crate::wire::{Packet, Record, request};
+
+const MIB: usize = 1 << 20;
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn an_older_backup_is_restored() {
+    let mut site = Site::start();
+    for disk in DISKS {
+        site.event(&format!("import an older export, {disk:?}"), |site| {
+            let cancelled = site.hold(A, BROKER_A, HOUR);
+            let file = site.group.members[A].dir.path().join("export.jsonl");
+            fs::write(&file, site.command(A, &["export"])).unwrap();
+            assert_eq!(site.ledger.cancel(B, By::Id, cancelled), "never");
+            site.await_traffic();
+            site.restart_both(disk);
+            // The ledger shows if it restores a message that is pending or completed.
+            site.command(A, &["import", file.to_str().unwrap()]);
+        });
+    }
+    // The copy issues ids again, and a change by such an id asks for the unique key.
+    site.cancel_by = &[By::UniqueKey];
+    site.event("start on an older copy of the data directory", |site| {
+        let cancelled = site.hold(A, BROKER_A, HOUR);
+        let copy = site.group.members[A].dir.path().join("copy");
+        site.stop(&[A], Disk::Kept);
+        copy_dir(&site.group.data_dir(A), &copy);
+        site.group.start(A);
+        site.await_standbys();
+        assert_eq!(site.ledger.cancel(B, By::Id, cancelled), "never");
+        site.hold_everywhere();
+        site.await_traffic();
+        site.stop(&[A], Disk::Empty);
+        copy_dir(&copy, &site.group.data_dir(A));
+        site.group.start(A);
+        site.await_standbys();
+    });
+}
+
+const DISK_MIB: usize = 256;
+const COMMIT_LOG_MIB: usize = 8;
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn a_broker_with_a_nearly_full_disk_deletes_entries() {
+    let mut servers = Servers::new(RELEASE_4);
+    let settings = format!(
+        "mappedFileSizeCommitLog={}\ndiskMaxUsedSpaceRatio=75\ncleanResourceInterval=2000",
+        COMMIT_LOG_MIB * MIB
+    );
+    let full = servers.add(BROKER_A, &settings);
+    servers.mount_disk(full, DISK_MIB);
+    let stock_ratio = "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.85";
+    servers.nodes[full].jvm_flags.push(stock_ratio.to_owned());
+    let other = servers.add(BROKER_B, "");
+    servers.start(&[full, other]);
+    let mut site = Site::new(servers);
+    site.start_pair();
+    for disk in DISKS {
+        site.event(
+            &format!("a former owner returns to a broker that is 87% full, {disk:?}"),
+            |site| {
+                // A smaller journal is written again even on a full disk.
+                hold_megabytes(site, A, 2);
+                site.stop(&[A], disk);
+                site.await_takeover(B, A);
+                delete_entries(site, full);
+                site.await_that("the alert", || site.has_condition(B, "journal-entries-expired"));
+
+                site.group.start(A);
+                let takeovers =
+                    |site: &Site| site.group.logs().matches("journal taken over").count();
+                let explains = || {
+                    site.queue(A, A, BROKER_A)["problems"].to_string().contains("keeps the journal")
+                };
+                site.await_that("the reason why there is no handback", explains);
+                site.await_that("the other handback", || {
+                    site.queue(A, A, BROKER_B)["role"] == "owner"
+                });
+                let before = takeovers(site);
+                // Several takeover timeouts, counted in the owner's entries.
+                let end = offset(site, full, request::MAX_OFFSET, A) + 40;
+                site.await_that("further entries", || {
+                    assert_eq!(site.queue(B, A, BROKER_A)["role"], "owner", "{}", site.describe());
+                    offset(site, full, request::MAX_OFFSET, A) >= end
+                });
+                assert_eq!(takeovers(site), before);
+
+                fs::remove_file(site.servers.nodes[full].store.join("ballast")).unwrap();
+                site.await_standbys();
+            },
+        );
+    }
+}
+
+/// Holds messages of 128 KiB on `broker-a`.
+fn hold_megabytes(site: &mut Site, at: Side, mib: usize) {
+    let mut body = vec![0; MIB / 8];
+    StdRng::seed_from_u64(crate::seed::seed()).fill_bytes(&mut body);
+    site.ledger.body = Some(body);
+    for _ in 0..mib * 8 {
+        site.hold(at, BROKER_A, HOUR);
+    }
+    site.ledger.body = None;
+}
+
+/// The first offset or the end of a journal queue.
+fn offset(site: &Site, node: NodeId, code: i32, of: Side) -> u64 {
+    let request = Packet::new(code, &[("topic", &journal_topic(of)), ("queueId", "0")]);
+    administer(&site.servers.nodes[node].address(), request).get("offset").parse().unwrap()
+}
+
+/// Makes the broker start another commit log file, and fills its disk until it has deleted the
+/// entries so far. The disk stays 87% full.
+fn delete_entries(site: &Site, id: NodeId) {
+    let (node, end) = (&site.servers.nodes[id], offset(site, id, request::MAX_OFFSET, A));
+    let filler =
+        Record { topic: "Filler".into(), body: vec![1; MIB / 2].into(), ..Record::default() };
+    for _ in 0..COMMIT_LOG_MIB * 2 {
+        let send = Send::new(Kind::Single, &[]);
+        administer(&node.address(), send_request(GROUP, &send, std::slice::from_ref(&filler)));
+    }
+    // The consumer must read the old file first.
+    site.servers.delivered();
+    let ballast = fs::File::create(node.store.join("ballast")).unwrap();
+    let fill = || {
+        let disk = rustix::fs::statvfs(&node.store).unwrap();
+        let missing =
+            (disk.f_bfree * disk.f_frsize).saturating_sub((DISK_MIB * MIB * 13 / 100) as u64);
+        io::copy(&mut io::repeat(1).take(missing), &mut &ballast).unwrap();
+    };
+    // A broker deletes nothing in its first minute.
+    site.await_that("the deletion", || {
+        fill();
+        offset(site, id, request::MIN_OFFSET, A) >= end
+    });
+    fill();
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn a_broker_is_busy_now_and_then() {
+    const PENDING_MIB: usize = 12;
+    let mut site = Site::new(Servers::with_two_masters(""));
+    // The pass then takes longer than the time between two busy periods.
+    site.set_flag(A, "--journal-rate", "1MiB");
+    site.start_pair();
+    site.event("a compaction on a broker that is busy one second in ten", |site| {
+        hold_megabytes(site, A, PENDING_MIB);
+        let compacted = || site.queue(A, A, BROKER_A)["compacted"].take();
+        let (before, stored_before, is_over) =
+            (compacted(), stored_bytes(site), AtomicBool::new(false));
+        scope(|scope| {
+            let (address, is_over) = (site.servers.nodes[0].address(), &is_over);
+            let busy_periods = scope.spawn(move || reject_sends_now_and_then(&address, is_over));
+            site.command(A, &["journal", "--compact", "a"]);
+            site.await_that("the end of the pass", || {
+                ![&before, &Value::Null].contains(&&compacted())
+            });
+            is_over.store(true, Ordering::Relaxed);
+            assert!(busy_periods.join().unwrap() > 0);
+        });
+        let written = stored_bytes(site) - stored_before;
+        assert!((PENDING_MIB * MIB..2 * PENDING_MIB * MIB).contains(&written), "{written} bytes");
+        site.restart_both(Disk::Empty);
+    });
+    let was_rejected = |code| site.ledger.messages.iter().any(|it| it.response.code == code);
+    assert!(was_rejected(BUSY), "the broker was never busy");
+}
+
+/// The size of the commit log of `broker-a`.
+fn stored_bytes(site: &Site) -> usize {
+    let info =
+        administer(&site.servers.nodes[0].address(), Packet::new(request::RUNTIME_INFO, &[]));
+    let info: Value = serde_json::from_slice(&info.body).unwrap();
+    info["table"]["commitLogMaxOffset"].as_str().unwrap().parse().unwrap()
+}
+
+/// Returns the number of busy periods. A broker whose transient pool is turned on at run time has
+/// no buffers, so it rejects each send with code 2, as it does when the pool is exhausted.
+fn reject_sends_now_and_then(address: &str, is_over: &AtomicBool) -> usize {
+    let (deadline, mut periods) = (Instant::now() + TIMEOUT, 0);
+    for second in 0.. {
+        if is_over.load(Ordering::Relaxed) || Instant::now() > deadline {
+            break;
+        }
+        let is_busy = second % 10 == 2;
+        if is_busy {
+            update_setting(address, "transientStorePoolEnable=true");
+        }
+        sleep(Duration::from_secs(1));
+        if is_busy {
+            update_setting(address, "transientStorePoolEnable=false");
+            periods += 1;
+        }
+    }
+    periods
+}
