@@ -28,6 +28,7 @@ use self::traffic::Traffic;
 use super::producer::{By, Index, Producer, Promise};
 use super::{A, B, Group, Member, SHORT_LEASE, Side};
 use crate::child_guard::poll_until;
+use crate::proxy::create_store;
 use crate::report::Report;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind};
@@ -73,8 +74,10 @@ impl Site {
     fn new(servers: Servers) -> Self {
         let mut group = Group::new(&servers.namesrv(), SHORT_LEASE);
         group.members.push(Member::new(C, &servers.namesrv(), SHORT_LEASE));
-        // Small segments need a prepared directory, which is not an empty disk.
+        // Small segments make restarts quick, but a prepared directory is not an empty disk. So
+        // only the first directories have them.
         group.has_small_segments = false;
+        [A, B, C].into_iter().for_each(|side| create_store(&group.data_dir(side), side as u64 + 1));
         let mut site = Self {
             traffic: None,
             ledger: group.producer(),

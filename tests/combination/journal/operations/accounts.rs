@@ -57,12 +57,16 @@ fn an_account_is_added_and_acl_is_turned_on() {
         site.await_standbys();
     });
     site.event("a rolling update adds --access-key, Kept", |site| {
-        for side in [B, A] {
-            site.stop(&[side], Disk::Kept);
-            use_acl(site, side);
-            site.group.start(side);
-            site.await_that("readiness", || site.is_ready(side));
-        }
+        site.stop(&[B], Disk::Kept);
+        // The harder case: the standby writes without an account before the proxy is back.
+        site.await_takeover(A, B);
+        use_acl(site, B);
+        site.group.start(B);
+        let remedy = "start their writer with the same account";
+        site.await_that("the remedy", || site.status(B).to_string().contains(remedy));
+        site.stop(&[A], Disk::Kept);
+        use_acl(site, A);
+        site.group.start(A);
         site.await_standbys();
     });
     site.event("ACL is turned on with messages pending", |site| {

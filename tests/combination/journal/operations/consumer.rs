@@ -11,7 +11,7 @@ use crate::scenario::QUEUES;
 use crate::stock::pull_request;
 use crate::wire::{Record, response};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Consumer(Arc<Mutex<State>>);
 

@@ -17,7 +17,6 @@ use crate::journal::{GROUP, Side, copy_dir, journal_topic};
 use crate::producer::send_request;
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind, Send};
-use crate::wire::response::BUSY;
 use crate::wire::{Packet, Record, request};
 
 const MIB: usize = 1 << 20;
@@ -180,12 +179,11 @@ fn a_broker_is_busy_now_and_then() {
             is_over.store(true, Ordering::Relaxed);
             assert!(busy_periods.join().unwrap() > 0);
         });
+        assert!(site.group.process(A).log().contains("system busy"), "no append was rejected");
         let written = stored_bytes(site) - stored_before;
         assert!((PENDING_MIB * MIB..2 * PENDING_MIB * MIB).contains(&written), "{written} bytes");
         site.restart_both(Disk::Empty);
     });
-    let was_rejected = |code| site.ledger.messages.iter().any(|it| it.response.code == code);
-    assert!(was_rejected(BUSY), "the broker was never busy");
 }
 
 /// The size of the commit log of `broker-a`.

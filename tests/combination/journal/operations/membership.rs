@@ -6,6 +6,8 @@ use super::servers::{RELEASE_5, Servers};
 use super::{A, B, BROKER_A, BROKER_B, C, DISKS, Disk, Site};
 use crate::journal::{NAMES, Side};
 
+const TAKEN_OVER: &str = "journal-taken-over";
+
 #[test]
 #[ignore = "./tests/operations.sh"]
 fn a_group_is_scaled_on_its_disks() {
@@ -31,10 +33,13 @@ fn scale(disk: Disk) {
         site.roll(disk);
         site.restart_both(disk);
         await_adoption(site, C);
+        site.await_that("the report of the adoption", || site.has_condition(A, TAKEN_OVER));
+        site.expected_conditions.push(TAKEN_OVER);
         site.command(A, &["peers", "--remove", NAMES[C]]);
     });
     site.event(&format!("retire the journal of a removed proxy, {disk:?}"), |site| {
         retire(site, C);
+        site.expected_conditions.retain(|code| *code != TAKEN_OVER);
         site.roll(disk);
         let is_in_use = |it: &serde_json::Value| it["journal"] == "c" && it["role"] != "retired";
         assert!(!site.queues(A).iter().any(is_in_use), "{}", site.describe());

@@ -123,13 +123,13 @@ impl Site {
         flags.push(format!("{prefix}{value}"));
     }
 
-    /// Gives all proxies the same list of peers and standbys, from their next start on.
+    /// Makes the proxies each other's peers and standbys, from their next start on.
     pub(super) fn set_members(&mut self, sides: &[Side]) {
-        let addresses = sides.iter().map(|it| &*self.group.members[*it].endpoint.admin);
-        let peers = addresses.collect::<Vec<_>>().join(",");
         let names = sides.iter().map(|it| NAMES[*it]).collect::<Vec<_>>().join(",");
         for side in sides {
-            self.set_flag(*side, "--peers", &peers);
+            let others = sides.iter().filter(|it| *it != side);
+            let peers: Vec<_> = others.map(|it| &*self.group.members[*it].endpoint.admin).collect();
+            self.set_flag(*side, "--peers", &peers.join(","));
             self.set_flag(*side, "--standby-for", &names);
         }
     }

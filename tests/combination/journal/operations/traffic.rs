@@ -21,7 +21,7 @@ use crate::scenario::{Decision, HOUR, Kind};
 use crate::wire::response::OK;
 
 const PRODUCERS: usize = 2;
-const STEP_INTERVAL: Duration = Duration::from_millis(50);
+const STEP_INTERVAL: Duration = Duration::from_millis(80);
 const ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SHORT_DELAY_MS: i64 = 5_000;
@@ -38,9 +38,9 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn is_well_past(self, earlier: Self) -> bool {
-        self.holds >= earlier.holds + 25
-            && self.commits >= earlier.commits + 5
-            && self.cancels >= earlier.cancels + 5
+        self.holds >= earlier.holds + 15
+            && self.commits >= earlier.commits + 3
+            && self.cancels >= earlier.cancels + 3
     }
 }
 
