@@ -46,6 +46,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const TOPIC: &str = "Orders";
 /// The producer group, and a key of every message.
 const GROUP: &str = "shop";
+const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 const SHORT_LEASE: Duration = Duration::from_secs(2);
 
 fn journal_topic(side: Side) -> String {

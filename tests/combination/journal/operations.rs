@@ -21,7 +21,7 @@ mod servers;
 mod topics;
 mod traffic;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::servers::Servers;
 use self::traffic::Traffic;
@@ -72,8 +72,12 @@ impl Site {
 
     /// The proxies are not started yet.
     fn new(servers: Servers) -> Self {
-        let mut group = Group::new(&servers.namesrv(), SHORT_LEASE);
-        group.members.push(Member::new(C, &servers.namesrv(), SHORT_LEASE));
+        Self::with_lease(servers, SHORT_LEASE)
+    }
+
+    fn with_lease(servers: Servers, lease: Duration) -> Self {
+        let mut group = Group::new(&servers.namesrv(), lease);
+        group.members.push(Member::new(C, &servers.namesrv(), lease));
         // Small segments make restarts quick, but a prepared directory is not an empty disk. So
         // only the first directories have them.
         group.has_small_segments = false;

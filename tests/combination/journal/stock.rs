@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::producer::Load;
-use super::{A, Group, TOPIC};
+use super::{A, DEFAULT_LEASE, Group, TOPIC};
 use crate::child_guard::poll_until;
 use crate::client::broker_address;
 use crate::cluster::replicated::ReplicaGroup;
@@ -14,7 +14,6 @@ use crate::scenario::Kind;
 use crate::stock::{ONE_CLUSTER, read_topic};
 use crate::wire::response::OK;
 
-const DEFAULT_LEASE: Duration = Duration::from_secs(5);
 /// A machine is lost once it has this many pending messages.
 const PENDING: u64 = 25;
 

@@ -51,6 +51,8 @@ fn an_account_is_added_and_acl_is_turned_on() {
         });
         site.await_traffic();
         assert!(!site.is_ready(B), "the update would go on: {}", site.describe());
+        // The rollback loses a disk with commits that b could not journal, so they are still open.
+        site.group.may_repeat_commits = true;
         site.stop(&[B], Disk::Empty);
         *site.group.flags(B) = flags;
         site.group.start(B);

@@ -4,6 +4,7 @@ use super::claims::NOTHING_LOST;
 use super::servers::{NodeId, RELEASE_4, RELEASE_5, Servers, update_setting};
 use super::{A, B, BROKER_A, BROKER_B, BROKER_C, Disk, Site};
 use crate::child_guard::{free_ports, now_ms};
+use crate::journal::DEFAULT_LEASE;
 use crate::journal::producer::{By, Promise};
 use crate::scenario::HOUR;
 
@@ -184,7 +185,8 @@ fn dledger_brokers_and_their_proxies_are_restarted() {
 }
 
 fn restart_replicated(servers: Servers, replication: &str, replicas: &[NodeId]) {
-    let mut site = Site::new(servers);
+    // A master waits 5 s for a slave, so a short lease would cause takeovers.
+    let mut site = Site::with_lease(servers, DEFAULT_LEASE);
     site.expected_conditions.clear();
     site.start_pair();
     assert_eq!(site.queue(A, A, BROKER_A)["replication"], replication);
