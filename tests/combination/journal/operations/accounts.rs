@@ -36,7 +36,7 @@ fn another_cluster_with_acl_shares_the_name_server() {
 
 #[test]
 #[ignore = "./tests/operations.sh"]
-fn an_account_is_added_and_acl_is_turned_on() {
+fn an_account_is_added() {
     let mut site = Site::start();
     site.event("a rolling update adds --access-key, Empty", |site| {
         let flags = site.group.flags(B).clone();
@@ -71,6 +71,14 @@ fn an_account_is_added_and_acl_is_turned_on() {
         site.group.start(A);
         site.await_standbys();
     });
+}
+
+#[test]
+#[ignore = "./tests/operations.sh"]
+fn acl_is_turned_on() {
+    let mut site = Site::new(Servers::with_two_masters(""));
+    [A, B].into_iter().for_each(|side| use_acl(&mut site, side));
+    site.start_pair();
     site.event("ACL is turned on with messages pending", |site| {
         // Without a pause in the sends, the backup would lack the messages that are in flight.
         site.quiesce();
