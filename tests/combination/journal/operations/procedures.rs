@@ -79,7 +79,7 @@ impl Site {
         self.group.own_queues(at).into_iter().find(is_wanted).unwrap_or_default()
     }
 
-    /// Waits until each running proxy owns its queues, and the others are current standbys.
+    /// Waits until each running proxy owns its queues, and its standbys are current.
     #[track_caller]
     pub(super) fn await_standbys(&self) {
         let running = self.group.running();
@@ -96,10 +96,18 @@ impl Site {
                         .filter(is_same)
                         .any(|it| it["role"] == role && it["lagMs"].is_u64())
                 };
-                running.iter().all(|of| brokers.keys().all(|broker| has(of, broker)))
+                let mut followed = running.iter().filter(|of| self.is_standby_for(*at, **of));
+                followed.all(|of| brokers.keys().all(|broker| has(of, broker)))
             };
             !brokers.is_empty() && running.iter().all(is_current)
         });
+    }
+
+    /// By the flags that `at` was started with. The list includes the proxy's own name.
+    fn is_standby_for(&self, at: Side, of: Side) -> bool {
+        let mut flags = self.group.process(at).settings.flags.iter();
+        let names = flags.find_map(|it| it.strip_prefix("--standby-for=")).unwrap();
+        names.split(',').any(|name| name == NAMES[of])
     }
 
     /// Waits until `at` owns every queue of the journal of `of`.
