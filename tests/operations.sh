@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs routine operations on a pair of proxies with journals and two stock brokers, under load (needs root, about 20
+# Runs routine operations on a pair of proxies with journals and two stock brokers, under load (needs root, up to 30
 # minutes). An argument selects tests, such as `proxies` or `brokers::a_broker_is_renamed`.
 set -euo pipefail
 
