@@ -55,10 +55,11 @@ fn random_faults_keep_the_guarantees() {
 fn seeds_that_have_found_faults_keep_the_guarantees() {
     // A copy of a running directory, an expired queue with a later owner and without one, a queue
     // that expires during a removal, a lost handback, a crash after a removal, a paused load, a
-    // removal without a successor, and two expired queues whose last writer has no claim.
-    for seed in
-        [101_034, 102_212, 100_442, 102_437, 107_179, 201_722, 202_085, 201_716, 303_764, 307_688]
-    {
+    // removal without a successor, and three expired queues whose last writer has no claim.
+    for seed in [
+        101_034, 102_212, 100_442, 102_437, 107_179, 201_722, 202_085, 201_716, 303_764, 307_688,
+        601_430,
+    ] {
         assert_eq!(run(seed, Losses::of_seed(seed), None).violation, None, "{seed}");
     }
 }

@@ -60,6 +60,8 @@ pub(super) struct Message {
     /// Its directory was copied and started before then, and each copy delivers it. Or an operator
     /// has forced a takeover at an outdated directory.
     is_in_two_directories: bool,
+    /// An operator has forced a takeover with copies that may lack its delivery.
+    may_repeat: bool,
     earliest_due_ms: EpochMs,
     reschedules: u32,
     deliveries: u32,
@@ -123,6 +125,13 @@ impl Ledger {
         }
     }
 
+    /// The last owner's copies predate its own deliveries. Its store still knows its cancels.
+    pub(super) fn force_outdated_copies(&mut self, journal: &str, broker: &str) {
+        for message in &mut self.messages {
+            message.may_repeat |= message.journal == journal && message.broker == broker;
+        }
+    }
+
     pub(super) fn deliver(&mut self, index: usize, now_ms: EpochMs) {
         tracing::debug!(index, "delivered");
         let message = &mut self.messages[index];
@@ -132,7 +141,7 @@ impl Ledger {
             // Each copy of a directory delivers its unjournaled messages.
         } else if message.is_cancelled {
             self.report(Violation::CancelledButDelivered { message: index });
-        } else if message.is_delivery_confirmed {
+        } else if message.is_delivery_confirmed && !message.may_repeat {
             self.report(Violation::DeliveredAgain { message: index });
         } else if now_ms < message.earliest_due_ms {
             self.report(Violation::Early { message: index });

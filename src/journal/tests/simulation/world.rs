@@ -313,6 +313,8 @@ impl World {
                     // The last owner crashed during its load, so no directory is current.
                     if self.holders.get(&key).is_some_and(|holder| *holder != index) {
                         self.shared.ledger.lock().force_outdated_directory(&key.0, &key.1);
+                    } else if has_no_owner {
+                        self.shared.ledger.lock().force_outdated_copies(&key.0, &key.1);
                     }
                 }
             }
