@@ -176,7 +176,8 @@ impl Journal {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
-            if queue.report.lock().has_obstacle {
+            let has_obstacle = queue.report.lock().has_obstacle;
+            if has_obstacle || self.awaits_unknown_owner(queue) {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }

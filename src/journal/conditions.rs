@@ -47,6 +47,14 @@ impl Journal {
             let detail = "the broker has deleted entries, so this standby lacks messages until \
                 the owner has compacted the queue. Keep the owner's data directory";
             add(JournalStandbyBlocked, detail);
+        } else if is_following && self.awaits_unknown_owner(queue) {
+            let journal = &queue.journal;
+            let detail = format!(
+                "the broker has deleted all entries, so only their owner's disk may have the \
+                 messages, and this new proxy is not ready: start that owner. If it is gone for \
+                 good, run `journal --force-takeover {journal}`"
+            );
+            add(JournalStandbyBlocked, &detail);
         }
         if let Some(loss) = self.explain_loss(queue) {
             add(JournalLoss, &loss);

@@ -1,18 +1,22 @@
-//! `journal/first-start.json`: where the log ended when the directory first had a journal.
+//! `journal/first-start.json`: where the log ended when the directory first had a journal, and
+//! whether a proxy has been ready on it since.
 //!
 //! The messages from before need no check for cancelled retries, so turning the journal on does not
 //! make their deliveries depend on the peers.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::service::Journal;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::store::Store;
+use crate::store::{Lsn, Store};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -21,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 struct Contents {
     log_end: u64,
     started_ms: EpochMs,
+    #[serde(default)]
+    has_been_ready: bool,
 }
 
 pub(super) struct FirstStart {
@@ -29,6 +35,8 @@ pub(super) struct FirstStart {
     pub(super) log_end: Option<u64>,
     /// The directory has been in use since this time, or longer.
     pub(super) started_ms: EpochMs,
+    /// False if that is unknown.
+    pub(super) has_been_ready: bool,
 }
 
 impl FirstStart {
@@ -38,20 +46,38 @@ impl FirstStart {
         let path = data_dir.join("journal/first-start.json");
         let is_first = !had_journal && matches!(path.try_exists(), Ok(false));
         let file = StateFile::<Contents>::new(disk.clone(), path, Policy::Cache);
-        if let Some(Contents { log_end, started_ms }) = file.load_or_log() {
-            return Self { file, log_end: Some(log_end), started_ms };
+        if let Some(Contents { log_end, started_ms, has_been_ready }) = file.load_or_log() {
+            return Self { file, log_end: Some(log_end), started_ms, has_been_ready };
         }
         // After a crash, the next start must not pass for the first.
-        warn_on_error(file.save_blocking(&Contents { log_end: 0, started_ms: now_ms }));
-        Self { file, log_end: (!is_first).then_some(0), started_ms: now_ms }
+        let contents = Contents { log_end: 0, started_ms: now_ms, has_been_ready: false };
+        warn_on_error(file.save_blocking(&contents));
+        Self { file, log_end: (!is_first).then_some(0), started_ms: now_ms, has_been_ready: false }
     }
 
-    /// At the first start, saves the position once the store knows it.
-    pub(super) async fn save(self, store: Store) {
-        while self.log_end.is_none() {
-            if let Some(end) = store.recovered_end() {
-                let contents = Contents { log_end: end.0, started_ms: self.started_ms };
-                return warn_on_error(self.file.save(contents).await);
+    /// Saves the position once the store knows it, and the readiness once the journal has started.
+    pub(super) async fn save(self, store: Store, journal: Arc<Journal>) {
+        let log_end = match self.log_end {
+            Some(log_end) => log_end,
+            None => self.save_position(&store).await,
+        };
+        if self.has_been_ready {
+            return;
+        }
+        while !journal.has_started.load(Ordering::Acquire) {
+            sleep(POLL_INTERVAL).await;
+        }
+        let contents = Contents { log_end, started_ms: self.started_ms, has_been_ready: true };
+        warn_on_error(self.file.save(contents).await);
+    }
+
+    async fn save_position(&self, store: &Store) -> u64 {
+        loop {
+            if let Some(Lsn(log_end)) = store.recovered_end() {
+                let started_ms = self.started_ms;
+                let contents = Contents { log_end, started_ms, has_been_ready: false };
+                warn_on_error(self.file.save(contents).await);
+                return log_end;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -75,10 +101,12 @@ mod tests {
         let open = || FirstStart::open(&Disk::default(), dir.path(), false, 7);
         assert_eq!(open().log_end, None);
         assert_eq!(open().log_end, Some(0));
-        open().file.save_blocking(&Contents { log_end: 5, started_ms: 6 }).unwrap();
-        assert_eq!((open().log_end, open().started_ms), (Some(5), 6));
+        assert!(!open().has_been_ready);
+        let contents = Contents { log_end: 5, started_ms: 6, has_been_ready: true };
+        open().file.save_blocking(&contents).unwrap();
+        assert_eq!((open().log_end, open().started_ms, open().has_been_ready), (Some(5), 6, true));
         std::fs::write(dir.path().join("journal/first-start.json"), "{").unwrap();
-        assert_eq!((open().log_end, open().started_ms), (Some(0), 7));
+        assert_eq!((open().log_end, open().started_ms, open().has_been_ready), (Some(0), 7, false));
         std::fs::remove_file(dir.path().join("journal/first-start.json")).unwrap();
         assert_eq!(FirstStart::open(&Disk::default(), dir.path(), true, 7).log_end, Some(0));
     }

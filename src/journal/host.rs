@@ -33,6 +33,8 @@ pub(super) struct Host {
     pub(super) first_log_end: Option<u64>,
     /// The directory has been in use since this time, or longer.
     pub(super) first_start_ms: EpochMs,
+    /// An earlier process on this directory has recovered the journal, and had complete copies.
+    pub(super) has_been_ready: bool,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
 }
 

@@ -109,8 +109,6 @@ pub(super) struct Report {
     pub(super) rewrite_problem: Option<String>,
     /// The broker has deleted entries that a recovery would need.
     pub(super) has_expired_base: bool,
-    /// That value at this process's first check.
-    pub(super) started_with_expired_base: Option<bool>,
     pub(super) is_compacting: bool,
     pub(super) compacted_ms: Option<EpochMs>,
     pub(super) replay_bytes: u64,
@@ -118,8 +116,6 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
-    /// Whether a running owner has to write them again. `None` until a page has been read.
-    pub(super) awaits_rewrite: Option<bool>,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::outbox::Mode;
 use super::queue::Queue;
@@ -87,20 +88,32 @@ impl Journal {
             && self.is_unrecovered(queue)
     }
 
-    /// Whether a running peer may have messages that neither its queue nor this proxy has. A rolling
-    /// update must not go on to that peer. A proxy that has started in that state does not wait,
-    /// because the peer may be waiting for it.
+    /// Whether a peer may have messages that neither its queue nor this new directory has. A rolling
+    /// update on empty disks must not go on to that peer, which may only be frozen if it is silent.
     pub(super) fn awaits_copies(&self, queue: &Queue) -> bool {
-        let may_be_awaited = |it: &Arc<Queue>| {
-            let report = it.report.lock();
-            report.has_expired_base && report.started_with_expired_base == Some(true)
-        };
-        if queue.mode() != Mode::Local || self.queues.all().iter().any(may_be_awaited) {
+        let is_new = !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire);
+        let is_followed = !queue.is_own() && queue.mode() == Mode::Local && !self.is_absent(queue);
+        if !is_new || !is_followed || queue.skips_unreadable.load(Ordering::Acquire) {
             return false;
         }
         let has_master = self.context.parts.cluster.master(&queue.broker).is_some();
+        let overrides = self.context.parts.overrides.snapshot();
+        let has_left = overrides.has_left_roster(&queue.journal, &queue.broker);
         let report = queue.report.lock();
-        report.awaits_rewrite.unwrap_or(has_master && report.problem.is_none())
+        if report.lacks_copies {
+            !(report.is_unused && has_left)
+        } else {
+            has_master && report.caught_up_at.is_none()
+        }
+    }
+
+    /// Whether [`Self::awaits_copies`] holds for a queue without any entry, which names no owner.
+    pub(super) fn awaits_unknown_owner(&self, queue: &Queue) -> bool {
+        let has_only_expired_entries = {
+            let report = queue.report.lock();
+            report.lacks_copies && report.is_unused
+        };
+        has_only_expired_entries && self.awaits_copies(queue)
     }
 
     /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not

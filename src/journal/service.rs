@@ -297,13 +297,12 @@ impl Journal {
         }
         let masters = self.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.delays_readiness(queue);
-        let lacks_copies = |queue: &Queue| !queue.is_own() && self.awaits_copies(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
         // In this order: the load of a queue restores the redirects.
         let is_starting = self
             .relevant_queues()
             .iter()
-            .any(|it| (has_master(it) && is_awaited(it)) || lacks_copies(it))
+            .any(|it| (has_master(it) && is_awaited(it)) || self.awaits_copies(it))
             || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
         self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
         is_starting

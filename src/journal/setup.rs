@@ -147,15 +147,14 @@ impl JournalSetup {
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
             first_log_end: first_start.log_end,
             first_start_ms: first_start.started_ms,
+            has_been_ready: first_start.has_been_ready,
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));
         let supervisor = Supervisor::new(context, queues, states);
         let journal = supervisor.journal();
-        let task = async move {
-            let save = first_start.save(store).map(Ok);
-            try_join(save, supervisor.run()).await.map(drop)
-        };
+        let save = first_start.save(store, supervisor.journal()).map(Ok);
+        let task = async move { try_join(save, supervisor.run()).await.map(drop) };
         Ok((journal, task))
     }
 }

@@ -281,14 +281,7 @@ impl Worker {
     }
 
     fn report_replay(&self, standby: &Standby) {
-        let is_readable = self.view.unreadable.is_none()
-            && standby.replay.as_ref().is_some_and(|it| !it.has_unreadable_gap());
-        let has_owner = self.view.header().is_some()
-            && !self.view.is_abandoned(self.context.settings.lease, since_boot());
-        self.report(|it| {
-            it.lacks_copies = !standby.is_complete();
-            it.awaits_rewrite = Some(it.lacks_copies && is_readable && has_owner);
-        });
+        self.report(|it| it.lacks_copies = !standby.is_complete());
         self.report(|it| match self.view.header() {
             Some(header) => it.follow(header),
             None => {

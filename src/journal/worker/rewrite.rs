@@ -289,10 +289,7 @@ impl Worker {
         if let Some(task) = rewriter.expiry_check.take_if(|task| task.is_finished())
             && let Some(Ok(Ok((min, _)))) = tokio::task::unconstrained(task).now_or_never()
         {
-            self.report(|it| {
-                it.has_expired_base = header.base.offset < min;
-                it.started_with_expired_base.get_or_insert(it.has_expired_base);
-            });
+            self.report(|it| it.has_expired_base = header.base.offset < min);
             rewriter.progress.pass.take_if(|(base, _)| base.offset < min).inspect(|_| {
                 rewriter.listing = None;
                 rewriter.page = None;

@@ -82,7 +82,6 @@ impl Worker {
                 break;
             }
             self.expire_forced_takeover(standby, &watch);
-            self.probe_while_incomplete(standby, connection, &mut watch).await?;
             let obstacle = self.obstacle(standby);
             // Decided once, so that no claim skips the check of the other brokers.
             let may_claim = obstacle.is_none()
@@ -155,26 +154,6 @@ impl Worker {
             self.probe(standby, connection, watch).await?;
         }
         Ok(has_waited)
-    }
-
-    /// A new standby waits for the messages that it lacks until their owner has been silent for the
-    /// takeover timeout. A broker that rejects writes must not end that wait.
-    async fn probe_while_incomplete(
-        &self,
-        standby: &mut Standby,
-        connection: &Connection,
-        watch: &mut OwnerWatch,
-    ) -> anyhow::Result<()> {
-        let now = since_boot();
-        let needs_probe = !standby.is_complete()
-            && self.has_other_owner()
-            && self.has_missed_heartbeat(now)
-            && !self.view.is_abandoned(self.context.settings.lease, now)
-            && now >= watch.next_probe;
-        if needs_probe {
-            self.probe(standby, connection, watch).await?;
-        }
-        Ok(())
     }
 
     /// A failure ends the connection, which restarts the takeover timeout.

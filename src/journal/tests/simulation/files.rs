@@ -25,6 +25,7 @@ use crate::sync::Mutex;
 #[derive(Clone, Default)]
 pub(super) struct Directory {
     pub(super) log_end: u64,
+    pub(super) has_been_ready: bool,
     pub(super) messages: BTreeMap<TimerId, Found>,
     pub(super) cancels: Vec<CancelRecord>,
     /// The cancels that wait for the journal.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -125,6 +126,8 @@ impl Process {
             }
             sleep_until(start + self.tick).await;
         });
+        let has_started = self.app.journal.has_started.load(Ordering::Acquire);
+        self.app.store.disk.directory.lock().has_been_ready |= has_started;
     }
 
     /// Whether it takes requests. After a freeze, its clock must catch up first.
@@ -159,6 +162,7 @@ fn host(store: &MemoryStore) -> Host {
         peer_cancels: None,
         first_log_end: None,
         first_start_ms: 0,
+        has_been_ready: store.disk.directory.lock().has_been_ready,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }

@@ -39,8 +39,7 @@ fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
     assert_nothing_lost(&world);
 }
 
-/// Replaces `b` after the broker has deleted entries of `a`. Compaction is too slow to matter.
-fn pair_with_new_standby() -> World {
+fn pair_with_slow_compaction() -> World {
     let mut world = World::start(Shared { rate: 500, ..Shared::new(1, Replication::Sync) });
     for machine in [A, B] {
         for _ in 0..100 {
@@ -49,6 +48,12 @@ fn pair_with_new_standby() -> World {
         }
     }
     world.run_for(LEASE);
+    world
+}
+
+/// Replaces `b` after the broker has deleted entries of `a`.
+fn pair_with_new_standby() -> World {
+    let mut world = pair_with_slow_compaction();
     world.shared.state.lock().broker(BROKER).expire_before("RTP_JOURNAL_a", 50);
     world.replace_directory(B, None);
     world.start_process(B);
@@ -75,21 +80,49 @@ fn a_new_standby_keeps_waiting_if_its_own_entries_expire_too() {
 }
 
 #[test]
-fn a_new_standby_waits_through_a_busy_broker_but_not_for_a_dead_owner() {
+fn a_new_standby_waits_for_a_silent_owner_until_the_takeover_is_forced() {
     let mut world = pair_with_new_standby();
-    let until = world.now() + 4 * LEASE;
-    world.shared.state.lock().broker(BROKER).busy_until = until;
-    assert_keeps_starting(&mut world, 8 * LEASE);
-
     world.kill(A);
+    assert_keeps_starting(&mut world, 8 * LEASE);
+    let JournalQueue { problems, .. } = status(&world, B);
+    assert!(problems[0].contains("--force-takeover a"), "{problems:?}");
+
+    world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
     world.run_for(3 * LEASE);
     assert!(!is_starting(&world, B));
+}
+
+#[test]
+fn a_new_standby_keeps_waiting_after_a_restart() {
+    let mut world = pair_with_new_standby();
+    world.shared.state.lock().broker(BROKER).keep_last(10);
+    world.kill(B);
+    world.start_process(B);
+    assert_keeps_starting(&mut world, 8 * LEASE);
     assert_nothing_lost(&world);
 }
 
 #[test]
-fn two_proxies_that_start_with_expired_entries_do_not_wait_for_each_other() {
-    let mut world = pair_with_new_standby();
+fn a_queue_without_entries_keeps_a_new_standby_waiting_until_that_is_overruled() {
+    let mut world = pair_with(10);
+    world.kill(A);
+    world.replace_directory(B, None);
+    world.shared.state.lock().broker(BROKER).keep_last(0);
+    world.start_process(B);
+    assert_keeps_starting(&mut world, 8 * LEASE);
+    let JournalQueue { problems, .. } = status(&world, B);
+    assert!(problems[0].contains("has deleted all entries"), "{problems:?}");
+
+    world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
+    world.run_for(LEASE);
+    assert!(!is_starting(&world, B));
+}
+
+#[test]
+fn two_proxies_that_restart_with_expired_entries_do_not_wait_for_each_other() {
+    let mut world = pair_with_slow_compaction();
+    assert!(!is_starting(&world, A) && !is_starting(&world, B));
+    world.tick();
     world.shared.state.lock().broker(BROKER).keep_last(10);
     for machine in [A, B] {
         world.kill(machine);
