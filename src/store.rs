@@ -100,9 +100,10 @@ pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
-    ChangeConfirmation, DelayCallback, Replicated, ReplicatedCallback, Replicator, StoredRecord,
+    ChangeConfirmation, DelayCallback, PageCheck, Replicated, ReplicatedCallback, Replicator,
+    StoredRecord,
 };
-pub(crate) use self::topic_counts::TopicCount;
+pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::transfer::WithdrawnMessage;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::{far::fuzz as fuzz_slots, log::fuzz as fuzz_log};

@@ -185,7 +185,7 @@ impl StatusService {
         let conditions = self.conditions(overview, &status.causes);
         let ready = self.ready_with(&conditions);
         Status {
-            pending: self.timers.store.pending(),
+            pending: self.timers.store.pending_with_unloaded(),
             damaged: self.metrics.store_damaged.get(),
             refuses: self.timers.store.rejection().map(|cause| cause.to_string()),
             closed,

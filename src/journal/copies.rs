@@ -1,7 +1,8 @@
 //! A standby's copies of one queue, in a [`Table`].
 //!
 //! ```text
-//! 'm' due time, key ─► the hold record       'k' key ─► due time, hash of each lookup key
+//! 'm' due time, key ─► the hold record
+//! 'k' key ─► due time, length of the topic, topic, hash of each lookup key
 //! 'n' hash of a lookup key, key ─► nothing
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
 //! 'c' latest due time, key ─► the tombstone record of a cancel
@@ -12,6 +13,7 @@
 //! The lookup keys of a message are its unique key and its message keys.
 
 mod checkpoint;
+mod index_entry;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,13 +25,12 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
 pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
+use self::index_entry::IndexEntry;
 use super::host::{Table, TableBatch};
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
-use crate::store::{
-    CancelRecord, HistoryQuery, HistoryRecord, Hold, LookupNames, MessageKey, TimerId,
-};
+use crate::store::{CancelRecord, HistoryQuery, HistoryRecord, LookupNames, MessageKey, TimerId};
 use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
@@ -57,37 +58,6 @@ pub(super) const MAX_PAGE_MESSAGES: usize = 512;
 
 /// The position of a pending message among the copies, which are loaded in this order.
 pub(super) type CopyPlace = (EpochMs, MessageKey);
-
-/// What is needed to find and remove a pending message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct IndexEntry {
-    due_ms: EpochMs,
-    hashes: Vec<u64>,
-}
-
-impl IndexEntry {
-    fn of(hold: &Hold) -> Self {
-        let mut hashes: Vec<_> = LookupNames::hashes_of(hold).collect();
-        hashes.sort_unstable();
-        hashes.dedup();
-        Self { due_ms: hold.due_ms, hashes }
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let hashes = self.hashes.iter().flat_map(|hash| hash.to_be_bytes());
-        self.due_ms.to_be_bytes().into_iter().chain(hashes).collect()
-    }
-
-    fn decode(encoded: &[u8]) -> anyhow::Result<Self> {
-        let (due, hashes) = encoded.as_chunks().0.split_first().context("a copy is corrupt")?;
-        let hashes = hashes.iter().map(|hash| u64::from_be_bytes(*hash)).collect();
-        Ok(Self { due_ms: EpochMs::from_be_bytes(*due), hashes })
-    }
-
-    fn has_hash(&self, hash: u64) -> bool {
-        self.hashes.binary_search(&hash).is_ok()
-    }
-}
 
 /// The methods may block on the disk; see [`Copies::run`].
 pub(super) struct Copies {
@@ -246,6 +216,18 @@ impl Copies {
             places.insert((entry.due_ms, key));
         }
         Ok(places)
+    }
+
+    /// Calls `visit` with the place and the topic of each pending message. Reads no record.
+    pub(super) fn for_each(&self, mut visit: impl FnMut(CopyPlace, &[u8])) -> anyhow::Result<()> {
+        self.table.scan(&[INDEX], &mut |key, value| {
+            if key.first() != Some(&INDEX) {
+                return Ok(false);
+            }
+            let (due_ms, topic) = IndexEntry::decode_due_and_topic(value)?;
+            visit((due_ms, trailing_key(key).context("a copy is corrupt")?), topic);
+            Ok(true)
+        })
     }
 
     /// Adds the message key at the end of each table key that starts with `prefix`.

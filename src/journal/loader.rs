@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::bail;
-use futures_util::future::{join, try_join};
+use futures_util::future::{join, try_join3};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -86,7 +86,8 @@ impl Loader {
             self.wait_after(&format!("cannot write steering.json: {err}")).await;
         }
         let cancelled = self.cancelled_here().await?;
-        try_join(self.load_messages(&cancelled, requests), self.load_history()).await?;
+        let messages = self.load_messages(&cancelled, requests);
+        try_join3(messages, self.load_history(), self.load.count_copies()).await?;
         self.load_cancels().await?;
         self.context.store().sync().await?;
         let Queue { journal, broker, .. } = &*self.queue;
@@ -168,7 +169,10 @@ impl Loader {
             let Record::Hold(key, hold) = record else { continue };
             let cancel = cancelled.get(&key).filter(|it| !hold.is_restored_since(it.origins));
             match cancel.and_then(CancelRecord::as_requested_cancel) {
-                Some(completion) => tombstones.push(self.append_tombstone(key, hold, completion)),
+                Some(completion) => {
+                    self.count_as_loaded(&hold);
+                    tombstones.push(self.append_tombstone(key, hold, completion));
+                }
                 None => holds.push(self.localize(key, hold)),
             }
         }
@@ -281,7 +285,7 @@ impl Loader {
                         holds.push(hold);
                         rejection = Some(cause);
                     }
-                    Some(_) => {}
+                    Some(_) => self.count_as_loaded(&hold),
                     None => bail!("the store has closed"),
                 }
             }
@@ -291,6 +295,10 @@ impl Loader {
         }
         self.queue.report.lock().load_problem = None;
         Ok(())
+    }
+
+    fn count_as_loaded(&self, hold: &Hold) {
+        self.load.unloaded.add(&hold.lane.topic, std::iter::once(hold.due_ms), -1);
     }
 
     async fn wait_after(&self, cause: &str) {

@@ -21,8 +21,9 @@ use super::unchecked_sends::UncheckedSends;
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::store::{
-    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, Held, HistoryRecord, LaneKey,
-    LookupNames, MessageKey, ReplicatedCallback, Replicator, StoredRecord,
+    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
+    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
+    StoredRecord,
 };
 use crate::sync::Mutex;
 
@@ -337,5 +338,13 @@ impl Replicator for Queues {
 
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
         self.loads.load_matches(names)
+    }
+
+    fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>> {
+        self.loads.load_page(filter, limit)
+    }
+
+    fn unloaded_counts(&self) -> Option<DueHistogram> {
+        self.loads.unloaded_counts()
     }
 }

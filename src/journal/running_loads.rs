@@ -1,6 +1,6 @@
-//! Lets lookups and cancels find a queue's messages while its copies are being loaded.
+//! Lets lookups, lists and counts include a queue's messages while its copies are being loaded.
 //!
-//! The load stores the copies by due time. A lookup searches their index, and has the load store
+//! The load stores the copies by due time. A request searches their index, and has the load store
 //! its matches next. Only the load writes to the store, so each copy is stored once.
 
 use std::collections::BTreeSet;
@@ -12,15 +12,23 @@ use anyhow::ensure;
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::copies::{Copies, CopyPlace};
-use crate::store::LookupNames;
+use crate::clock::EpochMs;
+use crate::peers::Extent;
+use crate::store::{DueHistogram, Filter, LookupNames, PageCheck, TopicCounter};
 use crate::sync::Mutex;
 
 /// How long a lookup waits for its matches, plus a millisecond per name.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
+/// How long a list waits for the scan of the index, which takes about 0.5 s per million copies.
+const SCAN_WAIT: Duration = Duration::from_secs(10);
+/// How long a list waits for its page after that, plus a millisecond per message.
+const PAGE_WAIT: Duration = Duration::from_secs(2);
+/// A page is loaded with this many further messages, because some may complete before it is read.
+const SPARE_MESSAGES: usize = 512;
 /// A bulk request with 100,000 names may find each message by its id and by its key.
 const MAX_MATCHES: usize = 400_000;
 /// Each takes about 50 bytes. Further lookups wait until the load has caught up with some.
@@ -62,7 +70,7 @@ impl LoadProgress {
     }
 }
 
-/// What lookups share with the load of one queue.
+/// What requests share with the load of one queue.
 pub(super) struct RunningLoad {
     pub(super) lane_broker: String,
     pub(super) copies: Arc<Copies>,
@@ -71,10 +79,16 @@ pub(super) struct RunningLoad {
     pub(super) is_searchable: AtomicBool,
     /// Set once the store has every copy.
     pub(super) is_stored: AtomicBool,
+    /// The copies that the store has not got yet.
+    pub(super) unloaded: TopicCounter,
     requests: mpsc::Sender<LoadRequest>,
+    /// Lists scan the index one at a time, so that they cannot starve the load.
+    scans: Arc<Semaphore>,
     is_abandoned: AtomicBool,
     /// Counts the lookups that have gone on without their matches.
-    misses: AtomicU64,
+    lookup_misses: AtomicU64,
+    /// The same for lists, which must not make a cancel incomplete.
+    list_misses: AtomicU64,
 }
 
 impl RunningLoad {
@@ -89,9 +103,12 @@ impl RunningLoad {
             progress: Mutex::default(),
             is_searchable: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
+            unloaded: TopicCounter::default(),
             requests,
+            scans: Arc::new(Semaphore::new(1)),
             is_abandoned: AtomicBool::new(false),
-            misses: AtomicU64::new(0),
+            lookup_misses: AtomicU64::new(0),
+            list_misses: AtomicU64::new(0),
         };
         (Arc::new(load), receiver)
     }
@@ -103,12 +120,85 @@ impl RunningLoad {
         let result = timeout(wait, self.request_matches(names)).await;
         if let Err(cause) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::debug!(%cause, "a lookup cannot load its copies");
-            self.misses.fetch_add(1, Ordering::AcqRel);
+            self.lookup_misses.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     async fn request_matches(&self, names: Arc<LookupNames>) -> anyhow::Result<()> {
-        let mut places = self.copies.run(move |copies| copies.find(&names, MAX_MATCHES)).await?;
+        let places = self.copies.run(move |copies| copies.find(&names, MAX_MATCHES)).await?;
+        self.request(places).await
+    }
+
+    /// Returns the due time from which on further matches may not be in the store.
+    async fn load_page(self: Arc<Self>, filter: Filter, limit: usize) -> Option<EpochMs> {
+        let count = limit.saturating_add(SPARE_MESSAGES).min(MAX_MATCHES);
+        let load = async {
+            let places = timeout(SCAN_WAIT, self.first_unloaded(filter, count)).await??;
+            let last = places.last().filter(|_| places.len() == count);
+            let unloaded_from_ms = last.map(|(due_ms, _)| *due_ms);
+            let wait = PAGE_WAIT + Duration::from_millis(places.len() as u64);
+            timeout(wait, self.request(places)).await??;
+            anyhow::Ok(unloaded_from_ms)
+        };
+        load.await.unwrap_or_else(|cause| {
+            tracing::debug!(%cause, "a list cannot load its copies");
+            self.list_misses.fetch_add(1, Ordering::AcqRel);
+            None
+        })
+    }
+
+    /// The first `count` copies that `filter` selects, of those that are not in the store.
+    async fn first_unloaded(
+        self: &Arc<Self>,
+        filter: Filter,
+        count: usize,
+    ) -> anyhow::Result<BTreeSet<CopyPlace>> {
+        let permit = Arc::clone(&self.scans).acquire_owned().await?;
+        let load = Arc::clone(self);
+        let scan = move |copies: &Copies| {
+            let mut first = BTreeSet::new();
+            copies.for_each(|place, topic| {
+                let is_selected = filter.due_ms.contains(&place.0)
+                    && filter.topic.as_ref().is_none_or(|wanted| wanted == topic);
+                let is_among_first = first.len() < count || Some(&place) < first.last();
+                if is_selected && is_among_first && !load.progress.lock().has(&place) {
+                    first.insert(place);
+                }
+                if first.len() > count {
+                    first.pop_last();
+                }
+            })?;
+            drop(permit);
+            Ok(first)
+        };
+        self.copies.run(scan).await
+    }
+
+    /// Counts all copies. The load subtracts those that it stores, also meanwhile.
+    pub(super) async fn count_copies(&self) -> anyhow::Result<()> {
+        let count = |copies: &Copies| {
+            let mut histogram = DueHistogram::default();
+            copies.for_each(|(due_ms, _), topic| histogram.add(topic, due_ms, 1))?;
+            Ok(histogram)
+        };
+        self.unloaded.add_baseline(&self.copies.run(count).await?);
+        Ok(())
+    }
+
+    /// How many requests of this kind have gone on without their matches. `None` if they must wait.
+    fn misses(&self, extent: Extent) -> Option<u64> {
+        if !self.is_searchable.load(Ordering::Acquire) {
+            return None;
+        }
+        match extent {
+            Extent::Names => Some(self.lookup_misses.load(Ordering::Acquire)),
+            Extent::Overview => self.unloaded.read(|_| self.list_misses.load(Ordering::Acquire)),
+            Extent::AllMessages => None,
+        }
+    }
+
+    /// Returns once the load has stored these copies.
+    async fn request(&self, mut places: BTreeSet<CopyPlace>) -> anyhow::Result<()> {
         self.remove_stored(&mut places);
         if places.is_empty() {
             return Ok(());
@@ -138,9 +228,10 @@ pub(super) struct LoadRegistration {
     load: Arc<RunningLoad>,
 }
 
-/// A load whose copies the lookups from now on will find.
+/// A load whose copies the requests of one kind will find from now on.
 pub(super) struct SearchableLoad {
     load: Arc<RunningLoad>,
+    extent: Extent,
     misses: u64,
 }
 
@@ -155,11 +246,7 @@ impl RunningLoads {
         &self,
         names: &dyn Fn() -> LookupNames,
     ) -> Option<BoxFuture<'static, ()>> {
-        let mut loads = Vec::clone(&self.0.load());
-        loads.retain(|load| !load.is_stored.load(Ordering::Acquire));
-        if loads.is_empty() {
-            return None;
-        }
+        let loads = self.unfinished()?;
         let names = Arc::new(names());
         let load_all = async move {
             join_all(loads.iter().map(|load| load.load_matches(Arc::clone(&names)))).await;
@@ -167,11 +254,50 @@ impl RunningLoads {
         Some(load_all.boxed())
     }
 
-    pub(super) fn searchable(&self) -> Vec<SearchableLoad> {
+    /// See [`crate::store::Replicator::load_page`].
+    pub(super) fn load_page(
+        &self,
+        filter: &Filter,
+        limit: usize,
+    ) -> Option<BoxFuture<'static, PageCheck>> {
+        let loads = self.unfinished()?;
+        let filter = filter.clone();
+        let load_all = async move {
+            let pages = loads.iter().map(|it| Arc::clone(it).load_page(filter.clone(), limit));
+            let unloaded_from = join_all(pages).await;
+            let check = move |last_due_ms: Option<EpochMs>| {
+                for (load, from_ms) in loads.iter().zip(unloaded_from) {
+                    // A copy with the last due time gets a later position, so it is on a later page.
+                    if from_ms.is_some_and(|from| last_due_ms.is_none_or(|last| last > from)) {
+                        load.list_misses.fetch_add(1, Ordering::AcqRel);
+                    }
+                }
+            };
+            Box::new(check) as PageCheck
+        };
+        Some(load_all.boxed())
+    }
+
+    /// See [`crate::store::Replicator::unloaded_counts`].
+    pub(super) fn unloaded_counts(&self) -> Option<DueHistogram> {
+        let loads = self.unfinished()?;
+        let mut all = DueHistogram::default();
+        for load in loads {
+            load.unloaded.read(|counts| all.merge(counts));
+        }
+        Some(all)
+    }
+
+    /// The loads that have not stored all their copies. `None` if there is none.
+    fn unfinished(&self) -> Option<Vec<Arc<RunningLoad>>> {
+        let mut loads = Vec::clone(&self.0.load());
+        loads.retain(|load| !load.is_stored.load(Ordering::Acquire));
+        Some(loads).filter(|loads| !loads.is_empty())
+    }
+
+    pub(super) fn searchable(&self, extent: Extent) -> Vec<SearchableLoad> {
         let observe = |load: &Arc<RunningLoad>| {
-            let misses = load.misses.load(Ordering::Acquire);
-            let is_searchable = load.is_searchable.load(Ordering::Acquire);
-            is_searchable.then(|| SearchableLoad { load: Arc::clone(load), misses })
+            Some(SearchableLoad { load: Arc::clone(load), extent, misses: load.misses(extent)? })
         };
         self.0.load().iter().filter_map(observe).collect()
     }
@@ -192,9 +318,9 @@ impl SearchableLoad {
         &self.load.lane_broker
     }
 
-    /// Whether a lookup may have missed a copy since [`RunningLoads::searchable`].
+    /// Whether a request may have missed a copy since [`RunningLoads::searchable`].
     pub(super) fn has_missed(&self) -> bool {
-        self.load.misses.load(Ordering::Acquire) != self.misses
+        self.load.misses(self.extent) != Some(self.misses)
             || self.load.is_abandoned.load(Ordering::Acquire)
     }
 }

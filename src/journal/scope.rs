@@ -31,10 +31,7 @@ impl Journal {
         let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
         let mut journals = BTreeMap::<String, SharedJournal>::new();
         // Before the queues, because a load may tell of further ones.
-        let mut searchable = match extent {
-            Extent::Names => self.queues.loads.searchable(),
-            Extent::AllMessages => Vec::new(),
-        };
+        let mut searchable = self.queues.loads.searchable(extent);
         let mut loads: Vec<(String, MissCheck)> = Vec::new();
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
@@ -51,6 +48,9 @@ impl Journal {
                 let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
                 (report.role, report.has_been_owned, is_assumed)
             };
+            // The dispatcher cannot tell that an unloaded message is late.
+            let may_hide_lateness =
+                extent == Extent::Overview && queue.report.lock().load_problem.is_some();
             let has_copies = queue.copies.load().is_some();
             let is_in_store = match queue.mode() {
                 Mode::Journaled => (has_been_owned || is_assumed) && !has_copies,
@@ -60,6 +60,7 @@ impl Journal {
             let journal = queue.journal.clone();
             let SharedJournal { owned, others } = journals.entry(journal.clone()).or_default();
             let queue_id = xxh3_64(queue.broker.as_bytes());
+            scope.is_loading |= role == Role::Loading;
             if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
                 others.insert(queue_id);
                 scope.changing.insert(journal);
@@ -68,6 +69,7 @@ impl Journal {
                 owned.insert(queue_id);
                 continue;
             } else if role == Role::Loading
+                && !may_hide_lateness
                 && let Some(load) =
                     searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next()
             {

@@ -7,6 +7,7 @@ mod headers;
 mod outbox;
 mod owner_state;
 mod records;
+mod running_loads;
 mod settings;
 mod simulation;
 mod unchecked_sends;

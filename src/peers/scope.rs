@@ -9,6 +9,8 @@ pub(crate) enum Extent {
     AllMessages,
     /// Those with given ids or keys, which its lookups load first.
     Names,
+    /// A page of them, which is loaded first, their counts, or only the overrides.
+    Overview,
 }
 
 /// Reports which journals this proxy covers at the moment.

@@ -280,6 +280,7 @@ impl Store {
         let mut found = Vec::new();
         let mut losses = Vec::new();
         let mut cursor = after;
+        let page_check = self.load_page(filter, after, limit).await;
         // Corrupt records are omitted, so repeat until the page is full.
         while found.len() < limit {
             let wanted = limit - found.len();
@@ -290,6 +291,10 @@ impl Store {
             losses.truncate(MAX_LISTED_LOSSES);
             let Some(next) = page.next else { break };
             cursor = Some(next);
+        }
+        if let Some(check) = page_check {
+            let last = found.last().filter(|_| found.len() == limit);
+            check(last.map(|it| it.held.hold.due_ms));
         }
         Ok((found, losses))
     }
@@ -318,12 +323,18 @@ impl Store {
         self.shared.finder.init_due_histogram(&self.shared.queue, &self.shared.counts).await
     }
 
-    /// Calls `read` with the pending counts by topic and due time. Blocks the writer meanwhile.
+    /// Calls `read` with the pending counts by topic and due time, including the messages that a
+    /// takeover has not loaded yet. Blocks the writer meanwhile.
     pub(crate) fn due_histogram<T>(
         &self,
         read: impl FnOnce(&DueHistogram) -> T,
     ) -> Result<T, NotReady> {
-        self.shared.counts.by_topic.read(read).ok_or(NotReady)
+        let by_topic = &self.shared.counts.by_topic;
+        let Some(mut all) = self.unloaded_counts() else {
+            return by_topic.read(read).ok_or(NotReady);
+        };
+        by_topic.read(|stored| all.merge(stored)).ok_or(NotReady)?;
+        Ok(read(&all))
     }
 
     /// Marks a message as delivered; call it only once. A COMPLETE record is written within 5 ms.

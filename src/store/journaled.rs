@@ -9,13 +9,15 @@ use super::cancel_reschedule::Changed;
 use super::error::HoldError;
 use super::handle::Store;
 use super::lookup_names::LookupNames;
-use super::message::{Held, Lsn, TimerId};
+use super::message::{Held, Lsn, Place, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
+use super::query::scan::Filter;
 use super::query::scan::totals::BrokerTotals;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
-use super::replication::ChangeConfirmation;
+use super::replication::{ChangeConfirmation, PageCheck};
+use super::topic_counts::DueHistogram;
 
 impl Store {
     /// See [`super::Replicator::begin_change`]. `None` without a journal.
@@ -32,6 +34,34 @@ impl Store {
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
             load.await;
         }
+    }
+
+    /// See [`super::Replicator::load_page`].
+    pub(super) async fn load_page(
+        &self,
+        filter: &Filter,
+        after: Option<Place>,
+        limit: usize,
+    ) -> Option<PageCheck> {
+        let mut rest = filter.clone();
+        if let Some((due_ms, _)) = after {
+            rest.due_ms.start = rest.due_ms.start.max(due_ms);
+        }
+        Some(self.shared.replicator.as_ref()?.load_page(&rest, limit)?.await)
+    }
+
+    /// See [`super::Replicator::unloaded_counts`]. Call it before the store's counts are read, so
+    /// that a message that is loaded in between is not missed.
+    pub(super) fn unloaded_counts(&self) -> Option<DueHistogram> {
+        self.shared.replicator.as_ref()?.unloaded_counts()
+    }
+
+    /// Like [`Store::pending`], and includes the messages that a takeover has not loaded yet.
+    pub(crate) fn pending_with_unloaded(&self) -> u64 {
+        let Some(unloaded) = self.unloaded_counts() else { return self.pending() };
+        // `pending` also has the page that is being stored, which still counts as unloaded.
+        let stored = self.shared.counts.by_topic.read(DueHistogram::total);
+        unloaded.total() + stored.unwrap_or_else(|| self.pending())
     }
 
     /// Counts the pending messages by [`LaneKey::broker`], and those for which `select` is true.

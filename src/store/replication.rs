@@ -13,6 +13,9 @@ use super::lookup_names::LookupNames;
 use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
+use super::query::scan::Filter;
+use super::topic_counts::DueHistogram;
+use crate::clock::EpochMs;
 
 /// A synced HOLD or RESCHEDULE record.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +44,10 @@ pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
 
 /// Resolves once the changes that were stored before its first poll are in the journal.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
+
+/// Call it after a listing, with the last due time of the page if that is full. If the page has
+/// passed a message that was not loaded, the request becomes incomplete.
+pub(crate) type PageCheck = Box<dyn FnOnce(Option<EpochMs>) + Send>;
 
 /// No method may block.
 pub(crate) trait Replicator: Send + Sync {
@@ -74,4 +81,10 @@ pub(crate) trait Replicator: Send + Sync {
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
+
+    /// Like [`Self::load_matches`], for the first `limit` messages that `filter` selects.
+    fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>>;
+
+    /// Counts the messages that a takeover has not loaded yet. `None` unless there may be any.
+    fn unloaded_counts(&self) -> Option<DueHistogram>;
 }

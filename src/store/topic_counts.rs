@@ -40,12 +40,11 @@ pub(crate) struct TopicCount {
 // === impl DueHistogram ===
 
 impl DueHistogram {
-    pub(crate) fn add(&mut self, topic: &Bytes, due_ms: EpochMs, count: i64) {
+    pub(crate) fn add(&mut self, topic: &[u8], due_ms: EpochMs, count: i64) {
         let topic = match self.topics.get(topic) {
             Some(known) => *known,
             None => {
                 let next = u32::try_from(self.topics.len()).unwrap_or(u32::MAX);
-                // Copy the name, because a clone would keep the whole message's buffer alive.
                 self.topics.insert(Bytes::copy_from_slice(topic), next);
                 next
             }
@@ -76,7 +75,7 @@ impl DueHistogram {
         BUCKET_WIDTHS_MS[self.width]
     }
 
-    fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.widen(self.width.max(other.width));
         let topics: HashMap<_, _> = other.topics.iter().map(|(topic, id)| (*id, topic)).collect();
         for ((id, due_ms), count) in &other.counts {
@@ -84,6 +83,10 @@ impl DueHistogram {
                 self.add(topic, *due_ms, *count);
             }
         }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        u64::try_from(self.counts.values().sum::<i64>()).unwrap_or_default()
     }
 
     /// Returns the counts of all topics with pending messages.

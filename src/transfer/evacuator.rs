@@ -134,7 +134,7 @@ impl Evacuator {
                     let next = self.page(&to, page).await;
                     drop(reply.send(next.map(|next| Evacuated {
                         next: next.map(|(due_ms, lsn)| cursor(due_ms, lsn.0)),
-                        pending: self.timers.store.pending(),
+                        pending: self.timers.store.pending_with_unloaded(),
                         stopping: is_stopping,
                         ..std::mem::take(&mut self.unreported)
                     })));
@@ -474,7 +474,7 @@ impl Evacuator {
         if !self.losses.is_empty() {
             return Err(TransferError::PartialEvacuation(self.losses.to_string()));
         }
-        if self.timers.store.pending() > 0 {
+        if self.timers.store.pending_with_unloaded() > 0 {
             return Err(TransferError::Conflict(
                 "the grace period was too short, or the target rejected some messages",
             ));

@@ -131,7 +131,7 @@ impl ApiCall {
         &self,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
-        let mut peers = self.peers.clone().for_messages(Extent::AllMessages);
+        let mut peers = self.peers.clone().for_messages(extent_of(&self.uri));
         let responses = peers.gather(&self.request, local).await;
         responses.only_missing(peers.unanswered())
     }
@@ -143,14 +143,19 @@ fn has_param(uri: &Uri, parameter: &str) -> bool {
 }
 
 pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
-    let is_by_name = match uri.path().strip_prefix(path::TIMERS) {
-        Some("") => has_param(uri, "key"),
-        // An id, or the bulk cancel.
-        Some(rest) => rest.starts_with('/'),
+    match uri.path() {
+        path::TIMERS if has_param(uri, "key") => Extent::Names,
         // `FanOut::check_still_silent` requests /live after a change by key.
-        None => [path::RECALL, path::COPIES, path::LIVE].contains(&uri.path()),
-    };
-    if is_by_name { Extent::Names } else { Extent::AllMessages }
+        path::RECALL | path::COPIES | path::LIVE => Extent::Names,
+        path::TIMERS | path::PARKED => Extent::Overview,
+        path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
+        path::PAUSES | path::RATES | path::REDIRECTS | path::REDRIVE => Extent::Overview,
+        // An id, or the bulk cancel.
+        other if other.strip_prefix(path::TIMERS).is_some_and(|it| it.starts_with('/')) => {
+            Extent::Names
+        }
+        _ => Extent::AllMessages,
+    }
 }
 
 fn parse_query<T: DeserializeOwned>(query: &str) -> Result<T, Problem> {
@@ -248,12 +253,15 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_by_id_or_key_may_precede_the_end_of_a_load() {
+    fn only_requests_that_a_load_serves_may_precede_its_end() {
         let extent = |path: &str| extent_of(&format!("/api/v1/{path}").parse().unwrap());
         for path in ["timers/7F01", "timers/cancel", "timers?topic=a&key=b", "recall", "copies"] {
             assert_eq!(extent(path), Extent::Names, "{path}");
         }
-        for path in ["timers", "timers?to=1h", "copies/cancelled", "transactions", "export?key=a"] {
+        for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {
+            assert_eq!(extent(path), Extent::Overview, "{path}");
+        }
+        for path in ["timersets", "import", "copies/cancelled", "transactions", "export?key=a"] {
             assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }
     }

@@ -143,7 +143,7 @@ fn add_losses_to_problems(page: &mut Merged<Messages>) {
 
 pub(crate) async fn parked(State(api): Api, mut call: ApiCall) -> Reply<Messages> {
     call.query::<NoQuery>()?;
-    call.peers = call.peers.for_messages(Extent::AllMessages);
+    call.peers = call.peers.for_messages(Extent::Overview);
     let local = async {
         let page = api
             .status

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
-use crate::api::client::Request;
+use crate::api::client::{Request, Response};
 use crate::api::journal::JournalScope;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
@@ -33,6 +33,9 @@ use crate::util::text::plural;
 /// How long to wait for a handoff in doubt to be resolved.
 const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for a takeover to load its messages. It loads over a million a minute.
+const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
+const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The limits of an import page. A larger line gets its own page.
 const MAX_PAGE_LINES: usize = 5_000;
 const MAX_PAGE_BYTES: usize = 15 << 20;
@@ -108,16 +111,19 @@ pub(crate) async fn run(
     }
 }
 
-/// Evacuates one page, and waits while its handoff is in doubt.
-async fn hand_off(proxy: &AdminOptions, query: &EvacuateQuery) -> anyhow::Result<Evacuated> {
+/// Evacuates one page, and waits while its handoff is in doubt. Also returns whether a takeover has
+/// loaded further messages since.
+async fn hand_off(
+    proxy: &AdminOptions,
+    query: &EvacuateQuery,
+) -> anyhow::Result<(Evacuated, bool)> {
     let (clock, mut doubt) = (SystemClock::new(), None);
     loop {
         let response = proxy.send(Request::new(Method::POST, path::EVACUATE).query(query)).await;
-        let problem = match response
-            .context("the evacuation is incomplete; retry when the proxy is running again")?
-            .json()
-        {
-            Ok(page) => return Ok(page),
+        let response = response
+            .context("the evacuation is incomplete; retry when the proxy is running again")?;
+        let problem = match response.json() {
+            Ok(page) => return Ok((page, await_load(proxy, &response).await?)),
             Err(problem) => problem,
         };
         // Release 89519ed reports the doubt only once, and relies on this loop.
@@ -131,6 +137,28 @@ async fn hand_off(proxy: &AdminOptions, query: &EvacuateQuery) -> anyhow::Result
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+fn journal_scope(response: &Response) -> Option<JournalScope> {
+    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
+}
+
+/// Waits while the proxy loads the messages of a journal, if this response says that it does.
+/// Returns whether it has waited.
+async fn await_load(proxy: &AdminOptions, response: &Response) -> anyhow::Result<bool> {
+    let is_loading = |it: &Response| journal_scope(it).is_some_and(|scope| scope.is_loading);
+    if !is_loading(response) {
+        return Ok(false);
+    }
+    note!("waiting: the proxy is loading the messages that it has taken over");
+    let clock = SystemClock::new();
+    while is_loading(&proxy.send(Request::get(path::LIVE)).await?) {
+        if clock.monotonic() > LOAD_TIMEOUT {
+            bail!("the proxy is still loading a journal; `journal` says if anything blocks that");
+        }
+        sleep(LOAD_POLL_INTERVAL).await;
+    }
+    Ok(true)
 }
 
 async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<ExitCode> {
@@ -148,11 +176,12 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
             Err(err) if query.after == filter.after => return Err(err),
             Err(err) => break Err(err),
         };
+        if query.after == filter.after && await_load(proxy, &page).await? {
+            continue;
+        }
         out.write_all(&lines).context("cannot write to stdout")?;
         progress.add(memchr::memchr_iter(b'\n', &lines).count(), "exported");
-        let scope = page.header(header::JOURNAL);
-        let scope = scope.and_then(|text| serde_json::from_str::<JournalScope>(&text).ok());
-        unrecovered = unrecovered.or_else(|| scope?.unrecovered().cloned());
+        unrecovered = unrecovered.or_else(|| journal_scope(&page)?.unrecovered().cloned());
         query.after = page.header(header::NEXT);
         if query.after.is_none() {
             break match &unrecovered {
@@ -331,7 +360,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
     let mut moved = 0;
     let mut pass = 1;
     loop {
-        let page =
+        let (page, has_loaded) =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
         for [old, new] in page.ids.iter().filter(|_| ids) {
             say!("{old} {new}");
@@ -356,7 +385,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = page.stopping && after.is_none();
-        let is_last_pass = moved == 0 || has_failed || pass == MAX_PASSES;
+        let is_last_pass = (moved == 0 && !has_loaded) || has_failed || pass == MAX_PASSES;
         if all_rejected || rest_follows || after.is_none() && is_last_pass {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",

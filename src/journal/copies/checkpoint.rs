@@ -16,7 +16,7 @@ use crate::sync::Mutex;
 const CHECKPOINT: &[u8] = b"s";
 const OVERRIDES: &[u8] = b"o";
 /// A table of another version is read from the queue again, so it needs no migration.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// The copies have the effects of all entries from a base up to `last`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
 use crate::store::{CancelRecord, LookupNames};
 
-fn create() -> (TempDir, Copies) {
+pub(super) fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
     let database = Database::open(
         dir.path().join("db"),
@@ -26,7 +26,7 @@ fn create() -> (TempDir, Copies) {
     (dir, Copies::new(Box::new(database.unwrap())))
 }
 
-fn due(number: u64, due_ms: i64) -> Record {
+pub(super) fn due(number: u64, due_ms: i64) -> Record {
     Record::Hold(key(number), Hold { due_ms, ..hold(number) })
 }
 
@@ -34,7 +34,7 @@ fn cancelled(number: u64) -> Record {
     Record::Tombstone(key(number), completion(Completion::Cancelled))
 }
 
-fn apply(copies: &Copies, records: &[Record]) {
+pub(super) fn apply(copies: &Copies, records: &[Record]) {
     copies.apply(&decode_all(encode_records(records)).unwrap(), None).unwrap();
 }
 
@@ -111,6 +111,20 @@ fn pending_messages_are_found_by_id_unique_key_and_key() {
     apply(&copies, &[other_keys.clone(), cancelled(1)]);
     assert_eq!(find(&copies, &[], &["customer-2"]), []);
     assert_eq!(find(&copies, &[], &["new", "order-1"]), [other_keys]);
+}
+
+#[test]
+fn the_index_has_the_place_and_the_topic_of_each_pending_message() {
+    let (_dir, copies) = create();
+    let mut other_topic = Hold { due_ms: 200, ..hold(2) };
+    other_topic.lane.topic = "Other".into();
+    apply(&copies, &[due(1, 300), Record::Hold(key(2), other_topic), due(3, 100)]);
+    apply(&copies, &[due(1, 50), cancelled(3)]);
+    let mut visited = Vec::new();
+    copies.for_each(|place, topic| visited.push((place, topic.to_vec()))).unwrap();
+    let expected =
+        [((50, key(1)), hold(1).lane.topic.to_vec()), ((200, key(2)), b"Other".to_vec())];
+    assert_eq!(visited, expected);
 }
 
 /// A copied directory issues the same ids again.

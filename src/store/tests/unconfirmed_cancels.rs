@@ -6,6 +6,7 @@ use super::cancel_records::{is_cancelled, roll_the_log};
 use super::far::{DAY, HOUR, MINUTE};
 use super::withdraw::cancel;
 use super::*;
+use crate::store::{DueHistogram, PageCheck};
 use crate::sync::Mutex;
 
 /// A journal that is not writable.
@@ -42,6 +43,14 @@ impl Replicator for BlockedJournal {
     }
 
     fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn load_page(&self, _: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {
+        None
+    }
+
+    fn unloaded_counts(&self) -> Option<DueHistogram> {
         None
     }
 }

@@ -12,7 +12,7 @@ use crate::store::{LookupNames, Replicator};
 impl Application {
     /// Starts a lookup in each queue that is being loaded. `choice` selects the message.
     pub(super) fn look_up_during_loads(&self, choice: usize) {
-        for load in self.journal.queues.loads.searchable() {
+        for load in self.journal.queues.loads.searchable(Extent::Names) {
             let queue = self.journal.queues.of_lane(load.lane_broker());
             let pending = self.pending_in(&queue);
             if let Some(index) = choice.checked_rem(pending.len()).map(|at| pending[at]) {

@@ -1,12 +1,20 @@
 //! Requests while a new owner loads the messages.
 
+use std::process::Command;
+
+use serde_json::Value;
+
 use super::Test;
+use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
+use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind};
 
 /// About 30 pages. Each request waits for one or two.
 const BACKLOG_BATCHES: usize = 5_000;
+/// A count may include the page that is being stored twice.
+const PAGE_MESSAGES: u64 = 512;
 
 impl Test {
     /// Sends messages that are loaded first, and are not part of the audit.
@@ -38,6 +46,42 @@ impl Test {
         assert_eq!(found.json()["messages"][0]["uniqueKey"], unique_key);
         assert_eq!(self.producer.cancel(at, By::UniqueKey, by_key), "never");
         was_loading
+    }
+
+    fn is_loading(&self) -> bool {
+        self.group.journal(B, A)["role"] == "loading"
+    }
+
+    /// Lists and counts at `b`, which has taken `pending` messages over. `last` are due after the
+    /// backlog. Returns whether the responses have preceded the end of the load.
+    fn list_during_load(&self, pending: u64, last: &[Index]) -> bool {
+        let is_complete = |body: &Value| body["unanswered"].as_array().is_none_or(Vec::is_empty);
+        self.group.await_journal(B, A, |it| it["role"] == "loading" || it["role"] == "owner");
+        let status = || Some(self.group.api(B, "GET", "status", "").json()).filter(is_complete);
+        let status = poll_until(TIMEOUT, || "a complete status".into(), status);
+        let counted = status["pending"].as_u64().unwrap();
+        assert!((pending..=pending + PAGE_MESSAGES).contains(&counted), "{pending}: {status}");
+
+        let page = self.group.api(B, "GET", &format!("timers?topic={TOPIC}&from=50m"), "").json();
+        assert!(is_complete(&page), "{page}");
+        assert_eq!(page["messages"].as_array().unwrap().len(), last.len(), "{page}");
+        for index in last {
+            let key = self.producer.messages[*index].record.key();
+            assert!(page.to_string().contains(key), "{key} in {page}");
+        }
+        self.is_loading()
+    }
+
+    /// Returns the trailer of the export at `b`, and whether that has waited for the load.
+    fn export_during_load(&self) -> (Value, bool) {
+        let admin = self.group.members[B].endpoint.admin.to_string();
+        let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+        let export = export.args(["export", "--admin", &admin]).output().unwrap();
+        let notes = String::from_utf8_lossy(&export.stderr);
+        assert!(export.status.success(), "{notes}");
+        let lines = String::from_utf8_lossy(&export.stdout);
+        let trailer = serde_json::from_str(lines.lines().next_back().unwrap()).unwrap();
+        (trailer, notes.contains("waiting"))
     }
 }
 
@@ -71,4 +115,26 @@ fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
         test.producer.disconnect();
     }
     panic!("decided during a takeover: {during_takeover}, during a handback: {during_handback}");
+}
+
+#[test]
+fn counts_lists_and_exports_are_complete_during_a_load() {
+    let mut test = Test::pair();
+    test.send_backlog();
+    let last = [(); 4].map(|()| test.hold());
+    let pending = test.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap();
+    // On a busy machine, this thread may sleep through a load.
+    for _ in 0..5 {
+        test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == pending);
+        test.group.lose(A);
+        let was_loading = test.list_during_load(pending, &last);
+        let (trailer, has_waited) = test.export_during_load();
+        assert!(trailer.to_string().contains(&pending.to_string()), "{pending}: {trailer}");
+        if was_loading && has_waited {
+            return;
+        }
+        test.group.start(A);
+        test.group.await_pair();
+    }
+    panic!("every load has ended before the requests");
 }
