@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::copies::{IfUnknown, LateCause, LateSend, Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
-pub(crate) use self::late_sends::LateSendChecker;
+pub(crate) use self::late_sends::{LateSendChecker, NOTHING_STORED};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;

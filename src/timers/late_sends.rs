@@ -22,7 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_QUEUED_SENDS: usize = 4 * MAX_KEY_HASHES;
 
 const CANCELLED: &str = "a message with this unique key or key was cancelled or rescheduled, and \
-    this send may have been made before that; nothing was stored";
+    this send may have been made before that";
+/// Ends the remark of each rejection. Other responses with code 2 may follow a stored message.
+pub(crate) const NOTHING_STORED: &str = "; nothing was stored";
 
 type Request = (LateSend, oneshot::Sender<Result<Retry, String>>);
 
@@ -51,7 +53,7 @@ impl LateSendChecker {
         while let Ok(result) = timeout_at(deadline, self.ask_peers(send.clone())).await {
             match result {
                 Ok(Retry::NotCancelled) => return Ok(()),
-                Ok(Retry::Cancelled) => return Err(CANCELLED.to_owned()),
+                Ok(Retry::Cancelled) => return Err(format!("{CANCELLED}{NOTHING_STORED}")),
                 Ok(Retry::MaybeCancelled) => {
                     "the cancel records of that time are incomplete".clone_into(&mut cause);
                     break;
@@ -65,7 +67,7 @@ impl LateSendChecker {
             IfUnknown::Accept => Ok(()),
             IfUnknown::Reject => Err(format!(
                 "the send may have been delayed on its way, and its retry may have been \
-                 cancelled: {cause}; nothing was stored"
+                 cancelled: {cause}{NOTHING_STORED}"
             )),
         }
     }

@@ -20,6 +20,7 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::route::{BrokerId, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
+use crate::timers::NOTHING_STORED;
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
 use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
@@ -104,7 +105,9 @@ impl Producer {
         };
         let mut request = request(record, &to)?;
         let mut response = attempt(request.clone()).await?;
-        if response.header.code == response::SYSTEM_BUSY {
+        if response.header.code == response::SYSTEM_BUSY
+            && response.remark().contains(NOTHING_STORED)
+        {
             // With its original born time, the message looks like a send from before its cancel.
             let key = SendField::BornTimestamp.key(request.header.code);
             request.header.ext.set(key.into(), now_ms.to_string().into());
