@@ -113,6 +113,8 @@ pub(super) struct Report {
     pub(super) is_compacting: bool,
     pub(super) compacted_ms: Option<EpochMs>,
     pub(super) replay_bytes: u64,
+    /// When the last entry that this proxy knows was written.
+    pub(super) last_entry_ms: Option<EpochMs>,
     /// A standby has read every entry that was stored before this time.
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
@@ -131,6 +133,7 @@ impl Report {
     /// Call it with the last valid header.
     pub(super) fn follow(&mut self, header: &EntryHeader) {
         self.replay_bytes = header.replay_bytes();
+        self.last_entry_ms = Some(header.wall_ms);
         if self.owner.as_ref() != Some(&header.writer) {
             self.owner = Some(header.writer.clone());
         }

@@ -30,6 +30,14 @@ fn valid_queues(overrides: &Overrides) -> impl Iterator<Item = ListedQueue<'_>> 
         .filter(|it| parse_name(it.journal).is_ok() && LaneKey::split_broker(it.broker).1.is_none())
 }
 
+/// Without a lease, a first listing must not replace one by a later owner that is not known yet.
+fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochMs {
+    let is_first = overrides.listing(&queue.journal, &queue.broker).is_none();
+    let has_lease = queue.outbox.lock().is_writable();
+    let last_entry_ms = queue.report.lock().last_entry_ms;
+    last_entry_ms.filter(|_| is_first && !has_lease).unwrap_or(now_ms)
+}
+
 impl Journal {
     pub(super) fn is_configured(&self, name: &str) -> bool {
         let settings = &self.context.settings;
@@ -97,7 +105,8 @@ impl Journal {
                 }
                 let listing = Listing::Owned(name);
                 for queue in journal.unlisted_queues(all) {
-                    all.set_listing(&queue.journal, &queue.broker, listing, now_ms);
+                    let at_ms = listing_time(&queue, all, now_ms);
+                    all.set_listing(&queue.journal, &queue.broker, listing, at_ms);
                 }
             };
             match overrides.change(list).await {
@@ -117,9 +126,11 @@ impl Journal {
         let mut queues = self.queues.all();
         queues.retain(|queue| {
             let role = queue.role();
+            // After a freeze, the role outlasts the lease.
+            let has_lease = role.is_owner() && queue.outbox.lock().is_writable();
             match overrides.listed_owner(&queue.journal, &queue.broker) {
                 Some(owner) if owner == self.context.settings.name => false,
-                Some(_) => role == Role::Owner && queue.outbox.lock().is_writable(),
+                Some(_) => role == Role::Owner && has_lease,
                 None => {
                     let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
                     let left_ms = overrides.listing_ms(&queue.journal, &queue.broker);
@@ -127,7 +138,7 @@ impl Journal {
                     // The worker must first see that the queue has left.
                     let has_messages =
                         report.totals.messages > 0 && report.checked_until_ms >= left_ms;
-                    role.is_owner() || (is_claimed && has_messages)
+                    has_lease || (is_claimed && has_messages)
                 }
             }
         });

@@ -63,9 +63,11 @@ impl Supervisor {
                 outbox.update_unchecked(|it| it.start_search(end, since_boot()));
             }
             drop(outbox);
-            queue.report.lock().was_ahead_of_directory = state.may_be_outdated;
+            let mut report = queue.report.lock();
+            report.was_ahead_of_directory = state.may_be_outdated;
+            report.last_entry_ms = Some(state.last.header.wall_ms);
             if state.last.header.has_unrecorded_names {
-                queue.report.lock().former_names.search_once();
+                report.former_names.search_once();
             }
         }
         let observed = Arc::clone(&queues);

@@ -21,6 +21,15 @@ impl Test {
         poll_until(TIMEOUT, || roster().to_string(), is_listed);
     }
 
+    /// A proxy that has just started rejects the request until it has counted its messages.
+    #[track_caller]
+    fn drop_first_queue(&self, at: Side) {
+        self.await_problem(at, "broker-a", "journal --drop a");
+        let request = || self.group.api(at, "POST", "journal/drop?name=a&broker=broker-a", "");
+        let is_dropped = || (request().status == 200).then_some(());
+        poll_until(TIMEOUT, || format!("the drop: {:?}", request()), is_dropped);
+    }
+
     #[track_caller]
     fn await_set_aside(&self, at: Side, count: usize) {
         self.await_status(at, "import --again");
@@ -117,9 +126,7 @@ fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
             test.group.stop(B);
             test.group.start(B);
         }
-        test.await_problem(B, "broker-a", "journal --drop a");
-        let dropped = test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "");
-        assert_eq!(dropped.status, 200, "{dropped:?}");
+        test.drop_first_queue(B);
         test.await_set_aside(B, 1);
     }
 }
@@ -135,9 +142,7 @@ fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
             test.group.stop(A);
             test.group.start(A);
         }
-        test.await_problem(B, "broker-a", "journal --drop a");
-        let dropped = test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "");
-        assert_eq!(dropped.status, 200, "{dropped:?}");
+        test.drop_first_queue(B);
         test.await_listed_owner(B, &json!("a"));
         assert_eq!(test.pending(A), 1, "{is_restarted}");
     }
@@ -145,18 +150,17 @@ fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
 
 #[test]
 fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
-    let mut test = Test::quick();
-    test.group.start_pair();
+    let mut test = Test::pair();
     let [cancelled, _] = [(); 2].map(|()| test.hold());
     test.group.process(A).signal(Signal::STOP);
     test.await_listed_owner(B, &json!("b"));
+    test.group.await_owner(B, A);
     assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
     test.remove_first_broker();
     await_entry(&test.broker, "RTP_JOURNAL_b", r#""broker-c":{"at_ms""#);
     test.group.lose(B);
     test.group.start(B);
-    test.await_problem(B, "broker-a", "journal --drop a");
-    assert_eq!(test.group.api(B, "POST", "journal/drop?name=a&broker=broker-a", "").status, 200);
+    test.drop_first_queue(B);
     test.group.process(A).signal(Signal::CONT);
     test.await_set_aside(A, 2);
 }

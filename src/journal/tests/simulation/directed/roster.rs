@@ -1,0 +1,35 @@
+//! A proxy that has lost its lease must not hide its successor in the roster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{A, BROKER, pair_with};
+use crate::dispatch::overrides::{Listing, Overrides};
+use crate::journal::tests::simulation::world::{LEASE, World};
+
+fn change_overrides(world: &mut World, change: impl FnOnce(&mut Overrides) + Send + 'static) {
+    world.process(A).enter(|app| {
+        let overrides = Arc::clone(&app.journal.context.parts.overrides);
+        tokio::spawn(async move { overrides.change(change).await.unwrap() });
+    });
+    world.run_for(LEASE / 2);
+}
+
+#[test]
+fn an_owner_without_a_lease_does_not_list_its_queue_over_a_drop() {
+    for was_listed in [true, false] {
+        let mut world = pair_with(2);
+        world.shared.state.lock().cut_until[A] = Duration::MAX / 2;
+        world.run_for(3 * LEASE / 2);
+        let dropped_ms = world.shared.wall_ms();
+        if !was_listed {
+            change_overrides(&mut world, |all| *all = Overrides::default());
+        }
+        let mut of_peer = Overrides::default();
+        of_peer.set_listing("a", BROKER, Listing::Owned("b"), dropped_ms);
+        of_peer.set_listing("a", BROKER, Listing::Dropped, dropped_ms);
+        change_overrides(&mut world, move |all| all.merge(&of_peer));
+        let overrides = world.process(A).app.journal.context.parts.overrides.snapshot();
+        assert_eq!(overrides.listing("a", BROKER), Some(Listing::Dropped), "{was_listed}");
+    }
+}
