@@ -248,8 +248,20 @@ impl Model {
 
     /// Returns the keys of the open half messages and of the scheduled messages that are lost.
     pub(crate) fn replace_broker(&self) -> (Vec<String>, Vec<String>) {
+        self.replace_and_rename(None)
+    }
+
+    /// Replaces the broker with an empty one that has another name.
+    pub(crate) fn replace_with_new(&self, name: &'static str) {
+        self.replace_and_rename(Some(name));
+    }
+
+    fn replace_and_rename(&self, name: Option<&'static str>) -> (Vec<String>, Vec<String>) {
         let mut state = self.state();
-        let empty = Broker::new(state.setup, state.address.port(), &state.provisioned);
+        let mut empty = Broker::new(state.setup, state.address.port(), &state.provisioned);
+        if let Some(name) = name {
+            empty.topics.remove(std::mem::replace(&mut state.name, name));
+        }
         let old = std::mem::replace(&mut state.broker, empty);
         let lost = (old.open_halves(), old.scheduled());
         state.archive.extend(old.log);

@@ -64,6 +64,9 @@ impl Worker {
             if let Some(cause) = self.explain_successor(claim).await {
                 self.skip_or_fail(claim, &cause)?;
             }
+            if claim.successor.is_some() && claim.state.is_loaded {
+                self.set_outdated_messages_aside(claim, false).await?;
+            }
             if self.may_resume(claim) {
                 if self.may_have_delivered_since_start(claim) {
                     return self.give_up(claim, connection).await;

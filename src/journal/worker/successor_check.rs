@@ -99,6 +99,9 @@ impl Worker {
             return Ok(is_in_group.then_some(LaterOwner::Unknown));
         }
         let of_peers = peers.fetch_overrides().await.into_complete()?;
+        // They may say that the queue has left the roster.
+        let merged = self.context.parts.overrides.merge(&of_peers).await;
+        merged.map_err(|err| format!("cannot write steering.json: {err}"))?;
         Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
     }
 

@@ -79,6 +79,23 @@ fn a_former_owner_does_not_deliver_what_its_successor_had() {
 }
 
 #[test]
+fn a_former_owner_does_not_refill_a_queue_that_has_ended_since() {
+    let mut test = Test::pair();
+    let cancelled = test.hold();
+    test.group.crash(A);
+    test.await_listed_owner(B, &json!("b"));
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    test.remove_first_broker();
+    test.await_listed_owner(B, &Value::Null);
+    test.broker.replace_with_new("broker-a");
+    test.group.start(A);
+    test.group.await_owner(A, A);
+    test.await_set_aside(A, 1);
+    assert_eq!(test.pending(A), 0);
+}
+
+#[test]
 fn a_forced_redirect_sets_the_messages_of_an_outdated_directory_aside() {
     let mut test = Test::quick();
     let _other = test.restore_outdated_copy();

@@ -76,8 +76,7 @@ impl Test {
 
     /// Replaces `broker-a` by an empty `broker-c`, which a running proxy notices at once.
     pub(super) fn remove_first_broker(&mut self) {
-        self.broker.replace_broker();
-        self.broker.restart_as_clone("broker-c");
+        self.broker.replace_with_new("broker-c");
         self.producer.disconnect();
     }
 
