@@ -52,8 +52,13 @@ impl Replay {
         let has_incomplete_owner = view.next >= self.first_new_offset
             && view.header().is_some_and(|last| header.has_incomplete_claim_since(last));
         let missing_before = self.expired_before.max(self.gap.map(|(offset, _)| offset));
+        // A refill may have started again, without the messages that were completed meanwhile.
+        let ends_refill = view.header().is_some_and(|last| last.is_refilling)
+            && !header.is_refilling
+            && Some(header.base.offset) > self.base_offset;
         self.generation != Some(header.generation)
             || has_incomplete_owner
+            || ends_refill
             || (missing_before.is_some_and(|offset| header.base.offset >= offset)
                 && self.base_offset != Some(header.base.offset))
     }

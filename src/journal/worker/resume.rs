@@ -135,6 +135,7 @@ impl Worker {
         let until_ms = self.view.header().map(EntryHeader::delivered_until_ms);
         // A queue that must be refilled cannot be loaded.
         !claim.state.needs_reset
+            && !self.view.header().is_some_and(|header| header.is_refilling)
             && !self.has_writer_stopped(claim)
             && until_ms > Some(self.context.started_ms)
     }
@@ -198,6 +199,8 @@ impl Worker {
         let is_loaded = claim.state.is_loaded;
         if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped(claim) {
             self.announce_refill(claim, connection).await?;
+            // The entry in the ownership file may be among the lost ones.
+            self.save_if_possible(claim).await;
         }
         Ok(true)
     }

@@ -1,6 +1,7 @@
 //! Routine events, simulated one at a time.
 
 mod readiness;
+mod refills;
 mod roster;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::refills::start_refill_of_emptied_queue;
 use super::{A, B, BROKER, HOUR_MS, assert_nothing_lost, pair_with, status};
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::journal::tests::simulation::world::{LEASE, Shared, World};
@@ -12,15 +13,7 @@ fn is_starting(world: &World, machine: usize) -> bool {
 
 #[test]
 fn an_unfinished_refill_of_an_emptied_queue_is_not_taken_for_complete() {
-    let mut world = pair_with(200);
-    world.replace_directory(B, None);
-    let now = world.now();
-    world.shared.state.lock().broker(BROKER).restart(now);
-    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
-    world.run_for(3 * LEASE);
-    world.process(A).enter(|app| app.journal.force_takeover("a")).unwrap();
-    world.run_for(3 * LEASE);
-    // The refill takes about ten seconds.
+    let mut world = start_refill_of_emptied_queue();
     world.start_process(B);
     world.run_for(4 * LEASE);
     assert_eq!(status(&world, A).role, Role::Owner);

@@ -7,7 +7,10 @@ use super::{A, BROKER, pair_with};
 use crate::dispatch::overrides::{Listing, Overrides};
 use crate::journal::tests::simulation::world::{LEASE, World};
 
-fn change_overrides(world: &mut World, change: impl FnOnce(&mut Overrides) + Send + 'static) {
+pub(super) fn change_overrides(
+    world: &mut World,
+    change: impl FnOnce(&mut Overrides) + Send + 'static,
+) {
     world.process(A).enter(|app| {
         let overrides = Arc::clone(&app.journal.context.parts.overrides);
         tokio::spawn(async move { overrides.change(change).await.unwrap() });
