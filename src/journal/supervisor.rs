@@ -208,7 +208,8 @@ async fn delete_unused_copies(journal: Arc<Journal>) {
         let mut queues = journal.queues.all();
         queues.retain(|it| {
             // A restart may have interrupted the load of a claimed queue.
-            let may_need_load = it.mode() != Mode::Local && !it.report.lock().has_been_owned;
+            let is_claimed = !matches!(it.mode(), Mode::Local | Mode::Retired);
+            let may_need_load = is_claimed && !it.report.lock().has_been_owned;
             let is_listed = overrides.listed_owner(&it.journal, &it.broker).is_some();
             may_need_load || (is_listed && journal.is_unrecovered(it))
         });

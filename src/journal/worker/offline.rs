@@ -17,6 +17,10 @@ impl Worker {
             Phase::Claimed(claim) => claim,
             Phase::Standby(standby) => return self.stand_by_offline(standby).await,
         };
+        if claim.load.is_none() && !claim.state.is_loaded && self.is_dropped() {
+            // A restart has interrupted the load, so only the copies have all messages.
+            self.set_dropped_copies_aside(&mut Standby::default()).await?;
+        }
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
         self.save_outdated_flag(claim).await?;
@@ -37,9 +41,13 @@ impl Worker {
         Ok(())
     }
 
-    async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
+    fn is_dropped(&self) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
-        if overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Dropped) {
+        overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Dropped)
+    }
+
+    async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
+        if self.is_dropped() {
             self.set_dropped_copies_aside(standby).await?;
         }
         if self.queue.wants_retire.load(Ordering::Acquire) {

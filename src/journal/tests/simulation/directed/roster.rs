@@ -1,9 +1,9 @@
-//! A proxy that has lost its lease must not hide its successor in the roster.
+//! Queues that leave the roster while their broker is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{A, BROKER, pair_with};
+use super::{A, B, BROKER, pair_with};
 use crate::dispatch::overrides::{Listing, Overrides};
 use crate::journal::tests::simulation::world::{LEASE, World};
 
@@ -35,4 +35,31 @@ fn an_owner_without_a_lease_does_not_list_its_queue_over_a_drop() {
         let overrides = world.process(A).app.journal.context.parts.overrides.snapshot();
         assert_eq!(overrides.listing("a", BROKER), Some(Listing::Dropped), "{was_listed}");
     }
+}
+
+#[test]
+fn a_drop_sets_the_copies_of_an_interrupted_load_aside() {
+    let mut world = pair_with(20);
+    world.allows_set_aside = true;
+    world.kill(B);
+    world.machines[B].directory.lock().tables.clear();
+    world.start_process(B);
+    world.run_for(LEASE);
+    world.kill(A);
+    let claim = ("a".to_owned(), BROKER.to_owned());
+    while !world.machines[B].directory.lock().states.contains_key(&claim) {
+        assert!(world.now() < 60 * LEASE, "b has not claimed the queue");
+        world.tick();
+    }
+    world.kill(B);
+    {
+        let mut directory = world.machines[B].directory.lock();
+        directory.messages.clear();
+        directory.states.get_mut(&claim).unwrap().is_loaded = false;
+        directory.overrides.set_listing("a", BROKER, Listing::Dropped, world.shared.wall_ms());
+    }
+    world.shared.state.lock().cut_until[B] = Duration::MAX / 2;
+    world.start_process(B);
+    world.run_for(20 * LEASE);
+    assert_eq!(world.outcome().set_aside, 20);
 }
