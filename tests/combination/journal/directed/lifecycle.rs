@@ -99,11 +99,11 @@ fn a_backup_from_a_run_without_the_journal_does_not_start() {
 fn a_directory_without_a_journal_does_not_join_one_whose_entries_have_expired() {
     let mut test = Test::single();
     test.group.lose(A);
-    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
     let journal_flags = remove_journal_flags(&mut test);
     test.group.start(A);
     test.hold();
     test.group.stop(A);
+    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
     test.group.flags(A).extend(journal_flags);
     assert!(startup_error(&test).contains("its entries have expired"));
 }
