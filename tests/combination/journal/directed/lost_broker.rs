@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::bad_input::set_aside;
 use super::roster::await_entry;
 use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
@@ -168,7 +169,7 @@ fn a_drop_at_the_standby_leaves_the_messages_with_their_running_owner() {
 #[test]
 fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
     let mut test = Test::pair();
-    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    let [cancelled, pending] = [(); 2].map(|()| test.hold());
     test.group.process(A).signal(Signal::STOP);
     test.await_listed_owner(B, &json!("b"));
     test.group.await_owner(B, A);
@@ -179,5 +180,7 @@ fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
     test.group.start(B);
     test.drop_first_queue(B);
     test.group.process(A).signal(Signal::CONT);
-    test.await_set_aside(A, 2);
+    // The cancel may still be in a socket of `a`, which then sets only the other message aside.
+    assert!(set_aside(&test, A).contains(test.producer.messages[pending].record.key()));
+    poll_until(TIMEOUT, || test.pending(A).to_string(), || (test.pending(A) == 0).then_some(()));
 }
