@@ -135,7 +135,6 @@ impl Worker {
         let until_ms = self.view.header().map(EntryHeader::delivered_until_ms);
         // A queue that must be refilled cannot be loaded.
         !claim.state.needs_reset
-            && !self.view.header().is_some_and(|header| header.is_refilling)
             && !self.has_writer_stopped(claim)
             && until_ms > Some(self.context.started_ms)
     }

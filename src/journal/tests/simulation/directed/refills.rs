@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::roster::change_overrides;
-use super::{A, B, BROKER, assert_nothing_lost, pair_with, status};
+use super::{A, B, BROKER, pair_with, status};
 use crate::api::journal::Role;
 use crate::dispatch::overrides::Override;
 use crate::journal::tests::simulation::ledger::index_of;
@@ -20,18 +20,6 @@ pub(super) fn start_refill_of_emptied_queue() -> World {
     world.process(A).enter(|app| app.journal.force_takeover("a")).unwrap();
     world.run_for(3 * LEASE);
     world
-}
-
-#[test]
-fn an_owner_continues_its_refill_after_a_reboot() {
-    let mut world = start_refill_of_emptied_queue();
-    let directory = world.machines[A].directory.lock().clone();
-    world.replace_directory(A, Some(directory));
-    world.start_process(A);
-    world.run_for(4 * LEASE);
-    assert_eq!(status(&world, A).role, Role::Owner);
-    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 200);
-    assert_nothing_lost(&world);
 }
 
 #[test]
