@@ -113,6 +113,8 @@ struct Claim {
     diverged_at: Option<u64>,
     load: Option<load::Load>,
     next_standby: Option<copy_before_removal::NextStandby>,
+    /// Keeps the copies of an interrupted load until they are set aside.
+    dropped_copies: Standby,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,6 +156,7 @@ impl Claim {
             diverged_at: None,
             load: None,
             next_standby: None,
+            dropped_copies: Standby::default(),
         }
     }
 

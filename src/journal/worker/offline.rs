@@ -9,6 +9,7 @@ use crate::clock::EpochMs;
 use crate::dispatch::overrides::Listing;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
+use crate::store::BrokerTotals;
 
 impl Worker {
     /// Applies the operator's requests that do not need the broker.
@@ -19,7 +20,7 @@ impl Worker {
         };
         if claim.load.is_none() && !claim.state.is_loaded && self.is_dropped() {
             // A restart has interrupted the load, so only the copies have all messages.
-            self.set_dropped_copies_aside(&mut Standby::default()).await?;
+            self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
         }
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
@@ -125,6 +126,8 @@ impl Worker {
         if is_outdated || (until_ms > last_entry_ms && !is_dropped_in_use) {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;
+            // Until the next count, the old one would list the queue again.
+            self.report(|it| it.totals = BrokerTotals::default());
         }
         if is_outdated {
             // The messages that were accepted after the copy are missing.

@@ -105,6 +105,7 @@ impl Worker {
         {
             let header = saved.position.last.header;
             let copies = Arc::new(saved.copies);
+            *self.queue.old_copies.lock() = Arc::downgrade(&copies);
             standby.old_copies = Some(OldCopies { copies, header, truncated_at: None });
         }
         if let Some(old) = &standby.old_copies {
