@@ -22,6 +22,7 @@ use crate::api::recall::RecallStep;
 use crate::api::{Merged, NoQuery, header, path};
 use crate::config::times::parse_time;
 use crate::config::units::Millis;
+use crate::peers::Extent;
 use crate::store::Filter;
 use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerError, check_count};
 
@@ -238,10 +239,16 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     let is_saved =
         |it: &MessageResult| matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered);
     let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
+    // Copies are looked up by key, which a load serves separately from lists.
+    call.peers = call.peers.for_messages(Extent::Names);
     let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
     changed.add_missing(missing);
     if !changed.is_partial() {
         changed.problems.extend(call.peers.explain_unjournaled());
+    }
+    let mut tokens = query.confirm.iter().flat_map(|it| it.split(','));
+    if !changed.is_partial() && tokens.any(|token| token == MISSING_TOKEN) {
+        changed.problems.push("the preview was incomplete; preview the range again".to_owned());
     }
     finish(changed, &call)
 }
