@@ -161,7 +161,7 @@ pub(crate) struct JournalScope {
     /// It applies the changes by key that it has missed. Release 0cd96f6 does not.
     #[serde(default)]
     pub(crate) checks_requests: bool,
-    /// It is moving the copies of a queue into its store, which ends by itself.
+    /// It is moving the copies of a queue into its store, and has not paused that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_loading: bool,
 }

@@ -48,9 +48,9 @@ impl Journal {
                 let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
                 (report.role, report.has_been_owned, is_assumed)
             };
+            let is_load_paused = queue.report.lock().load_problem.is_some();
             // The dispatcher cannot tell that an unloaded message is late.
-            let may_hide_lateness =
-                extent == Extent::Overview && queue.report.lock().load_problem.is_some();
+            let may_hide_lateness = extent == Extent::Overview && is_load_paused;
             let has_copies = queue.copies.load().is_some();
             let is_in_store = match queue.mode() {
                 Mode::Journaled => (has_been_owned || is_assumed) && !has_copies,
@@ -60,7 +60,7 @@ impl Journal {
             let journal = queue.journal.clone();
             let SharedJournal { owned, others } = journals.entry(journal.clone()).or_default();
             let queue_id = xxh3_64(queue.broker.as_bytes());
-            scope.is_loading |= role == Role::Loading;
+            scope.is_loading |= role == Role::Loading && !is_load_paused;
             if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
                 others.insert(queue_id);
                 scope.changing.insert(journal);

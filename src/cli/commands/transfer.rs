@@ -111,8 +111,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Evacuates one page, and waits while its handoff is in doubt. Also returns whether a takeover has
-/// loaded further messages since.
+/// Evacuates one page, and waits while its handoff is in doubt. Also returns whether a takeover was
+/// loading messages meanwhile.
 async fn hand_off(
     proxy: &AdminOptions,
     query: &EvacuateQuery,
@@ -123,7 +123,7 @@ async fn hand_off(
         let response = response
             .context("the evacuation is incomplete; retry when the proxy is running again")?;
         let problem = match response.json() {
-            Ok(page) => return Ok((page, await_load(proxy, &response).await?)),
+            Ok(page) => return Ok((page, is_loading(&response))),
             Err(problem) => problem,
         };
         // Release 89519ed reports the doubt only once, and relies on this loop.
@@ -143,13 +143,12 @@ fn journal_scope(response: &Response) -> Option<JournalScope> {
     serde_json::from_str(&response.header(header::JOURNAL)?).ok()
 }
 
-/// Waits while the proxy loads the messages of a journal, if this response says that it does.
-/// Returns whether it has waited.
-async fn await_load(proxy: &AdminOptions, response: &Response) -> anyhow::Result<bool> {
-    let is_loading = |it: &Response| journal_scope(it).is_some_and(|scope| scope.is_loading);
-    if !is_loading(response) {
-        return Ok(false);
-    }
+fn is_loading(response: &Response) -> bool {
+    journal_scope(response).is_some_and(|scope| scope.is_loading)
+}
+
+/// Waits until the proxy has loaded the messages of its journals, or has paused that.
+async fn await_load(proxy: &AdminOptions) -> anyhow::Result<()> {
     note!("waiting: the proxy is loading the messages that it has taken over");
     let clock = SystemClock::new();
     while is_loading(&proxy.send(Request::get(path::LIVE)).await?) {
@@ -158,7 +157,7 @@ async fn await_load(proxy: &AdminOptions, response: &Response) -> anyhow::Result
         }
         sleep(LOAD_POLL_INTERVAL).await;
     }
-    Ok(true)
+    Ok(())
 }
 
 async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<ExitCode> {
@@ -176,7 +175,8 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
             Err(err) if query.after == filter.after => return Err(err),
             Err(err) => break Err(err),
         };
-        if query.after == filter.after && await_load(proxy, &page).await? {
+        if query.after == filter.after && is_loading(&page) {
+            await_load(proxy).await?;
             continue;
         }
         out.write_all(&lines).context("cannot write to stdout")?;
@@ -360,7 +360,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
     let mut moved = 0;
     let mut pass = 1;
     loop {
-        let (page, has_loaded) =
+        let (page, was_loading) =
             hand_off(proxy, &EvacuateQuery { to: to.to_owned(), after, limit: None }).await?;
         for [old, new] in page.ids.iter().filter(|_| ids) {
             say!("{old} {new}");
@@ -385,7 +385,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
         let rest_follows = page.stopping && after.is_none();
-        let is_last_pass = (moved == 0 && !has_loaded) || has_failed || pass == MAX_PASSES;
+        let is_last_pass = (moved == 0 && !was_loading) || has_failed || pass == MAX_PASSES;
         if all_rejected || rest_follows || after.is_none() && is_last_pass {
             note!(
                 "transferred {} to {to}, {} remaining at this proxy",
@@ -409,6 +409,9 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         if after.is_none() {
+            if was_loading {
+                await_load(proxy).await?;
+            }
             moved = 0;
             pass += 1;
         }

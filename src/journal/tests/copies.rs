@@ -118,12 +118,13 @@ fn the_index_has_the_place_and_the_topic_of_each_pending_message() {
     let (_dir, copies) = create();
     let mut other_topic = Hold { due_ms: 200, ..hold(2) };
     other_topic.lane.topic = "Other".into();
-    apply(&copies, &[due(1, 300), Record::Hold(key(2), other_topic), due(3, 100)]);
+    let other_key = MessageKey::of(TimerId(2), &other_topic);
+    apply(&copies, &[due(1, 300), Record::Hold(other_key, other_topic), due(3, 100)]);
     apply(&copies, &[due(1, 50), cancelled(3)]);
     let mut visited = Vec::new();
     copies.for_each(|place, topic| visited.push((place, topic.to_vec()))).unwrap();
     let expected =
-        [((50, key(1)), hold(1).lane.topic.to_vec()), ((200, key(2)), b"Other".to_vec())];
+        [((50, key(1)), hold(1).lane.topic.to_vec()), ((200, other_key), b"Other".to_vec())];
     assert_eq!(visited, expected);
 }
 

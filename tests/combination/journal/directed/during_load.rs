@@ -62,13 +62,16 @@ impl Test {
         let counted = status["pending"].as_u64().unwrap();
         assert!((pending..=pending + PAGE_MESSAGES).contains(&counted), "{pending}: {status}");
 
-        let page = self.group.api(B, "GET", &format!("timers?topic={TOPIC}&from=50m"), "").json();
-        assert!(is_complete(&page), "{page}");
+        let path = format!("timers?topic={TOPIC}&from=50m");
+        let list = || Some(self.group.api(B, "GET", &path, "").json()).filter(is_complete);
+        let page = poll_until(TIMEOUT, || "a complete list".into(), list);
         assert_eq!(page["messages"].as_array().unwrap().len(), last.len(), "{page}");
         for index in last {
             let key = self.producer.messages[*index].record.key();
             assert!(page.to_string().contains(key), "{key} in {page}");
         }
+        let preview = self.group.api(B, "DELETE", &path, "").json();
+        assert_eq!(preview["count"], last.len(), "{preview}");
         self.is_loading()
     }
 
