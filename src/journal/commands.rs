@@ -176,8 +176,11 @@ impl Journal {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
-            let has_obstacle = queue.report.lock().has_obstacle;
-            if has_obstacle || self.awaits_unknown_owner(queue) {
+            if self.is_stuck_without_copies(queue) {
+                queue.skips_readiness_wait.store(true, Ordering::Release);
+                has_effect = true;
+            }
+            if queue.report.lock().has_obstacle {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }

@@ -43,18 +43,12 @@ impl Journal {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
         let is_following = report.role == Role::Standby && report.problem.is_none();
-        if is_following && !queue.is_own() && report.lacks_copies && !report.is_unused {
+        if is_following && self.is_stuck_without_copies(queue) {
+            add(JournalStandbyBlocked, &explain_readiness_wait(queue));
+        } else if is_following && !queue.is_own() && report.lacks_copies && !report.is_unused {
             let detail = "the broker has deleted entries, so this standby lacks messages until \
                 the owner has compacted the queue. Keep the owner's data directory";
             add(JournalStandbyBlocked, detail);
-        } else if is_following && self.awaits_unknown_owner(queue) {
-            let journal = &queue.journal;
-            let detail = format!(
-                "the broker has deleted all entries, so only their owner's disk may have the \
-                 messages, and this new proxy is not ready: start that owner. If it is gone for \
-                 good, run `journal --force-takeover {journal}`"
-            );
-            add(JournalStandbyBlocked, &detail);
         }
         if let Some(loss) = self.explain_loss(queue) {
             add(JournalLoss, &loss);
@@ -110,6 +104,15 @@ pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
         _ if queue.mode() == Mode::Journaled => Some(queue.outbox.lock().lag()),
         _ => None,
     }
+}
+
+fn explain_readiness_wait(Queue { journal, .. }: &Queue) -> String {
+    format!(
+        "the broker has deleted entries, so this standby lacks messages until the owner has \
+         compacted the queue. Keep the owner's data directory. This new proxy is not ready until \
+         then, unless you run `journal --force-takeover {journal}`; if {journal} is retired, remove \
+         it from --standby-for or --group"
+    )
 }
 
 fn of_queue(code: ConditionCode, queue: &Queue) -> Condition {

@@ -51,6 +51,8 @@ pub(super) struct Queue {
     pub(super) wants_retire: AtomicBool,
     pub(super) wants_compaction: AtomicBool,
     pub(super) skips_unreadable: AtomicBool,
+    /// The proxy may become ready without complete copies.
+    pub(super) skips_readiness_wait: AtomicBool,
 }
 
 /// A broker that may have the queue of another broker name.
@@ -248,6 +250,7 @@ impl Queues {
             wants_retire: false.into(),
             wants_compaction: false.into(),
             skips_unreadable: false.into(),
+            skips_readiness_wait: false.into(),
         };
         Arc::clone(&self.by_lane.entry(lane_broker.to_owned()).or_insert_with(|| create().into()))
     }

@@ -93,27 +93,28 @@ impl Journal {
     pub(super) fn awaits_copies(&self, queue: &Queue) -> bool {
         let is_new = !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire);
         let is_followed = !queue.is_own() && queue.mode() == Mode::Local && !self.is_absent(queue);
-        if !is_new || !is_followed || queue.skips_unreadable.load(Ordering::Acquire) {
+        if !is_new || !is_followed || queue.skips_readiness_wait.load(Ordering::Acquire) {
             return false;
         }
-        let has_master = self.context.parts.cluster.master(&queue.broker).is_some();
+        let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
+            || self.context.possible_location(queue).is_some();
         let overrides = self.context.parts.overrides.snapshot();
         let has_left = overrides.has_left_roster(&queue.journal, &queue.broker);
         let report = queue.report.lock();
         if report.lacks_copies {
             !(report.is_unused && has_left)
         } else {
-            has_master && report.caught_up_at.is_none()
+            is_reachable && report.caught_up_at.is_none()
         }
     }
 
-    /// Whether [`Self::awaits_copies`] holds for a queue without any entry, which names no owner.
-    pub(super) fn awaits_unknown_owner(&self, queue: &Queue) -> bool {
-        let has_only_expired_entries = {
+    /// Whether [`Self::awaits_copies`] holds for a reason that reading on does not remove.
+    pub(super) fn is_stuck_without_copies(&self, queue: &Queue) -> bool {
+        let is_stuck = {
             let report = queue.report.lock();
-            report.lacks_copies && report.is_unused
+            report.lacks_copies || report.problem.is_some()
         };
-        has_only_expired_entries && self.awaits_copies(queue)
+        is_stuck && self.awaits_copies(queue)
     }
 
     /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not

@@ -286,7 +286,9 @@ impl Worker {
     }
 
     fn report_replay(&self, standby: &Standby) {
-        self.report(|it| it.lacks_copies = !standby.is_complete());
+        self.report(|it| {
+            it.lacks_copies = !standby.is_complete() || self.view.unreadable.is_some()
+        });
         self.report(|it| match self.view.header() {
             Some(header) => it.follow(header),
             None => {

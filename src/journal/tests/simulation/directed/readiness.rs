@@ -86,6 +86,16 @@ fn a_new_standby_waits_for_a_silent_owner_until_the_takeover_is_forced() {
 }
 
 #[test]
+fn overruling_the_wait_for_a_running_owner_forces_no_later_takeover() {
+    let mut world = pair_with_new_standby();
+    world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
+    assert!(!is_starting(&world, B));
+    world.kill(A);
+    world.run_for(4 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Standby);
+}
+
+#[test]
 fn a_new_standby_keeps_waiting_after_a_restart() {
     let mut world = pair_with_new_standby();
     world.shared.state.lock().broker(BROKER).keep_last(10);
@@ -104,7 +114,7 @@ fn a_queue_without_entries_keeps_a_new_standby_waiting_until_that_is_overruled()
     world.start_process(B);
     assert_keeps_starting(&mut world, 8 * LEASE);
     let JournalQueue { problems, .. } = status(&world, B);
-    assert!(problems[0].contains("has deleted all entries"), "{problems:?}");
+    assert!(problems[0].contains("is not ready until then"), "{problems:?}");
 
     world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
     world.run_for(LEASE);
