@@ -176,11 +176,15 @@ impl Journal {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
-            if self.is_stuck_without_copies(queue) {
-                queue.skips_readiness_wait.store(true, Ordering::Release);
-                has_effect = true;
-            }
-            if queue.report.lock().has_obstacle {
+            let ends_wait = self.is_stuck_without_copies(queue);
+            queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);
+            has_effect |= ends_wait;
+            let forces_claim = {
+                let report = queue.report.lock();
+                // A rolling update stops a running owner next, and the queue lacks its messages.
+                report.has_obstacle && (report.is_abandoned || !ends_wait)
+            };
+            if forces_claim {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }

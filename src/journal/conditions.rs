@@ -108,8 +108,8 @@ pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
 
 fn explain_readiness_wait(Queue { journal, .. }: &Queue) -> String {
     format!(
-        "the broker has deleted entries, so this standby lacks messages until the owner has \
-         compacted the queue. Keep the owner's data directory. This new proxy is not ready until \
+        "the broker has deleted or lost entries, so this standby lacks messages until the owner has \
+         written them again. Keep the owner's data directory. This new proxy is not ready until \
          then, unless you run `journal --force-takeover {journal}`; if {journal} is retired, remove \
          it from --standby-for or --group"
     )

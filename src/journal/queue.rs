@@ -121,6 +121,8 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
+    /// A standby has seen no entry for the takeover timeout.
+    pub(super) is_abandoned: bool,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,

@@ -98,23 +98,29 @@ impl Journal {
         }
         let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
             || self.context.possible_location(queue).is_some();
+        let is_unread = queue.report.lock().caught_up_at.is_none();
+        self.may_lack_messages(queue) || (is_reachable && is_unread)
+    }
+
+    /// Whether the queue's owner may have messages that its entries lack.
+    fn may_lack_messages(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
-        let has_left = overrides.has_left_roster(&queue.journal, &queue.broker);
         let report = queue.report.lock();
-        if report.lacks_copies {
-            !(report.is_unused && has_left)
-        } else {
-            is_reachable && report.caught_up_at.is_none()
+        match overrides.listing(&queue.journal, &queue.broker) {
+            // The broker may have lost its store.
+            Some(Listing::Owned(_)) if report.is_unused => true,
+            Some(Listing::Ended | Listing::Dropped) if report.is_unused => false,
+            _ => report.lacks_copies,
         }
     }
 
     /// Whether [`Self::awaits_copies`] holds for a reason that reading on does not remove.
     pub(super) fn is_stuck_without_copies(&self, queue: &Queue) -> bool {
-        let is_stuck = {
+        let is_rejected = {
             let report = queue.report.lock();
-            report.lacks_copies || report.problem.is_some()
+            report.problem.is_some() && !report.is_outage
         };
-        is_stuck && self.awaits_copies(queue)
+        (is_rejected || self.may_lack_messages(queue)) && self.awaits_copies(queue)
     }
 
     /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not

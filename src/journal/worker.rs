@@ -289,9 +289,11 @@ impl Worker {
                 break;
             }
             let is_unused = max == 0 && self.view.last.is_none();
-            self.report_unused(is_unused, started.since_boot);
             if is_unused {
+                self.report_unused(is_unused, started.since_boot);
                 self.record_presence(is_unused, started);
+            } else {
+                self.report(|it| it.is_unused = false);
             }
             self.report(|it| it.has_been_read |= is_unused);
             if self.queue.is_own() || !is_unused {

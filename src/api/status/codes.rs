@@ -260,7 +260,8 @@ condition_codes! {
     JournalStarting = "journal-starting" {
         severity: Ticket,
         title: "The proxy has not recovered its journal yet",
-        remedy: "Wait; `journal` shows the state of each queue.",
+        remedy: "Wait; `journal` shows the state of each queue. `journal --force-takeover` ends \
+            the wait for a peer's queue that cannot be copied.",
     }
     JournalTakenOver = "journal-taken-over" {
         severity: Info,

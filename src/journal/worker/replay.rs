@@ -287,7 +287,8 @@ impl Worker {
 
     fn report_replay(&self, standby: &Standby) {
         self.report(|it| {
-            it.lacks_copies = !standby.is_complete() || self.view.unreadable.is_some()
+            it.lacks_copies = !standby.is_complete() || self.view.unreadable.is_some();
+            it.is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
         });
         self.report(|it| match self.view.header() {
             Some(header) => it.follow(header),

@@ -87,12 +87,32 @@ fn a_new_standby_waits_for_a_silent_owner_until_the_takeover_is_forced() {
 
 #[test]
 fn overruling_the_wait_for_a_running_owner_forces_no_later_takeover() {
-    let mut world = pair_with_new_standby();
-    world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
-    assert!(!is_starting(&world, B));
+    let mut refilling = start_refill_of_emptied_queue();
+    refilling.start_process(B);
+    refilling.run_for(4 * LEASE);
+    let overrule = |mut world: World| {
+        world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
+        assert!(!is_starting(&world, B));
+        world.kill(A);
+        world.run_for(4 * LEASE);
+        assert_eq!(status(&world, B).role, Role::Standby);
+    };
+    overrule(refilling);
+    overrule(pair_with_new_standby());
+}
+
+#[test]
+fn a_new_standby_waits_for_a_listed_queue_that_starts_at_offset_0_again() {
+    let mut world = pair_with(10);
+    let roster = world.process(A).app.journal.context.parts.overrides.current();
     world.kill(A);
-    world.run_for(4 * LEASE);
-    assert_eq!(status(&world, B).role, Role::Standby);
+    world.replace_directory(B, None);
+    // A peer would tell it.
+    world.machines[B].directory.lock().overrides = roster;
+    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
+    world.start_process(B);
+    assert_keeps_starting(&mut world, 8 * LEASE);
+    assert_eq!(world.process(B).enter(|app| app.journal.describe())[1].role, Role::Owner);
 }
 
 #[test]
