@@ -50,10 +50,13 @@ impl Worker {
 
     /// Call it when the claim has ended.
     pub(super) fn take_next_standby(&mut self, claim: &mut Claim) -> Box<Standby> {
-        let Some(NextStandby { standby, view }) = claim.next_standby.take() else {
-            return Box::default();
-        };
-        self.view = view;
+        let mut standby = Standby::default();
+        if let Some(next) = claim.next_standby.take() {
+            self.view = next.view;
+            standby = next.standby;
+        }
+        // The broker has returned before they could be set aside.
+        standby.old_copies = claim.dropped_copies.old_copies.take().or(standby.old_copies);
         Box::new(standby)
     }
 }
