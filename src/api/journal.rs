@@ -161,9 +161,17 @@ pub(crate) struct JournalScope {
     /// It applies the changes by key that it has missed. Release 0cd96f6 does not.
     #[serde(default)]
     pub(crate) checks_requests: bool,
-    /// It is moving the copies of a queue into its store, and has not paused that.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_loading: bool,
+    /// Set while it moves the copies of a queue into its store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) load: Option<LoadState>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum LoadState {
+    /// The store has no room at the moment.
+    Paused,
+    Running,
 }
 
 /// The queues of a journal, each as the hash of its broker's name.

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
-use crate::api::journal::{JournalScope, Role, SharedJournal};
+use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 
 impl Journal {
@@ -60,7 +60,10 @@ impl Journal {
             let journal = queue.journal.clone();
             let SharedJournal { owned, others } = journals.entry(journal.clone()).or_default();
             let queue_id = xxh3_64(queue.broker.as_bytes());
-            scope.is_loading |= role == Role::Loading && !is_load_paused;
+            if role == Role::Loading {
+                let load = if is_load_paused { LoadState::Paused } else { LoadState::Running };
+                scope.load = scope.load.max(Some(load));
+            }
             if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
                 others.insert(queue_id);
                 scope.changing.insert(journal);

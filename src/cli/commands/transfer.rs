@@ -1,6 +1,7 @@
 //! `export`, `import` and `evacuate`: transfer held messages, one page at a time.
 
 pub(crate) mod flags;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,8 +16,8 @@ use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
-use crate::api::client::{Request, Response};
-use crate::api::journal::JournalScope;
+use self::takeover::{await_load, is_loading, journal_scope};
+use crate::api::client::Request;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, ImportOutcome, ImportQuery, ImportResult,
 };
@@ -33,9 +34,6 @@ use crate::util::text::plural;
 /// How long to wait for a handoff in doubt to be resolved.
 const DOUBT_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How long to wait for a takeover to load its messages. It loads over a million a minute.
-const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
-const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The limits of an import page. A larger line gets its own page.
 const MAX_PAGE_LINES: usize = 5_000;
 const MAX_PAGE_BYTES: usize = 15 << 20;
@@ -139,27 +137,6 @@ async fn hand_off(
     }
 }
 
-fn journal_scope(response: &Response) -> Option<JournalScope> {
-    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
-}
-
-fn is_loading(response: &Response) -> bool {
-    journal_scope(response).is_some_and(|scope| scope.is_loading)
-}
-
-/// Waits until the proxy has loaded the messages of its journals, or has paused that.
-async fn await_load(proxy: &AdminOptions) -> anyhow::Result<()> {
-    note!("waiting: the proxy is loading the messages that it has taken over");
-    let clock = SystemClock::new();
-    while is_loading(&proxy.send(Request::get(path::LIVE)).await?) {
-        if clock.monotonic() > LOAD_TIMEOUT {
-            bail!("the proxy is still loading a journal; `journal` says if anything blocks that");
-        }
-        sleep(LOAD_POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<ExitCode> {
     if stdout().is_terminal() {
         bail!("export writes to stdout; redirect it to a file, as in export > timers.jsonl");
@@ -167,6 +144,7 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
     let (mut out, mut progress) = (BufWriter::new(stdout().lock()), TransferProgress::new());
     let mut query = filter.clone();
     let mut unrecovered = None;
+    let mut has_waited = false;
     let result = loop {
         let response = proxy.send(Request::get(path::EXPORT).query(&query)).await;
         let page = response.and_then(|page| Ok((page.bytes()?.clone(), page)));
@@ -175,8 +153,9 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
             Err(err) if query.after == filter.after => return Err(err),
             Err(err) => break Err(err),
         };
-        if query.after == filter.after && is_loading(&page) {
+        if query.after == filter.after && is_loading(&page) && !has_waited {
             await_load(proxy).await?;
+            has_waited = true;
             continue;
         }
         out.write_all(&lines).context("cannot write to stdout")?;
@@ -399,13 +378,15 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
             page.warning.iter().for_each(|warning| note!("warning: {}", escaped(warning)));
             if rest_follows {
                 note!("the proxy is shutting down and will transfer new messages before it exits");
+            } else if was_loading {
+                note!("a takeover is still loading messages; run `journal`, and evacuate again");
             } else if !has_failed && page.pending > 0 {
                 note!(
                     "the remaining messages are new or are being delivered; move the clients to \
                      another proxy, and evacuate again"
                 );
             }
-            let is_done = !has_failed && (page.pending == 0 || rest_follows);
+            let is_done = !has_failed && ((page.pending == 0 && !was_loading) || rest_follows);
             return Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         if after.is_none() {

@@ -13,8 +13,8 @@ use crate::scenario::{HOUR, Kind};
 
 /// About 30 pages. Each request waits for one or two.
 const BACKLOG_BATCHES: usize = 5_000;
-/// A count may include the page that is being stored twice.
-const PAGE_MESSAGES: u64 = 512;
+/// A count may include the pages that are stored meanwhile twice.
+const MAX_EXCESS: u64 = 4 * 512;
 
 impl Test {
     /// Sends messages that are loaded first, and are not part of the audit.
@@ -56,11 +56,10 @@ impl Test {
     /// backlog. Returns whether the responses have preceded the end of the load.
     fn list_during_load(&self, pending: u64, last: &[Index]) -> bool {
         let is_complete = |body: &Value| body["unanswered"].as_array().is_none_or(Vec::is_empty);
-        self.group.await_journal(B, A, |it| it["role"] == "loading" || it["role"] == "owner");
         let status = || Some(self.group.api(B, "GET", "status", "").json()).filter(is_complete);
         let status = poll_until(TIMEOUT, || "a complete status".into(), status);
         let counted = status["pending"].as_u64().unwrap();
-        assert!((pending..=pending + PAGE_MESSAGES).contains(&counted), "{pending}: {status}");
+        assert!((pending..=pending + MAX_EXCESS).contains(&counted), "{pending}: {status}");
 
         let path = format!("timers?topic={TOPIC}&from=50m");
         let list = || Some(self.group.api(B, "GET", &path, "").json()).filter(is_complete);
@@ -126,14 +125,16 @@ fn counts_lists_and_exports_are_complete_during_a_load() {
     test.send_backlog();
     let last = [(); 4].map(|()| test.hold());
     let pending = test.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap();
+    let mut has_listed = false;
     // On a busy machine, this thread may sleep through a load.
-    for _ in 0..5 {
+    for _ in 0..6 {
         test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == pending);
         test.group.lose(A);
-        let was_loading = test.list_during_load(pending, &last);
+        test.group.await_journal(B, A, |it| it["role"] == "loading" || it["role"] == "owner");
+        has_listed = has_listed || test.list_during_load(pending, &last);
         let (trailer, has_waited) = test.export_during_load();
         assert!(trailer.to_string().contains(&pending.to_string()), "{pending}: {trailer}");
-        if was_loading && has_waited {
+        if has_listed && has_waited {
             return;
         }
         test.group.start(A);

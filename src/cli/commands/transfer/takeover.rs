@@ -1,0 +1,47 @@
+//! Waits for a proxy to load the messages that it has taken over.
+
+use std::time::Duration;
+
+use anyhow::bail;
+use tokio::time::sleep;
+
+use crate::api::client::{Request, Response};
+use crate::api::journal::{JournalScope, LoadState};
+use crate::api::{header, path};
+use crate::cli::commands::admin::AdminOptions;
+use crate::clock::{Clock, SystemClock};
+
+/// A proxy loads over a million messages a minute.
+const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
+/// A load that is paused for longer needs room that only the caller or an operator can make.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) fn journal_scope(response: &Response) -> Option<JournalScope> {
+    serde_json::from_str(&response.header(header::JOURNAL)?).ok()
+}
+
+pub(super) fn is_loading(response: &Response) -> bool {
+    journal_scope(response).is_some_and(|scope| scope.load.is_some())
+}
+
+/// Returns when the load has ended, or stays paused.
+pub(super) async fn await_load(proxy: &AdminOptions) -> anyhow::Result<()> {
+    note!("waiting: the proxy is loading the messages that it has taken over");
+    let clock = SystemClock::new();
+    let mut running_at = clock.monotonic();
+    loop {
+        let response = proxy.send(Request::get(path::LIVE)).await?;
+        let now = clock.monotonic();
+        match journal_scope(&response).and_then(|scope| scope.load) {
+            None => return Ok(()),
+            Some(LoadState::Paused) if now - running_at > MAX_PAUSE => return Ok(()),
+            Some(LoadState::Paused) => {}
+            Some(LoadState::Running) => running_at = now,
+        }
+        if now > LOAD_TIMEOUT {
+            bail!("the proxy is still loading a journal; `journal` says if anything blocks that");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
