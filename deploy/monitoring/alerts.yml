@@ -263,7 +263,8 @@ groups:
           summary: "{{ $labels.instance }}: corrupt or missing data was found on disk"
           description: >-
             The log names the file. Stop the proxy, run `rocketmq-timer-proxy verify`, and move the
-            data directory to another disk.
+            data directory to another disk. With a journal, start on an empty directory there, which
+            recovers the damaged messages.
       - alert: TimerProxyWrongCluster
         expr: rocketmq_timer_proxy:cause{code="wrong-cluster"}
         for: 1m

@@ -148,7 +148,8 @@ condition_codes! {
         severity: Page,
         title: "Corrupt records were found on disk",
         remedy: "The log names the file. Stop the proxy, run `verify`, and move the data \
-             directory to another disk.",
+             directory to another disk. With a journal, start on an empty directory there, which \
+             recovers the damaged messages.",
     }
     SlotsSetAside = "slots-set-aside" {
         severity: Page,

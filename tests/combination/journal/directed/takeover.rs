@@ -218,3 +218,26 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
     test.broker.heal();
     test.await_messages(A, "broker-a", 0);
 }
+
+#[test]
+fn a_start_restores_a_corrupt_record_from_the_journal() {
+    const BODY: &[u8] = b"a body with a flipped bit";
+    let mut test = Test::single();
+    test.producer.body = Some(BODY.to_vec());
+    let corrupt = test.hold();
+    test.producer.body = None;
+    test.hold();
+    test.group.crash(A);
+    for entry in std::fs::read_dir(test.group.data_dir(A).join("timerlog")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(BODY.len()).position(|it| it == BODY) {
+            bytes[at] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+    test.start_owner();
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
+    assert!(test.group.process(A).log().contains("records are corrupt"));
+    test.deliver(A, corrupt);
+}
