@@ -111,6 +111,12 @@ async fn check_format(
     let lines = list.iter().zip(results);
     let unknown: Vec<_> = lines.filter(|(_, it)| it.results.is_empty() && !it.many).collect();
     let matched = list.len() - unknown.len();
+    let may_lack_topic = topic.is_none() && matched == 0 && !call.scope.is_limited();
+    if let Some((name, _)) = unknown.first().filter(|_| may_lack_topic)
+        && is_key(api, call, None, &name.text).await
+    {
+        return Err(format_error(name, "it is a message key, so give the topic as well", matched));
+    }
     let mut lookups = 0;
     for (name, _) in unknown {
         if name.is_rounded() {
@@ -146,21 +152,18 @@ async fn is_known(
     name: &str,
 ) -> bool {
     let by_id = Request::get(&path::of_message(name));
-    let mut lookups = vec![(by_id, api.timers.selector(name, false, call.scope.clone()))];
-    if let Some(topic) = topic {
-        let query = KeyQuery { topic: Some(topic.into()), key: name.into(), tag: None, body: None };
-        let by_key = Request::get(path::TIMERS).query(&query);
-        let scope = call.scope.clone();
-        lookups
-            .push((by_key, Selector::Key { topic: query.topic, key: query.key, tag: None, scope }));
-    }
-    for (request, selector) in lookups {
-        let found = call.peers.gather(&request, find_local(api, &selector, false)).await;
-        if !found.bodies.is_empty() {
-            return true;
-        }
-    }
-    false
+    let selector = api.timers.selector(name, false, call.scope.clone());
+    let found = call.peers.gather(&by_id, find_local(api, &selector, false)).await;
+    !found.bodies.is_empty() || (topic.is_some() && is_key(api, call, topic, name).await)
+}
+
+async fn is_key(api: &AdminServices, call: &mut ApiCall, topic: Option<&str>, key: &str) -> bool {
+    let query = KeyQuery { topic: topic.map(Into::into), key: key.into(), tag: None, body: None };
+    let by_key = Request::get(path::TIMERS).query(&query);
+    let scope = call.scope.clone();
+    let selector = Selector::Key { topic: query.topic, key: query.key, tag: None, scope };
+    let found = call.peers.gather(&by_key, find_local(api, &selector, false)).await;
+    !found.bodies.is_empty()
 }
 
 fn format_error(name: &ListedName, remedy: &str, matched: usize) -> Problem {
