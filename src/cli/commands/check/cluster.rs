@@ -23,6 +23,9 @@ use crate::upstream::client::Client;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
+const NO_MASTER: &str = "0 brokers; no master has registered with it, so no message can be sent: \
+    start the masters, and check their namesrvAddr";
+
 /// More skew causes a warning, because it makes messages early or late by the same amount.
 const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
@@ -52,7 +55,7 @@ pub(super) async fn check_cluster(
         match brokers(&address, &unsigned).await {
             Ok(brokers) => {
                 match brokers.keys().filter(|broker| broker.id == 0).count() {
-                    0 => report.warn(&subject, "0 brokers; no master has registered with it"),
+                    0 => report.warn(&subject, NO_MASTER),
                     masters => report.pass(&subject, plural(masters, "broker")),
                 }
                 view.brokers.extend(brokers);

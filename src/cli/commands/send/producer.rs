@@ -167,9 +167,10 @@ impl Producer {
             Some((queues, addresses.iter().find(|(broker, _)| is_master(broker))?.1))
         });
         let is_other = |broker: &str| record.broker().is_some_and(|own| own != broker);
-        let (queues, address) = writable
-            .min_by_key(|(queues, _)| is_other(&queues.broker))
-            .with_context(|| format!("topic {topic} has no writable broker"))?;
+        let (queues, address) =
+            writable.min_by_key(|(queues, _)| is_other(&queues.broker)).with_context(|| {
+                format!("topic {topic} has no writable broker; run `status` for the cause")
+            })?;
         let has_queue = send.queue_id() < queues.write_queues;
         Ok(SendDestination {
             broker: queues.broker.clone(),
