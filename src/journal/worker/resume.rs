@@ -68,9 +68,12 @@ impl Worker {
                 self.set_outdated_messages_aside(claim, false).await?;
             }
             if self.may_resume(claim) {
-                if self.may_have_delivered_since_start(claim)
-                    || self.can_replace_corrupt_records(claim, connection).await?
-                {
+                if self.can_replace_corrupt_records(claim, connection).await? {
+                    // Like an interrupted load, so that the directory does not count as outdated.
+                    claim.state.is_loaded = false;
+                    return self.give_up(claim, connection).await;
+                }
+                if self.may_have_delivered_since_start(claim) {
                     return self.give_up(claim, connection).await;
                 }
                 if self.would_refill_from_backup(claim) {
