@@ -53,6 +53,8 @@ async fn a_line_cancels_only_what_it_names() {
         );
         owner.pending(pending).await;
     }
+    let without_topic = admin.poll("POST /api/v1/timers/cancel 7", |it| !is_transient(it)).await;
+    assert!(without_topic.body.contains("give the topic as well"), "{without_topic:?}");
     proxy.stop().await;
     owner.stop().await;
 }
