@@ -56,7 +56,8 @@ export const zhConditions = {
   },
   damage: {
     title: "磁盘上发现损坏的记录",
-    remedy: "文件名见日志。请停止代理，运行 `verify`，并将数据目录迁移到另一块磁盘。若启用了复制日志，请在新磁盘上用空目录启动，即可恢复损坏的消息。",
+    remedy:
+      "文件名见日志。请停止代理，运行 `verify`，并将数据目录迁移到另一块磁盘。若启用了复制日志，请在新磁盘上用空目录启动，即可恢复损坏的消息。",
   },
   "slots-set-aside": {
     title: "无法确定部分消息是否已取消，这些消息已被隔离",
@@ -140,7 +141,8 @@ export const zhConditions = {
   },
   "journal-starting": {
     title: "代理尚未恢复其复制日志",
-    remedy: "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover` 结束等待。",
+    remedy:
+      "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover` 结束等待。",
   },
   "journal-taken-over": {
     title: "代理 {journal} 的消息正由其备用代理投递",

@@ -17,7 +17,7 @@ use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
-use crate::store::{HistoryRecord, LookupError, MessageKey, PageOrder, TimerId};
+use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
 /// If the key index is not ready by then, the messages are loaded from the queue, if it has them all.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,11 +68,6 @@ impl Worker {
                 self.set_outdated_messages_aside(claim, false).await?;
             }
             if self.may_resume(claim) {
-                if self.can_replace_corrupt_records(claim, connection).await? {
-                    // Like an interrupted load, so that the directory does not count as outdated.
-                    claim.state.is_loaded = false;
-                    return self.give_up(claim, connection).await;
-                }
                 if self.may_have_delivered_since_start(claim) {
                     return self.give_up(claim, connection).await;
                 }
@@ -142,31 +137,6 @@ impl Worker {
         !claim.state.needs_reset
             && !self.has_writer_stopped(claim)
             && until_ms > Some(self.context.started_ms)
-    }
-
-    /// Whether this start has found corrupt records, and a load would restore their messages.
-    async fn can_replace_corrupt_records(
-        &self,
-        claim: &Claim,
-        connection: &Connection,
-    ) -> anyhow::Result<bool> {
-        let is_first_resume = claim.load.is_none() && !self.report(|it| it.has_been_owned);
-        let has_damage = self.context.parts.metrics.store_damaged.get() > 0;
-        if !has_damage || !is_first_resume || claim.state.needs_reset {
-            return Ok(false);
-        }
-        // After an error, the messages could not be removed either.
-        let page = self.context.store().list(&self.queue.lane_broker, PageOrder::Due(None), false);
-        if !page.await.is_ok_and(|page| !page.losses.is_empty()) {
-            return Ok(false);
-        }
-        let has_all_messages = self.read_tail(connection).await?.has_all_messages();
-        if has_all_messages {
-            let journal = &self.queue.journal;
-            let broker = &self.queue.broker;
-            tracing::warn!(journal, broker, "records are corrupt; loading the messages again");
-        }
-        Ok(has_all_messages)
     }
 
     fn may_resume(&self, claim: &Claim) -> bool {

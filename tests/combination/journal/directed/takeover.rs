@@ -220,7 +220,7 @@ fn forced_redirect_applies_while_the_broker_leaves_an_entry_unanswered() {
 }
 
 #[test]
-fn a_start_restores_a_corrupt_record_from_the_journal() {
+fn the_remedy_for_a_corrupt_record_recovers_its_message() {
     const BODY: &[u8] = b"a body with a flipped bit";
     let mut test = Test::single();
     test.producer.body = Some(BODY.to_vec());
@@ -237,7 +237,8 @@ fn a_start_restores_a_corrupt_record_from_the_journal() {
         }
     }
     test.start_owner();
-    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2);
-    assert!(test.group.process(A).log().contains("records are corrupt"));
+    let status = test.group.api(A, "GET", "status", "");
+    assert!(status.body.contains("start on an empty directory"), "{status:?}");
+    test.replace_machine();
     test.deliver(A, corrupt);
 }
