@@ -177,12 +177,12 @@ impl Journal {
         let mut has_effect = false;
         for queue in &queues {
             let ends_wait = self.is_stuck_without_copies(queue);
-            queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);
+            let had_ended_wait = queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);
             has_effect |= ends_wait;
             let forces_claim = {
                 let report = queue.report.lock();
                 // A rolling update stops a running owner next, and the queue lacks its messages.
-                report.has_obstacle && (report.is_abandoned || !ends_wait)
+                report.has_obstacle && (report.is_abandoned || !(ends_wait || had_ended_wait))
             };
             if forces_claim {
                 queue.skips_unreadable.store(true, Ordering::Release);

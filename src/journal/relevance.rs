@@ -108,7 +108,7 @@ impl Journal {
         let report = queue.report.lock();
         match overrides.listing(&queue.journal, &queue.broker) {
             // The broker may have lost its store.
-            Some(Listing::Owned(_)) if report.is_unused => true,
+            Some(Listing::Owned(_)) if report.is_unused && report.owner.is_none() => true,
             Some(Listing::Ended | Listing::Dropped) if report.is_unused => false,
             _ => report.lacks_copies,
         }

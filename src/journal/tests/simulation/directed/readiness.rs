@@ -93,6 +93,7 @@ fn overruling_the_wait_for_a_running_owner_forces_no_later_takeover() {
     let overrule = |mut world: World| {
         world.process(B).enter(|app| app.journal.force_takeover("a")).unwrap();
         assert!(!is_starting(&world, B));
+        assert!(world.process(B).enter(|app| app.journal.force_takeover("a")).is_err());
         world.kill(A);
         world.run_for(4 * LEASE);
         assert_eq!(status(&world, B).role, Role::Standby);
