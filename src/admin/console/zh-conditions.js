@@ -141,8 +141,7 @@ export const zhConditions = {
   },
   "journal-starting": {
     title: "代理尚未恢复其复制日志",
-    remedy:
-      "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover` 结束等待。",
+    remedy: "请等待；`journal` 可显示每个队列的状态。若无法复制对端的队列，可用 `journal --force-takeover` 结束等待。",
   },
   "journal-taken-over": {
     title: "代理 {journal} 的消息正由其备用代理投递",
