@@ -323,11 +323,14 @@ fn removes_finished_segments_oldest_first() {
     assert_eq!(due.lsn.0, straggler.0);
     fixture.store.complete(due);
     fixture.close();
-    // The remaining segment removals finish right after the store closes.
-    let fixture = StoreFixture::open(options(dir.path()));
-    assert_eq!(fixture.recovery.pending, 0);
-    assert!(fixture.recovery.segments <= 2, "{:?}", fixture.recovery);
-    fixture.close();
+    // Segments are removed in the background, also after the store has closed.
+    far::wait_until("segment removal", || {
+        let fixture = StoreFixture::open(options(dir.path()));
+        assert_eq!(fixture.recovery.pending, 0);
+        let segments = fixture.recovery.segments;
+        fixture.close();
+        segments <= 2
+    });
 }
 
 #[test]
