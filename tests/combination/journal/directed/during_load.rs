@@ -1,6 +1,6 @@
 //! Requests while a new owner loads the messages.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
-use crate::scenario::{HOUR, Kind};
+use crate::scenario::{HOUR, Kind, Setup};
 
 /// About 30 pages. Each request waits for one or two.
 const BACKLOG_BATCHES: usize = 5_000;
@@ -18,13 +18,13 @@ const MAX_EXCESS: u64 = 4 * 512;
 
 impl Test {
     /// Sends messages that are loaded first, and are not part of the audit.
-    fn send_backlog(&mut self) {
+    fn send_backlog(&mut self, batches: usize, delay_ms: i64) {
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 let mut producer = self.group.producer();
                 scope.spawn(move || {
-                    for _ in 0..BACKLOG_BATCHES / 8 {
-                        producer.send(A, Kind::Batch, HOUR * 3 / 4);
+                    for _ in 0..batches / 8 {
+                        producer.send(A, Kind::Batch, delay_ms);
                     }
                 });
             }
@@ -48,14 +48,18 @@ impl Test {
         was_loading
     }
 
-    fn is_loading(&self) -> bool {
-        self.group.journal(B, A)["role"] == "loading"
+    /// Returns the number of messages once `b` has claimed them.
+    fn lose_owner(&mut self) -> u64 {
+        let pending = self.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap();
+        self.group.await_journal(B, A, |it| it["copies"] == pending);
+        self.group.lose(A);
+        self.group.await_journal(B, A, |it| it["role"] == "loading" || it["role"] == "owner");
+        pending
     }
 
     /// Lists and counts at `b`, which has taken `pending` messages over. `last` are due after the
-    /// backlog. Returns whether the responses have preceded the end of the load.
-    fn list_during_load(&self, pending: u64, last: &[Index]) -> bool {
-        let is_complete = |body: &Value| body["unanswered"].as_array().is_none_or(Vec::is_empty);
+    /// backlog.
+    fn list_during_load(&self, pending: u64, last: &[Index]) {
         let status = || Some(self.group.api(B, "GET", "status", "").json()).filter(is_complete);
         let status = poll_until(TIMEOUT, || "a complete status".into(), status);
         let counted = status["pending"].as_u64().unwrap();
@@ -71,26 +75,23 @@ impl Test {
         }
         let preview = self.group.api(B, "DELETE", &path, "").json();
         assert_eq!(preview["count"], last.len(), "{preview}");
-        self.is_loading()
     }
 
-    /// Returns the trailer of the export at `b`, and whether that has waited for the load.
-    fn export_during_load(&self) -> (Value, bool) {
+    fn export(&self) -> Output {
         let admin = self.group.members[B].endpoint.admin.to_string();
         let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
-        let export = export.args(["export", "--admin", &admin]).output().unwrap();
-        let notes = String::from_utf8_lossy(&export.stderr);
-        assert!(export.status.success(), "{notes}");
-        let lines = String::from_utf8_lossy(&export.stdout);
-        let trailer = serde_json::from_str(lines.lines().next_back().unwrap()).unwrap();
-        (trailer, notes.contains("waiting"))
+        export.args(["export", "--admin", &admin]).output().unwrap()
     }
+}
+
+fn is_complete(body: &Value) -> bool {
+    body["unanswered"].as_array().is_none_or(Vec::is_empty)
 }
 
 #[test]
 fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
     let mut test = Test::pair();
-    test.send_backlog();
+    test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
     let delivered = test.hold();
     test.deliver(A, delivered);
     let mut during_takeover = false;
@@ -120,25 +121,33 @@ fn changes_are_decided_before_a_takeover_or_a_handback_has_loaded_everything() {
 }
 
 #[test]
-fn counts_lists_and_exports_are_complete_during_a_load() {
+fn counts_lists_and_exports_are_complete_right_after_a_takeover() {
     let mut test = Test::pair();
-    test.send_backlog();
+    test.send_backlog(BACKLOG_BATCHES, HOUR * 3 / 4);
     let last = [(); 4].map(|()| test.hold());
-    let pending = test.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap();
-    let mut has_listed = false;
-    // On a busy machine, this thread may sleep through a load.
-    for _ in 0..6 {
-        test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == pending);
-        test.group.lose(A);
-        test.group.await_journal(B, A, |it| it["role"] == "loading" || it["role"] == "owner");
-        has_listed = has_listed || test.list_during_load(pending, &last);
-        let (trailer, has_waited) = test.export_during_load();
-        assert!(trailer.to_string().contains(&pending.to_string()), "{pending}: {trailer}");
-        if has_listed && has_waited {
-            return;
-        }
-        test.group.start(A);
-        test.group.await_pair();
-    }
-    panic!("every load has ended before the requests");
+    let pending = test.lose_owner();
+    test.list_during_load(pending, &last);
+    let export = test.export();
+    assert!(export.status.success(), "{}", String::from_utf8_lossy(&export.stderr));
+    let lines = String::from_utf8_lossy(&export.stdout);
+    let trailer = lines.lines().next_back().unwrap();
+    assert!(trailer.contains(&pending.to_string()), "{pending}: {trailer}");
+}
+
+#[test]
+fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
+    let mut test = Test::new(Setup::default());
+    test.group.flags(B).push("--near-memory=64KiB".into());
+    test.group.start_pair();
+    // They are due too soon to leave the memory.
+    test.send_backlog(BACKLOG_BATCHES / 4, 280_000);
+    let pending = test.lose_owner();
+    test.group.await_problem(B, A, "loading is paused");
+    let status = || test.group.api(B, "GET", "status", "").json();
+    let counted = || Some(status()).filter(|it| it["pending"] == pending);
+    let counted = poll_until(TIMEOUT, || format!("{pending} in {}", status()), counted);
+    assert!(!is_complete(&counted), "{counted}");
+    let export = test.export();
+    let notes = String::from_utf8_lossy(&export.stderr);
+    assert!(export.status.code() == Some(1) && notes.contains("waiting"), "{notes}");
 }
