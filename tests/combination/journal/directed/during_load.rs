@@ -77,7 +77,7 @@ impl Test {
         assert_eq!(preview["count"], last.len(), "{preview}");
     }
 
-    fn export(&self) -> Output {
+    fn export_at_standby(&self) -> Output {
         let admin = self.group.members[B].endpoint.admin.to_string();
         let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
         export.args(["export", "--admin", &admin]).output().unwrap()
@@ -127,7 +127,7 @@ fn counts_lists_and_exports_are_complete_right_after_a_takeover() {
     let last = [(); 4].map(|()| test.hold());
     let pending = test.lose_owner();
     test.list_during_load(pending, &last);
-    let export = test.export();
+    let export = test.export_at_standby();
     assert!(export.status.success(), "{}", String::from_utf8_lossy(&export.stderr));
     let lines = String::from_utf8_lossy(&export.stdout);
     let trailer = lines.lines().next_back().unwrap();
@@ -147,7 +147,7 @@ fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
     let counted = || Some(status()).filter(|it| it["pending"] == pending);
     let counted = poll_until(TIMEOUT, || format!("{pending} in {}", status()), counted);
     assert!(!is_complete(&counted), "{counted}");
-    let export = test.export();
+    let export = test.export_at_standby();
     let notes = String::from_utf8_lossy(&export.stderr);
     assert!(export.status.code() == Some(1) && notes.contains("waiting"), "{notes}");
 }
