@@ -16,6 +16,7 @@ use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::compat::http::Admin;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::{bytes, with_timeout};
@@ -208,6 +209,12 @@ impl Proxy {
 
     pub(crate) async fn json(&self, path: &str) -> (u16, Value) {
         self.http_json("GET", path, "").await
+    }
+
+    /// Waits until the messages have been counted, which happens in the background after a start.
+    pub(crate) async fn counts(&self, path: &str) -> Value {
+        let response = Admin::at(&self.app.admin).ok(&format!("GET {path}")).await;
+        serde_json::from_str(&response.body).unwrap()
     }
 
     /// Like [`Proxy::http`], but parses the body as JSON.
