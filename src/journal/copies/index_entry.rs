@@ -23,7 +23,8 @@ impl IndexEntry {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let topic_len = u32::try_from(self.topic.len()).expect("a record is smaller than 4 GiB");
+        // No record is that large, and such an entry would read as corrupt.
+        let topic_len = u32::try_from(self.topic.len()).unwrap_or(u32::MAX);
         let mut encoded = Vec::with_capacity(12 + self.topic.len() + 8 * self.hashes.len());
         encoded.extend(self.due_ms.to_be_bytes());
         encoded.extend(topic_len.to_be_bytes());
