@@ -43,7 +43,8 @@ impl Journal {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
         let is_following = report.role == Role::Standby && report.problem.is_none();
-        if is_following && self.is_stuck_without_copies(queue) {
+        // An obstacle names its own remedy.
+        if !report.has_obstacle && self.may_lack_messages(queue) && self.awaits_copies(queue) {
             add(JournalStandbyBlocked, &explain_readiness_wait(queue));
         } else if is_following && !queue.is_own() && report.lacks_copies && !report.is_unused {
             let detail = "the broker has deleted entries, so this standby lacks messages until \

@@ -103,7 +103,7 @@ impl Journal {
     }
 
     /// Whether the queue's owner may have messages that its entries lack.
-    fn may_lack_messages(&self, queue: &Queue) -> bool {
+    pub(super) fn may_lack_messages(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let report = queue.report.lock();
         match overrides.listing(&queue.journal, &queue.broker) {

@@ -114,6 +114,8 @@ fn a_new_standby_waits_for_a_listed_queue_that_starts_at_offset_0_again() {
     world.start_process(B);
     assert_keeps_starting(&mut world, 8 * LEASE);
     assert_eq!(world.process(B).enter(|app| app.journal.describe())[1].role, Role::Owner);
+    let problems = status(&world, B).problems.concat();
+    assert!(problems.contains("Keep the owner's data directory"), "{problems}");
 }
 
 #[test]
