@@ -43,6 +43,13 @@ impl Test {
         ready.unwrap().json()["missing"].to_string().contains("journal")
     }
 
+    /// A new directory must also have read its peers' queues to their ends.
+    #[track_caller]
+    pub(super) fn await_journal_readiness(&self, at: Side) {
+        let is_ready = || (!self.waits_for_journal(at)).then_some(());
+        poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
+    }
+
     fn status(&self, at: Side) -> String {
         self.group.api(at, "GET", "status", "").body
     }
@@ -118,7 +125,7 @@ fn a_proxy_that_cannot_read_its_queue_is_not_ready() {
     assert!(!test.status(A).contains(NOTHING_LOST));
     test.force_takeover();
     test.group.await_owner(A, A);
-    assert!(!test.waits_for_journal(A));
+    test.await_journal_readiness(A);
 }
 
 #[test]
@@ -158,7 +165,7 @@ fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
     test.await_problem(A, "broker-a", "journal --drop a --broker broker-a");
     assert_eq!(test.producer.try_cancel(A, By::Id, message), "undecided");
     assert!(!test.status(A).contains(NOTHING_LOST));
-    assert!(!test.waits_for_journal(A));
+    test.await_journal_readiness(A);
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 409);
 
     test.group.stop(A);
@@ -230,7 +237,7 @@ fn another_teams_cluster_does_not_matter() {
     assert_eq!(test.producer.cancel(A, By::RecallHandle, recalled), "never");
     test.await_only_queue(A, "broker-a");
     test.await_not_found(A);
-    assert!(!test.waits_for_journal(A));
+    test.await_journal_readiness(A);
 
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.lose(A);
