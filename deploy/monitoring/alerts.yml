@@ -264,7 +264,7 @@ groups:
           description: >-
             The log names the file. Stop the proxy, run `rocketmq-timer-proxy verify`, and move the
             data directory to another disk. With a journal, start on an empty directory there, which
-            recovers the damaged messages.
+            recovers the journaled messages. Keep the old one, which may have others.
       - alert: TimerProxyWrongCluster
         expr: rocketmq_timer_proxy:cause{code="wrong-cluster"}
         for: 1m

@@ -23,7 +23,7 @@ use crate::sync::Mutex;
 
 /// How long a lookup waits for its matches, plus a millisecond per name.
 const LOOKUP_WAIT: Duration = Duration::from_millis(500);
-/// How long a list waits for the scan of the index, which takes about 0.5 s per million copies.
+/// How long a list waits for the scan of the index.
 const SCAN_WAIT: Duration = Duration::from_secs(10);
 /// How long a list waits for its page after that, plus a millisecond per message.
 const PAGE_WAIT: Duration = Duration::from_secs(2);

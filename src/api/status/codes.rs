@@ -149,7 +149,7 @@ condition_codes! {
         title: "Corrupt records were found on disk",
         remedy: "The log names the file. Stop the proxy, run `verify`, and move the data \
              directory to another disk. With a journal, start on an empty directory there, which \
-             recovers the damaged messages.",
+             recovers the journaled messages. Keep the old one, which may have others.",
     }
     SlotsSetAside = "slots-set-aside" {
         severity: Page,
