@@ -38,6 +38,7 @@ mod owner_state;
 mod peer_adapter;
 mod presence;
 mod queue;
+mod readiness;
 mod reassignments;
 mod record;
 mod relevance;

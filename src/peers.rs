@@ -10,6 +10,7 @@ mod presence;
 mod resolver;
 mod responses;
 mod scope;
+mod survey;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -77,7 +77,7 @@ spec:
       containers:
         - name: timer-proxy
           image: rocketmq-timer-proxy
-          args: [serve, --journal, --lame-duck, 40s, --on-store-failure, exit]
+          args: [serve, --journal, --wait-for-peers, --lame-duck, 40s, --on-store-failure, exit]
           env:
             - name: POD_NAME
               valueFrom:

@@ -21,6 +21,8 @@ pub(crate) struct JournalSettings {
     /// Empty if not set.
     pub(crate) name: String,
     pub(crate) standby_for: Vec<String>,
+    /// A new directory also waits for a peer that is stopped.
+    pub(crate) waits_for_peers: bool,
     pub(crate) wait: Duration,
     pub(crate) lease: Duration,
     /// Bytes per second and broker, for compaction and backfill.
@@ -35,6 +37,7 @@ impl Default for JournalSettings {
             is_enabled: false,
             name: String::new(),
             standby_for: Vec::new(),
+            waits_for_peers: false,
             wait: parse_duration(DEFAULT_WAIT).unwrap_or_default(),
             lease: parse_duration(DEFAULT_LEASE).unwrap_or_default(),
             rate: parse_size(DEFAULT_RATE).unwrap_or_default(),
@@ -77,6 +80,7 @@ impl JournalSettings {
             ("journal", self.is_enabled.to_string()),
             ("name", self.name.clone()),
             ("standby-for", self.standby_for.join(",")),
+            ("wait-for-peers", self.waits_for_peers.to_string()),
             ("journal-wait", Millis::from(self.wait).to_string()),
             ("journal-lease", Millis::from(self.lease).to_string()),
             ("journal-rate", Bytes(self.rate).to_string()),

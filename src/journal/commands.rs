@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::outbox::Mode;
 use super::queue::Queue;
+use super::readiness::CopiesWait;
 use super::retry_check;
 use super::service::Journal;
 use crate::api::journal::Role;
@@ -176,7 +177,7 @@ impl Journal {
         let queues = self.named(name)?;
         let mut has_effect = false;
         for queue in &queues {
-            let ends_wait = self.is_stuck_without_copies(queue);
+            let ends_wait = self.copies_wait(queue).is_some_and(|it| it != CopiesWait::Reading);
             let had_ended_wait = queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);
             has_effect |= ends_wait;
             let forces_claim = {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::outbox::Mode;
 use super::queue::{Queue, Report};
+use super::readiness::CopiesWait;
 use super::service::Journal;
 use crate::api::journal::{Replication, Role};
 use crate::api::status::ConditionCode::{
@@ -44,8 +45,9 @@ impl Journal {
         }
         let is_following = report.role == Role::Standby && report.problem.is_none();
         // An obstacle names its own remedy.
-        if !report.has_obstacle && self.may_lack_messages(queue) && self.awaits_copies(queue) {
-            add(JournalStandbyBlocked, &explain_readiness_wait(queue));
+        let wait = self.copies_wait(queue).filter(|_| !report.has_obstacle);
+        if let Some(detail) = wait.and_then(|wait| explain_readiness_wait(queue, wait)) {
+            add(JournalStandbyBlocked, &detail);
         } else if is_following && !queue.is_own() && report.lacks_copies && !report.is_unused {
             let detail = "the broker has deleted entries, so this standby lacks messages until \
                 the owner has compacted the queue. Keep the owner's data directory";
@@ -107,13 +109,28 @@ pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
     }
 }
 
-fn explain_readiness_wait(Queue { journal, .. }: &Queue) -> String {
-    format!(
-        "the broker has deleted or lost entries, so this standby lacks messages until the owner has \
-         written them again. Keep the owner's data directory. This new proxy is not ready until \
-         then, unless you run `journal --force-takeover {journal}`; if {journal} is retired, remove \
-         it from --standby-for or --group"
-    )
+/// `None` if the wait needs no remedy, or the queue's problem names it.
+fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Option<String> {
+    match wait {
+        CopiesWait::Reading | CopiesWait::Rejected => None,
+        CopiesWait::MissingEntries => Some(format!(
+            "the broker has deleted or lost entries, so this standby lacks messages until the owner \
+             has written them again. Keep the owner's data directory. This new proxy is not ready \
+             until then, unless you run `journal --force-takeover {journal}`; if {journal} is \
+             retired, remove it from --standby-for or --group"
+        )),
+        CopiesWait::NoMaster => Some(format!(
+            "a peer may have messages that this new proxy cannot copy while the broker has no \
+             master. Keep that peer's data directory. This proxy is not ready until the broker \
+             returns, unless you run `journal --force-takeover {journal}`"
+        )),
+        CopiesWait::SilentPeer(peer) => Some(format!(
+            "no broker has this journal, and the peer {peer} does not respond, so it may have the \
+             only copy of its messages. Keep that peer's data directory. This new proxy is not \
+             ready until the peer responds; if {journal} has never run, or its disk is gone, run \
+             `journal --force-takeover {journal}`"
+        )),
+    }
 }
 
 fn of_queue(code: ConditionCode, queue: &Queue) -> Condition {

@@ -1,8 +1,7 @@
-//! Decides which queues matter for `status`, lookups and readiness, and whose messages are missing.
+//! Decides which queues matter for `status` and lookups, and whose messages are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::outbox::Mode;
 use super::queue::Queue;
@@ -86,63 +85,5 @@ impl Journal {
             && self.context.parts.cluster.master(&queue.broker).is_none()
             && self.context.possible_location(queue).is_none()
             && self.is_unrecovered(queue)
-    }
-
-    /// Whether a peer may have messages that neither its queue nor this new directory has. A rolling
-    /// update on empty disks must not go on to that peer, which may only be frozen if it is silent.
-    pub(super) fn awaits_copies(&self, queue: &Queue) -> bool {
-        let is_new = !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire);
-        let is_followed = !queue.is_own() && queue.mode() == Mode::Local && !self.is_absent(queue);
-        if !is_new || !is_followed || queue.skips_readiness_wait.load(Ordering::Acquire) {
-            return false;
-        }
-        let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
-            || self.context.possible_location(queue).is_some();
-        let is_unread = queue.report.lock().caught_up_at.is_none();
-        self.may_lack_messages(queue) || (is_reachable && is_unread)
-    }
-
-    /// Whether the queue's owner may have messages that its entries lack.
-    pub(super) fn may_lack_messages(&self, queue: &Queue) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
-        let report = queue.report.lock();
-        match overrides.listing(&queue.journal, &queue.broker) {
-            // The broker may have lost its store.
-            Some(Listing::Owned(_)) if report.is_unused && report.owner.is_none() => true,
-            Some(Listing::Ended | Listing::Dropped) if report.is_unused => false,
-            _ => report.lacks_copies,
-        }
-    }
-
-    /// Whether [`Self::awaits_copies`] holds for a reason that reading on does not remove.
-    pub(super) fn is_stuck_without_copies(&self, queue: &Queue) -> bool {
-        let is_rejected = {
-            let report = queue.report.lock();
-            report.problem.is_some() && !report.is_outage
-        };
-        (is_rejected || self.may_lack_messages(queue)) && self.awaits_copies(queue)
-    }
-
-    /// Whether one of this proxy's own queues keeps it from being ready. A rolling update must not
-    /// go on to the proxy that still has the messages.
-    pub(super) fn delays_readiness(&self, queue: &Queue) -> bool {
-        let is_unused = self.is_unused(queue);
-        let mode = queue.mode();
-        let copies = queue.copies.load().as_ref().map(|copies| copies.len());
-        let report = queue.report.lock();
-        if matches!(report.role, Role::Owner | Role::Retired | Role::Forced) {
-            return false;
-        } else if report.problem.is_none() || report.has_obstacle || report.has_name_conflict {
-            return true;
-        }
-        match mode {
-            Mode::Local => {
-                let has_read_all = report.caught_up_at.is_some() && !report.lacks_copies;
-                !(is_unused || (has_read_all && copies == Some(0)))
-            }
-            Mode::Journaled | Mode::Forced => !report.is_outage || copies.is_some(),
-            Mode::Removing(_) => true,
-            Mode::Retired => false,
-        }
     }
 }

@@ -15,6 +15,7 @@ use super::key_request_budget::KeyRequestBudgets;
 use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::queue::{Queue, Queues};
+use super::readiness::PeerResponses;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
@@ -36,6 +37,8 @@ pub(crate) struct Journal {
     pub(super) queues: Arc<Queues>,
     /// Set once every queue of this proxy's name has been recovered, or cannot be for now.
     pub(super) has_started: AtomicBool,
+    /// `None` until the peers have been asked.
+    pub(super) peer_responses: Mutex<Option<PeerResponses>>,
     pub(super) has_set_aside_files: AtomicBool,
     pub(super) orphans: Mutex<KnownOrphans>,
     pub(super) key_request_budgets: Mutex<KeyRequestBudgets>,
@@ -47,6 +50,7 @@ impl Journal {
             context,
             queues,
             has_started: false.into(),
+            peer_responses: Mutex::default(),
             has_set_aside_files: false.into(),
             orphans: Mutex::default(),
             key_request_budgets: Mutex::default(),
@@ -288,24 +292,6 @@ impl Journal {
                 "at the last count, messages were only on this disk: keep the data directory"
             );
         }
-    }
-
-    /// Whether `/ready` must wait: messages are not recovered, or would not be journaled yet.
-    pub(crate) fn is_starting(&self) -> bool {
-        if self.has_started.load(Ordering::Acquire) {
-            return false;
-        }
-        let masters = self.context.parts.cluster.masters();
-        let is_awaited = |queue: &Queue| queue.is_own() && self.delays_readiness(queue);
-        let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
-        // In this order: the load of a queue restores the redirects.
-        let is_starting = self
-            .relevant_queues()
-            .iter()
-            .any(|it| (has_master(it) && is_awaited(it)) || self.awaits_copies(it))
-            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
-        self.has_started.store(!is_starting && !masters.is_empty(), Ordering::Release);
-        is_starting
     }
 
     pub(super) fn wake_all(&self) {

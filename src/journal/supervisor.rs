@@ -101,6 +101,7 @@ impl Supervisor {
         self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
         self.tasks.spawn(self.journal().maintain_roster());
         self.tasks.spawn(self.journal().maintain_presence());
+        self.tasks.spawn(self.journal().survey_peers());
         self.tasks.spawn(self.journal().watch_topic_routes());
         self.tasks.spawn(self.journal().watch_group());
         self.tasks.spawn(self.journal().watch_topics());

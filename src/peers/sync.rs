@@ -97,7 +97,9 @@ impl Peers {
 }
 
 /// The overrides of the peers that respond, and their errors.
-async fn read_overrides(fan_out: &mut FanOut) -> (Vec<Overrides>, BTreeMap<String, String>) {
+pub(super) async fn read_overrides(
+    fan_out: &mut FanOut,
+) -> (Vec<Overrides>, BTreeMap<String, String>) {
     let mut all = Vec::new();
     let mut errors = BTreeMap::new();
     for (peer, response) in fan_out.send(|_| Request::get(path::OVERRIDES)).await {

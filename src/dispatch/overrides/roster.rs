@@ -55,6 +55,11 @@ impl Overrides {
         })
     }
 
+    /// Whether any queue of the journal is listed, or has been.
+    pub(crate) fn has_listings(&self, journal: &str) -> bool {
+        self.roster.contains_key(journal)
+    }
+
     /// When the queue's listing last changed.
     pub(crate) fn listing_ms(&self, journal: &str, broker: &str) -> Option<EpochMs> {
         self.roster_entry(journal, broker).map(|entry| entry.at_ms)

@@ -8,6 +8,7 @@ mod expired_queue;
 mod former_names;
 mod lifecycle;
 mod lost_broker;
+mod readiness;
 mod reassignment;
 mod renames;
 mod retried_sends;

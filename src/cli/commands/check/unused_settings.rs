@@ -14,8 +14,14 @@ use crate::config::{Config, Settings};
 
 /// `TimeoutStopSec` of the packaged unit.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
-const JOURNAL_FLAGS: [&str; 5] =
-    ["journal-wait", "journal-lease", "journal-rate", "journal-max-disk", "journal-old-secrets"];
+const JOURNAL_FLAGS: [&str; 6] = [
+    "wait-for-peers",
+    "journal-wait",
+    "journal-lease",
+    "journal-rate",
+    "journal-max-disk",
+    "journal-old-secrets",
+];
 
 pub(super) fn check_sources(report: &CheckReport, sources: &Sources) {
     if let Some(file) = &sources.file {

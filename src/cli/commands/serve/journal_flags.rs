@@ -52,6 +52,21 @@ pub(crate) struct JournalArgs {
     )]
     standby_for: Option<NameList>,
 
+    /// On a new --data-dir, do not take a stopped peer for one that has never run: it may have the
+    /// only copy of its messages. Set it where readiness drives a rolling update on empty disks. The
+    /// proxies of a first installation must then be started together.
+    #[arg(
+        long,
+        env = "ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS",
+        hide_env_values = true,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "false",
+        default_missing_value = "true"
+    )]
+    wait_for_peers: bool,
+
     /// How long a delayed send waits for the journal, 10ms to 2500ms. It then gets code 11: the
     /// message is on this proxy's disk, and is journaled later.
     #[arg(
@@ -122,6 +137,7 @@ impl JournalArgs {
             is_enabled: self.journal,
             name: self.name.unwrap_or_default(),
             standby_for: self.standby_for.map(|NameList(names)| names).unwrap_or_default(),
+            waits_for_peers: self.wait_for_peers,
             wait: self.journal_wait,
             lease: self.journal_lease,
             rate: self.journal_rate,

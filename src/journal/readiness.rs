@@ -1,0 +1,183 @@
+//! Decides when the proxy is ready. A rolling update on empty disks replaces the next proxy then,
+//! so no peer may have the only copy of a message.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::outbox::Mode;
+use super::queue::Queue;
+use super::service::Journal;
+use crate::api::journal::{JournalQueue, Role};
+use crate::dispatch::overrides::Listing;
+
+const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a directory that has never been ready waits for a queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CopiesWait {
+    /// This ends by itself.
+    Reading,
+    /// The broker rejects the reads.
+    Rejected,
+    /// The owner may have messages that the entries lack.
+    MissingEntries,
+    /// The broker has no master, and a peer may have the messages.
+    NoMaster,
+    /// No trace of the journal has been found, but this peer may have its messages.
+    SilentPeer(String),
+}
+
+/// What a directory that has never been ready knows about its peers.
+#[derive(Debug)]
+pub(super) struct PeerResponses {
+    queues: Vec<JournalQueue>,
+    /// A peer that may have messages, and has not told of them.
+    silent: Option<String>,
+}
+
+impl Journal {
+    /// Whether `/ready` must wait: messages are not recovered, or would not be journaled yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        if self.has_started.load(Ordering::Acquire) {
+            return false;
+        }
+        // Before the queues, because a peer may tell of further ones.
+        let awaits_peers = self.awaits_survey();
+        let masters = self.context.parts.cluster.masters();
+        let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
+        let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
+        // In this order: the load of a queue restores the redirects.
+        let is_starting = awaits_peers
+            || self
+                .relevant_queues()
+                .iter()
+                .any(|it| (has_master(it) && is_awaited(it)) || self.copies_wait(it).is_some())
+            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
+        self.has_started.fetch_or(!is_starting && !masters.is_empty(), Ordering::AcqRel);
+        is_starting
+    }
+
+    fn is_new(&self) -> bool {
+        !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire)
+    }
+
+    fn awaits_survey(&self) -> bool {
+        self.is_new()
+            && self.context.parts.peers.is_enabled()
+            && self.peer_responses.lock().is_none()
+    }
+
+    /// Returns once the directory has been ready.
+    pub(super) async fn survey_peers(self: Arc<Self>) {
+        let parts = &self.context.parts;
+        while self.is_new() && parts.peers.is_enabled() {
+            let survey = parts.peers.survey().await;
+            // The synchronization with the peers reports the error.
+            if parts.overrides.merge(&survey.overrides).await.is_ok() {
+                // The first proxy of an installation finds its peers stopped.
+                let stopped = survey.stopped.first();
+                let stopped = stopped.filter(|_| self.context.settings.waits_for_peers);
+                let silent = survey.silent.first().or(stopped).cloned();
+                let responses = PeerResponses { queues: survey.queues, silent };
+                *self.peer_responses.lock() = Some(responses);
+            }
+            sleep(SURVEY_INTERVAL).await;
+        }
+    }
+
+    /// Set while a peer may have messages that this new directory lacks. A silent peer may only be
+    /// frozen.
+    pub(super) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
+        let is_overruled = queue.skips_readiness_wait.load(Ordering::Acquire);
+        if !self.is_new() || is_overruled || queue.mode() != Mode::Local {
+            return None;
+        }
+        let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
+            || self.context.possible_location(queue).is_some();
+        let (is_unread, is_rejected) = {
+            let report = queue.report.lock();
+            (report.caught_up_at.is_none(), report.problem.is_some() && !report.is_outage)
+        };
+        let is_followed = !queue.is_own() && !self.is_absent(queue);
+        if is_followed && self.may_lack_entries(queue) {
+            Some(CopiesWait::MissingEntries)
+        } else if is_unread && !is_reachable {
+            self.may_be_at_peer(queue).then_some(CopiesWait::NoMaster)
+        } else if is_unread && is_followed {
+            Some(if is_rejected { CopiesWait::Rejected } else { CopiesWait::Reading })
+        } else if queue.is_own() || self.has_trace_of(&queue.journal) {
+            None
+        } else {
+            // The broker may have lost its store.
+            self.peer_responses.lock().as_ref()?.silent.clone().map(CopiesWait::SilentPeer)
+        }
+    }
+
+    fn has_trace_of(&self, journal: &str) -> bool {
+        let has_entries = |queue: &Arc<Queue>| queue.report.lock().owner.is_some();
+        self.context.parts.overrides.snapshot().has_listings(journal)
+            || self.queues.of_journal(journal).iter().any(has_entries)
+    }
+
+    fn may_lack_entries(&self, queue: &Queue) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        let is_counted_by_peer = self.is_at_peer(queue, |row| row.messages > 0);
+        let report = queue.report.lock();
+        // The broker may have lost its store.
+        let is_empty = report.is_unused && report.owner.is_none();
+        match overrides.listing(&queue.journal, &queue.broker) {
+            Some(Listing::Owned(_)) if is_empty => true,
+            // Release 0cd96f6 has no roster.
+            None if is_empty && is_counted_by_peer => true,
+            Some(Listing::Ended | Listing::Dropped) if report.is_unused => false,
+            _ => report.lacks_copies,
+        }
+    }
+
+    fn may_be_at_peer(&self, queue: &Queue) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        let Some(owner) = overrides.listed_owner(&queue.journal, &queue.broker) else {
+            return false;
+        };
+        // A peer that has just started has not counted its messages yet.
+        let has_claimed = |row: &JournalQueue| {
+            !row.unrecovered && !matches!(row.role, Role::Standby | Role::Retired)
+        };
+        let have_all_responded =
+            self.peer_responses.lock().as_ref().is_some_and(|it| it.silent.is_none());
+        self.is_at_peer(queue, |row| row.messages > 0 || has_claimed(row))
+            || (owner != self.context.settings.name && !have_all_responded)
+    }
+
+    /// Whether a peer's row for the queue meets the condition.
+    fn is_at_peer(&self, queue: &Queue, condition: impl Fn(&JournalQueue) -> bool) -> bool {
+        let responses = self.peer_responses.lock();
+        let mut rows = responses.iter().flat_map(|it| &it.queues);
+        rows.any(|row| row.journal == queue.journal && row.broker == queue.broker && condition(row))
+    }
+
+    /// Whether one of this proxy's own queues may have messages that its store lacks.
+    fn is_recovering(&self, queue: &Queue) -> bool {
+        let is_unused = self.is_unused(queue);
+        let mode = queue.mode();
+        let copies = queue.copies.load().as_ref().map(|copies| copies.len());
+        let report = queue.report.lock();
+        if matches!(report.role, Role::Owner | Role::Retired | Role::Forced) {
+            return false;
+        } else if report.problem.is_none() || report.has_obstacle || report.has_name_conflict {
+            return true;
+        }
+        match mode {
+            Mode::Local => {
+                let has_read_all = report.caught_up_at.is_some() && !report.lacks_copies;
+                !(is_unused || (has_read_all && copies == Some(0)))
+            }
+            Mode::Journaled | Mode::Forced => !report.is_outage || copies.is_some(),
+            Mode::Removing(_) => true,
+            Mode::Retired => false,
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Asks the peers which journal queues they have, and tells a stopped peer from a silent one.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use super::resolver::DNS_TIMEOUT;
+use super::sync::read_overrides;
+use super::{Peers, SHORT_TIMEOUT};
+use crate::api::client::Request;
+use crate::api::journal::{JournalQueue, Journals};
+use crate::api::path;
+use crate::dispatch::overrides::Overrides;
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerSurvey {
+    /// They have the roster.
+    pub(crate) overrides: Vec<Overrides>,
+    pub(crate) queues: Vec<JournalQueue>,
+    /// The peers that gave no valid response, and may be running.
+    pub(crate) silent: Vec<String>,
+    /// The peers whose port is closed, or whose name has no address.
+    pub(crate) stopped: Vec<String>,
+}
+
+impl Peers {
+    pub(crate) async fn survey(self: &Arc<Self>) -> PeerSurvey {
+        let mut fan_out = self.fan_out();
+        let (overrides, errors) = read_overrides(&mut fan_out).await;
+        let silent = errors.into_keys().collect();
+        let mut survey = PeerSurvey { overrides, silent, ..PeerSurvey::default() };
+        for (peer, response) in fan_out.send(|_| Request::get(path::JOURNAL)).await {
+            match response.json::<Journals>() {
+                Ok(body) => survey.queues.extend(body.journals),
+                // Release 89519ed has no journal.
+                Err(problem) if problem.is_not_found() => {}
+                Err(_) => survey.silent.push(peer),
+            }
+        }
+        let unanswered = fan_out.unanswered();
+        let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
+        for (peer, is_stopped) in unanswered.iter().zip(states) {
+            let list = if is_stopped { &mut survey.stopped } else { &mut survey.silent };
+            list.push(peer.clone());
+        }
+        survey
+    }
+}
+
+/// `peer` is an address, or an entry of `--peers` that did not resolve.
+async fn is_stopped(peer: &str) -> bool {
+    let Ok(address) = peer.parse::<std::net::SocketAddr>() else {
+        return matches!(timeout(DNS_TIMEOUT, lookup_host(peer)).await, Ok(Err(_)));
+    };
+    let connected = timeout(SHORT_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(connected, Ok(Err(err)) if err.kind() == ErrorKind::ConnectionRefused)
+}

@@ -1,0 +1,136 @@
+//! A new directory is not ready while a peer may have the only copy of a message.
+
+use rustix::process::Signal;
+
+use super::roster::await_entry;
+use super::{JOURNAL_A, Test};
+use crate::backend::Backend;
+use crate::journal::{A, B, NAMES, Side, journal_topic};
+use crate::model::Model;
+use crate::wire::response::OK;
+
+const SILENT_PEER: &str = "does not respond";
+
+impl Test {
+    fn configure_pair(&mut self, flags: &[&str]) {
+        for (side, other) in [(A, B), (B, A)] {
+            let peers = format!("--peers={}", self.group.members[other].endpoint.admin);
+            let standby_for = format!("--standby-for={}", NAMES[other]);
+            self.group.flags(side).extend([peers, standby_for]);
+            self.group.flags(side).extend(flags.iter().map(ToString::to_string));
+        }
+    }
+
+    fn start_both(&mut self) {
+        self.group.start(A);
+        self.group.start(B);
+        self.group.await_pair();
+    }
+
+    fn lose_store_of_broker(&self) {
+        for topic in [A, B].map(journal_topic) {
+            self.broker.truncate(&topic, 0);
+        }
+    }
+
+    fn overrule_wait(&self, at: Side, of: Side) {
+        let path = format!("journal/takeover?name={}", NAMES[of]);
+        let response = self.group.api(at, "POST", &path, "");
+        assert_eq!(response.status, 200, "{response:?}");
+    }
+
+    /// Leaves `a` with a message on `broker-a`, and `b` without its disk. The name server that
+    /// both use after their next start does not list that broker.
+    fn lose_standby_and_first_broker(&mut self) -> Model {
+        self.configure_pair(&[]);
+        let other = self.start_with_two_brokers();
+        self.group.start(B);
+        self.hold();
+        await_entry(&other, JOURNAL_A, r#""b":{"broker-a""#);
+        self.group.lose(B);
+        other.rename_broker("broker-b");
+        for side in [A, B] {
+            self.group.members[side].settings.upstream = other.namesrv();
+        }
+        other
+    }
+}
+
+#[test]
+fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
+    let mut test = Test::quick();
+    test.group.start_pair();
+    let message = test.hold();
+    test.group.lose(B);
+    test.group.process(A).signal(Signal::STOP);
+    test.lose_store_of_broker();
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    test.group.await_problem(B, A, SILENT_PEER);
+    assert!(test.waits_for_journal(B));
+
+    test.group.process(A).signal(Signal::CONT);
+    test.await_journal_readiness(B);
+    assert_eq!(test.group.journal(B, A)["copies"], 1);
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    test.deliver(B, message);
+}
+
+#[test]
+fn the_first_proxy_of_an_installation_is_ready_before_its_peer_starts() {
+    let mut test = Test::quick();
+    test.configure_pair(&[]);
+    test.start_owner();
+    test.await_journal_readiness(A);
+    test.send(A, OK);
+}
+
+#[test]
+fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled() {
+    let mut test = Test::quick();
+    test.configure_pair(&["--wait-for-peers"]);
+    test.start_both();
+    test.await_journal_readiness(A);
+    test.await_journal_readiness(B);
+    test.hold();
+    test.group.lose(B);
+    test.group.crash(A);
+    test.lose_store_of_broker();
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    test.group.await_problem(B, A, SILENT_PEER);
+    assert!(test.waits_for_journal(B));
+
+    test.overrule_wait(B, A);
+    test.await_journal_readiness(B);
+}
+
+#[test]
+fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages_for_it() {
+    let mut test = Test::quick();
+    let _other = test.lose_standby_and_first_broker();
+    for _ in 0..2 {
+        test.group.start(B);
+        test.await_status(B, "cannot copy while the broker has no master");
+        assert!(test.waits_for_journal(B));
+        test.group.crash(B);
+    }
+    test.group.members[B].settings.upstream = test.broker.namesrv();
+    test.group.start(B);
+    test.await_journal_readiness(B);
+    assert_eq!(test.group.journal(B, A)["copies"], 1);
+}
+
+#[test]
+fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
+    let mut test = Test::quick();
+    let _other = test.lose_standby_and_first_broker();
+    test.group.lose(A);
+    for side in [A, B] {
+        test.group.start(side);
+    }
+    for side in [A, B] {
+        test.await_journal_readiness(side);
+    }
+}
