@@ -12,6 +12,7 @@ pub(crate) mod client;
 pub(crate) mod copies;
 pub(crate) mod journal;
 pub(crate) mod messages;
+pub(crate) mod names;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 pub(crate) mod problem;

@@ -56,6 +56,7 @@ use crate::session;
 use crate::session::local_requests::LocalRequests;
 use crate::shutdown::{Stop, Stopping};
 use crate::store::{Notice, OpenError, Opening, Recovery, Store};
+use crate::timers::ExpiryService;
 use crate::transfer::Evacuator;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
@@ -434,7 +435,11 @@ impl App {
         let disk = self.store.disk().clone();
         let (parked_lanes, save) = ParkedLanes::load(disk, &config.data_dir, self.clock.wall_ms());
         self.tasks.spawn(save.map(Ok));
+        let timers = Arc::clone(&context.services.timers);
+        let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
+        self.tasks.spawn(Arc::clone(&expiry).keep_counted().map(Ok));
         let dispatcher = dispatcher
+            .with_expirer(expiry)
             .with_parked_lanes(parked_lanes)
             .with_gates(context.services.overrides.current(), gate, permits)
             .with_attempt_bound(Arc::clone(attempts))

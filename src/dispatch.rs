@@ -20,6 +20,7 @@ mod broker_worker;
 pub mod classify;
 pub mod dispatcher;
 mod event;
+pub(crate) mod expiry;
 pub mod failover;
 mod flow_control;
 pub mod forward;

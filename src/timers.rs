@@ -6,6 +6,7 @@
 mod bulk_cancel;
 mod copies;
 mod describe;
+mod expiry;
 pub(crate) mod export_format;
 mod late_sends;
 mod pass_on;
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::copies::{IfUnknown, LateCause, LateSend, Originals, Retry};
 pub(crate) use self::describe::{add_contents, text};
+pub(crate) use self::expiry::ExpiryService;
 pub(crate) use self::late_sends::{LateSendChecker, NOTHING_STORED};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
@@ -45,6 +47,7 @@ pub(crate) use self::transactions::TransactionSearch;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
+use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
@@ -88,6 +91,9 @@ pub(crate) struct TimerSettings {
     pub(crate) history: Duration,
     /// Where a cancel by time range saves its messages.
     pub(crate) backup_dir: PathBuf,
+    /// Where expired messages are saved.
+    pub(crate) expired_dir: PathBuf,
+    pub(crate) expire_after: TopicDurations,
     /// Seals the exported messages that the proxy signs.
     pub(crate) account: Option<Arc<ProxyAccount>>,
     /// For each topic that is still paused, the latest due time that this proxy may have attempted.

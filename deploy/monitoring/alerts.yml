@@ -280,6 +280,13 @@ groups:
           description: >-
             They may have been cancelled. Restore the others from undecided-commits/ with `send
             --from`, then delete the files.
+      - alert: TimerProxyMessagesExpired
+        expr: rocketmq_timer_proxy:cause{code="messages-expired"}
+        annotations:
+          summary: "{{ $labels.instance }}: messages have expired, and were not delivered"
+          description: >-
+            They were later than SCHEDULE_EXPIRE_MS or --expire-after allows. Deliver the files in
+            expired/ with `send --from`, or delete them.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m

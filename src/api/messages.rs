@@ -56,7 +56,15 @@ pub(crate) enum StateFilter {
     Parked,
     Delivered,
     Cancelled,
+    Replaced,
+    Expired,
     InDoubt,
+}
+
+impl StateFilter {
+    pub(crate) fn is_completed(self) -> bool {
+        matches!(self, Self::Delivered | Self::Cancelled | Self::Replaced | Self::Expired)
+    }
 }
 
 /// How the id or key in the request was interpreted.
@@ -98,6 +106,16 @@ impl MessageState {
     }
 }
 
+/// Why a message in the state `cancelled` was withdrawn, unless a request has cancelled it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum EndedAs {
+    /// A later message has its name.
+    Replaced,
+    /// It was too late, and is saved in `expired/`.
+    Expired,
+}
+
 /// Where a broker stored a message.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -113,6 +131,8 @@ pub(crate) struct Delivered {
 pub(crate) struct Message {
     pub(crate) id: String,
     pub(crate) state: MessageState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_as: Option<EndedAs>,
     /// When the message was delivered, cancelled or transferred.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ended: Option<String>,
@@ -144,6 +164,12 @@ pub(crate) struct Message {
     pub(crate) keys: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tag: Option<String>,
+    /// Its `SCHEDULE_NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    /// When a held message expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires: Option<String>,
     /// The entry comes from the history, which has no properties and no body.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) history_only: bool,

@@ -43,6 +43,8 @@ impl SharedServices {
         let timer_settings = TimerSettings {
             history: settings.config.history,
             backup_dir: data_dir.join("cancelled"),
+            expired_dir: data_dir.join("expired"),
+            expire_after: settings.expire_after.clone(),
             account: credentials.acl.account.clone(),
             // A pause may have expired while the clock was further ahead.
             paused_at_start: overrides.current().pruned(attempts.latest_ms()).stopped_ms,

@@ -17,6 +17,9 @@ pub struct FailoverAfter {
     fallback: Option<FailoverDelay>,
 }
 
+/// For other flags with the same syntax and range.
+pub(crate) type TopicDurations = FailoverAfter;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailoverRule {
     topics: Pattern,

@@ -7,6 +7,7 @@ use super::acl::AclSettings;
 use super::address_server::parse_namesrv;
 use super::adoption::Adoption;
 use super::broker_map::BrokerMap;
+use super::failover::TopicDurations;
 use super::journal::JournalSettings;
 use super::tls::TlsSettings;
 use super::units::{Bytes, parse_duration, parse_size};
@@ -37,6 +38,8 @@ pub struct Settings {
     /// The rollout mode and the topics that it applies to.
     pub adoption: Adoption,
     pub(crate) journal: JournalSettings,
+    /// The greatest lateness of messages without `SCHEDULE_EXPIRE_MS`.
+    pub(crate) expire_after: TopicDurations,
     /// Whether the level table was given, even if it equals the default.
     pub(crate) has_own_levels: bool,
 }
@@ -53,6 +56,7 @@ impl From<Config> for Settings {
             acl: AclSettings::default(),
             adoption: Adoption::default(),
             journal: JournalSettings::default(),
+            expire_after: TopicDurations::default(),
             has_own_levels: false,
         }
     }
@@ -106,6 +110,7 @@ impl Settings {
             acl,
             adoption,
             journal,
+            expire_after,
             has_own_levels: _,
         } = self;
         let file = admin_token_file.as_ref().map(|file| file.display().to_string());
@@ -113,6 +118,7 @@ impl Settings {
         flags.push(("admin-token-file", file.unwrap_or_default()));
         flags.push(("peers", peers.join(",")));
         flags.push(("max-frame", Bytes(*max_frame).to_string()));
+        flags.push(("expire-after", expire_after.to_string()));
         flags.extend(tls.flags());
         flags.extend(acl.flags());
         flags.extend(adoption.flags());

@@ -21,6 +21,7 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
+use super::expiry::{Expirer, ExpiryCheck};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
@@ -54,6 +55,7 @@ pub(super) struct BrokerWorker<S> {
     pub(super) budget: BudgetShare,
     pub(super) batch_support: BatchSupport,
     pub(super) without_acl: Option<BrokersWithoutAcl>,
+    pub(super) expirer: Option<Arc<dyn Expirer>>,
     pub(super) stopping: Stopping,
     pub(super) events: UnboundedSender<DispatchEvent>,
 }
@@ -83,6 +85,7 @@ struct LoadedJobs {
     /// See [`BrokerWorker::needs_config`].
     config: Option<Arc<BrokerConfig>>,
     held: Vec<(Due, Result<Held, ReadError>)>,
+    expiry: ExpiryCheck,
 }
 
 impl<S: Source> BrokerWorker<S> {
@@ -198,6 +201,7 @@ impl<S: Source> BrokerWorker<S> {
             batch_target: self.batch_support.current(self.clock.monotonic()),
             clock: Arc::clone(&self.clock),
             retries: self.retries.clone(),
+            expirer: self.expirer.clone(),
             stopping: self.stopping.clone(),
         };
         Some(Box::pin(isolated.run(job)))
@@ -215,6 +219,8 @@ impl<S: Source> BrokerWorker<S> {
         let (source, pool) = (self.source.clone(), self.pool.clone());
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
         let needs_config = self.needs_config();
+        let expirer = self.expirer.clone();
+        let clock = Arc::clone(&self.clock);
         Box::pin(async move {
             let master = master?;
             let client = master.prepare(pool.client(&master.address)).await?;
@@ -229,7 +235,9 @@ impl<S: Source> BrokerWorker<S> {
             if master.is_replaced() {
                 return Err(master.replaced_outcome());
             }
-            Ok(LoadedJobs { client, config, held })
+            // Last, because a message that is saved and not completed would be saved twice.
+            let expiry = ExpiryCheck::run(expirer.as_deref(), &held, clock.wall_ms()).await;
+            Ok(LoadedJobs { client, config, held, expiry })
         })
     }
 
@@ -244,7 +252,7 @@ impl<S: Source> BrokerWorker<S> {
         jobs: Vec<SendJob>,
         loaded: Result<LoadedJobs, SendOutcome>,
     ) -> Result<Vec<SendRound>, DispatchError> {
-        let LoadedJobs { client, config, held } = match loaded {
+        let LoadedJobs { client, config, held, mut expiry } = match loaded {
             Ok(loaded) => loaded,
             Err(outcome) => {
                 for job in jobs {
@@ -261,7 +269,11 @@ impl<S: Source> BrokerWorker<S> {
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
             debug_assert_eq!(job.attempt.due, due, "read results must be in request order");
-            let mut send = match prepare_send(&held, &mut job, client.release()) {
+            let prepared = expiry.take(due.lsn).and_then(|deadline_ms| {
+                job.deadline_ms = deadline_ms;
+                prepare_send(&held, &mut job, client.release())
+            });
+            let mut send = match prepared {
                 Ok(send) => send,
                 Err(outcome) => {
                     self.report(job, outcome);

@@ -4,6 +4,7 @@
 //! Runs as one task, started by [`crate::app`]. It never waits for I/O, so no lane blocks another.
 
 mod admin_commands;
+mod expired;
 mod in_flight;
 mod lane_state;
 mod missing_topics;
@@ -39,6 +40,7 @@ use super::broker_table::{BrokerIndex, BrokerTable};
 use super::broker_worker::BrokerWorker;
 pub use super::event::DispatchError;
 use super::event::DispatchEvent;
+use super::expiry::Expirer;
 use super::lane::{Lane, LaneConfig};
 use super::overrides::{DeliveryGates, Gate};
 use super::parked_lanes::ParkedLanes;
@@ -128,6 +130,8 @@ pub struct Dispatcher<S> {
     /// `None`: every delivery may create its topic.
     new_topics: Option<NewTopics>,
     parked_lanes: Option<ParkedLanes>,
+    /// `None`: no message expires.
+    expirer: Option<Arc<dyn Expirer>>,
     suspects: PoisonSuspects,
     unconfirmed: UnconfirmedSends,
     in_flight: InFlight,
@@ -171,6 +175,7 @@ impl<S: Source> Dispatcher<S> {
             without_acl: None,
             new_topics: None,
             parked_lanes: None,
+            expirer: None,
             suspects: PoisonSuspects::default(),
             unconfirmed: UnconfirmedSends::default(),
             in_flight: InFlight::default(),
@@ -334,6 +339,7 @@ impl<S: Source> Dispatcher<S> {
                 budget: self.body_budget.share(),
                 batch_support: BatchSupport::new(self.parts.pace.batches_after.is_some()),
                 without_acl: self.without_acl.clone(),
+                expirer: self.expirer.clone(),
                 stopping: self.parts.stopping.clone(),
                 events: self.events_tx.clone(),
             };

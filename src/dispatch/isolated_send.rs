@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::batch_support::BatchTarget;
 use super::event::DispatchError;
+use super::expiry::{Expirer, ExpiryCheck};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
 use super::send_round::SendRound;
@@ -35,6 +36,7 @@ pub(super) struct IsolatedSend<S> {
     pub(super) batch_target: Option<Arc<BatchTarget>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) retries: ByWhy,
+    pub(super) expirer: Option<Arc<dyn Expirer>>,
     pub(super) stopping: Stopping,
 }
 
@@ -49,6 +51,12 @@ impl<S: Source> IsolatedSend<S> {
     /// Sends the suspect and returns the job with its outcome.
     pub(super) async fn run(mut self, mut job: SendJob) -> Result<IsolatedResult, DispatchError> {
         let mut held = self.source.read(vec![job.attempt.due]).await;
+        let mut expiry =
+            ExpiryCheck::run(self.expirer.as_deref(), &held, self.clock.wall_ms()).await;
+        job.deadline_ms = match expiry.take(job.attempt.due.lsn) {
+            Ok(deadline_ms) => deadline_ms,
+            Err(outcome) => return Ok(IsolatedResult { job, outcome, batch_rejected_by: None }),
+        };
         let (_, held) = held.pop().ok_or(DispatchError::StoreGone)?;
         let mut disconnected_by = None;
         loop {

@@ -189,6 +189,13 @@ impl DeliveryGates {
             bucket.tokens -= count as f64;
         }
     }
+
+    /// Returns the charge for a delivery that was started and sent nothing.
+    pub(super) fn refund(&mut self, topic: &Bytes) {
+        if let Some(bucket) = self.buckets.get_mut(topic) {
+            bucket.tokens += 1.0;
+        }
+    }
 }
 
 #[cfg(test)]

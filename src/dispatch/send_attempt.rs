@@ -42,6 +42,8 @@ pub(super) struct SendJob {
     pub(super) identity: Option<Identity>,
     /// Set when the message is read.
     pub(super) accepted_ms: EpochMs,
+    /// The last time at which it may be sent. Set when the message is read.
+    pub(super) deadline_ms: EpochMs,
     /// Set from the broker's response.
     pub(super) stored_at: Option<QueuePosition>,
     /// Whether any message of its round could share a request. Set when the round is packed.
@@ -70,6 +72,7 @@ impl SendJob {
             isolated,
             identity: None,
             accepted_ms: EpochMs::MAX,
+            deadline_ms: EpochMs::MAX,
             stored_at: None,
             can_share: None,
             maybe_stored: false,
@@ -107,6 +110,10 @@ pub(super) enum SendOutcome {
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { error: String },
+    /// The message is saved in a file instead; nothing was sent. It has no body here.
+    Expired(Box<Held>),
+    /// The message has expired, but cannot be saved; nothing was sent.
+    ExpiredUnsaved,
     /// The process is shutting down, the round was cut short or the lease has ended; nothing was sent.
     NotStarted,
 }
@@ -177,6 +184,10 @@ pub(super) async fn deliver(
     let wall_ms = clock.wall_ms();
     if jobs.iter().any(|job| job.attempt.due.due_ms > wall_ms) {
         return SendOutcome::Early;
+    }
+    if jobs.iter().any(|job| job.deadline_ms < wall_ms) {
+        // It is saved when it is read again.
+        return SendOutcome::NotStarted;
     }
     // All jobs are from one lane.
     if jobs.first().and_then(|job| job.permit.as_ref()).is_some_and(|it| !it.allows(wall_ms)) {

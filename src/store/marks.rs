@@ -11,6 +11,9 @@
 //! 0x01 e {hash of a name}          exported for this broker, imported for another; not indexed
 //! 0x01 r                           imported from a backup, which may have undone a cancel
 //! 0x01 m {id}.{accepted}.{hash}    origin
+//! 0x01 n {name}                    SCHEDULE_NAME
+//! 0x01 o {time}.{store id}         the stamp of a named message; not indexed
+//! 0x01 x {ms}                      SCHEDULE_EXPIRE_MS; not indexed
 //! 0x01 t {text}                    a committed transaction; 89519ed wrote `a` and `f` instead
 //! ```
 //!
@@ -19,11 +22,15 @@
 //! is the first of them that is unique across stores, and is the one that users see. The journal id
 //! is the id under which a journal has the message. It equals the original id if there is one.
 
+mod schedule;
+
 use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::schedule::NEVER_EXPIRES;
 use super::message::{Held, Hold, TimerId};
+use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 
 /// Stores created by release 1e5166b all count from 0, and stay below this (64 TiB of log). Later
@@ -41,6 +48,9 @@ pub(crate) enum Mark<'a> {
     FormerBroker(u64),
     ExportedBroker(u64),
     Origin(Origin),
+    Name(&'a str),
+    Stamp(Stamp),
+    Expiry(u64),
     Transaction(&'a str),
     /// The kind is `a` or `f`. Such marks are searched for, but no longer written.
     LegacyTransaction(char, &'a str),
@@ -97,6 +107,12 @@ impl<'a> Mark<'a> {
                     key_hash: parts.next()??,
                 }))
             }
+            "n" if !value.is_empty() => Some(Self::Name(value)),
+            "o" => {
+                let (time, store) = value.split_once('.')?;
+                Some(Self::Stamp(Stamp { time: number(time)?, store: number(store)? }))
+            }
+            "x" => number(value).map(Self::Expiry),
             "t" => Some(Self::Transaction(value)),
             "a" => Some(Self::LegacyTransaction('a', value)),
             "f" => Some(Self::LegacyTransaction('f', value)),
@@ -111,7 +127,7 @@ impl<'a> Mark<'a> {
 
     /// Whether lookups can find a message by this word of its keys.
     pub(super) fn is_indexed(word: &[u8]) -> bool {
-        !matches!(word, [1, b'j' | b'd' | b'b' | b'e', ..])
+        !matches!(word, [1, b'j' | b'd' | b'b' | b'e' | b'o' | b'x', ..])
     }
 
     pub(super) fn into_original_id(self) -> Option<TimerId> {
@@ -145,6 +161,9 @@ impl fmt::Display for Mark<'_> {
             Self::Origin(Origin { id, accepted_ms, key_hash, .. }) => {
                 write!(f, "{prefix}m{:x}.{accepted_ms:x}.{key_hash:x}", id.0)
             }
+            Self::Name(name) => write!(f, "{prefix}n{name}"),
+            Self::Stamp(Stamp { time, store }) => write!(f, "{prefix}o{time:x}.{store:x}"),
+            Self::Expiry(lateness_ms) => write!(f, "{prefix}x{lateness_ms:x}"),
             Self::Transaction(text) => write!(f, "{prefix}t{text}"),
             Self::LegacyTransaction(kind, text) => write!(f, "{prefix}{kind}{text}"),
         }
@@ -348,6 +367,9 @@ mod tests {
             "\x01b2a",
             "\x01d3e8",
             "\x01m7.5.ab",
+            "\x01norder-4711",
+            "\x01o5.ab",
+            "\x01x3e8",
             "\x01tff.c",
             "\x01a1@b@k",
         ];

@@ -16,6 +16,7 @@ use super::query::history::{History, HistoryRecord, Identity, TagReader};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
 use super::replication::{Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
+use crate::api::messages::EndedAs;
 use crate::sync::Mutex;
 
 const DAY_MS: i64 = 86_400_000;
@@ -54,6 +55,20 @@ impl Store {
         self.shared.history.set_tag_reader(read_tag);
     }
 
+    /// Completes a message that the dispatcher has given up. After a failure it stays withdrawn, and
+    /// expires again after the next start.
+    pub(crate) fn complete_expired(&self, due: Due, held: &Held, maybe_sent: bool) {
+        let withdrawn = &self.shared.withdrawn;
+        let maybe_sent =
+            withdrawn.take_maybe_sent(held.id) || maybe_sent || held.hold.is_maybe_sent();
+        let guard = withdrawn.insert(held.id);
+        let done =
+            move |outcome: Result<(), HoldError>, _| guard.release(outcome.is_ok(), maybe_sent);
+        let mut removal = self.removal(held, due.lsn);
+        removal.set_ended_as(EndedAs::Expired);
+        removal.cancel(due, Completion::of_cancel(maybe_sent), Box::new(done));
+    }
+
     /// Prepares the removal of the message whose record is at `lsn`.
     pub(super) fn removal(&self, held: &Held, lsn: Lsn) -> Removal {
         let hold = &held.hold;
@@ -88,6 +103,15 @@ impl Store {
 }
 
 impl Removal {
+    /// Such a completion does not extend to the other attempts of its send: the message that has
+    /// replaced it may be one of them.
+    pub(super) fn set_ended_as(&mut self, ended_as: EndedAs) {
+        self.identity.set_ended_as(ended_as);
+        for record in &mut self.cancels {
+            record.unique_key_hash = None;
+        }
+    }
+
     /// Completes the message as transferred to `proxy`.
     pub(super) fn transfer(mut self, due: Due, proxy: &str, done: DurableCallback) {
         self.identity.set_new_owner(proxy);

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::timer::{Timer, TimerState};
-use crate::api::messages::{Delivered, Message, MessageState};
+use crate::api::messages::{Delivered, EndedAs, Message, MessageState};
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::remoting::send::{Send, SendField};
@@ -44,10 +44,11 @@ impl Timer {
         Message {
             id: message_id::short(self.id.0),
             state,
+            ended_as: self.ended_as(),
             ended: self.ended_at(),
             delivered: self.delivered(),
             refusals: details.map_or(0, |it| it.rejections),
-            why: self.state.explanation(),
+            why: self.explanation(),
             due: due_ms.map(stamp),
             due_ms,
             accepted: due_ms.map(|_| stamp(self.accepted_ms)),
@@ -62,10 +63,24 @@ impl Timer {
             tag: hold
                 .map(|it| message_tag(it).unwrap_or_default())
                 .or_else(|| labels?.tag.map(text)),
+            name: hold.and_then(Hold::name).map(str::to_owned).or_else(|| labels?.name.map(text)),
             history_only: hold.is_none(),
             keys_truncated: labels.is_some_and(|it| it.is_truncated),
             ..Message::default()
         }
+    }
+
+    fn ended_as(&self) -> Option<EndedAs> {
+        self.history.as_ref()?.ended_as()
+    }
+
+    /// What users need to know beyond the state's name.
+    pub(super) fn explanation(&self) -> Option<String> {
+        let cause = self.ended_as().map(|ended_as| match ended_as {
+            EndedAs::Replaced => "a later message of its name has replaced it".to_owned(),
+            EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
+        });
+        cause.into_iter().chain(self.state.explanation()).reduce(|all, it| format!("{all}; {it}"))
     }
 
     pub(super) fn details(&self) -> Option<&HistoryDetails> {

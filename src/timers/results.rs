@@ -47,7 +47,7 @@ impl TimerService {
             outcome,
             at: timer.ended_at(),
             delivered: timer.delivered(),
-            why: timer.state.explanation(),
+            why: timer.explanation(),
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
             ..MessageResult::default()

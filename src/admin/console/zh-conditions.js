@@ -71,6 +71,10 @@ export const zhConditions = {
     title: "已提交但可能已取消的消息被隔离",
     remedy: "请用 `send --from FILE` 逐个恢复 undecided-commits/ 中的文件，或将其删除。",
   },
+  "messages-expired": {
+    title: "有消息已过期，已保存到文件而未投递",
+    remedy: "请用 `send --from FILE` 逐个投递 expired/ 中的文件，或将其删除。",
+  },
   "handoff-in-doubt": {
     title: "迁移被中断，相关消息暂不投递",
     remedy: "请启动目标代理；如果它已永久丢失，请使用 `handoff` 命令。",

@@ -125,10 +125,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response,
     add_losses_to_problems(&mut page);
     // Encoding thousands of messages would block the threads that relay traffic.
     let respond = move || {
-        page.body.paginate(
-            limit,
-            matches!(query.state, Some(StateFilter::Delivered | StateFilter::Cancelled)),
-        );
+        page.body.paginate(limit, query.state.is_some_and(StateFilter::is_completed));
         page.into_response()
     };
     run_in_background(respond)

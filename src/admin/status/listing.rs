@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::StatusService;
 use super::diagnosis::{causes, waiting_reason};
-use crate::api::messages::{Message, MessageState, Messages, StateFilter, cursor};
+use crate::api::messages::{EndedAs, Message, MessageState, Messages, StateFilter, cursor};
 use crate::config::times::stamp;
 use crate::dispatch::lane::Parked;
 use crate::store::{
@@ -28,11 +28,12 @@ impl StatusService {
             Some(StateFilter::Overdue) => filter.due_ms.end = filter.due_ms.end.min(now_ms + 1),
             _ => {}
         }
-        let completed = |end| {
+        let completed = |end, ended_as| {
             let before = after.map(|(at_ms, position)| (at_ms, TimerId(position.0)));
             store.query_history(
                 HistoryQuery::recent(HistoryFilter {
                     end,
+                    ended_as,
                     topic: filter.topic.clone(),
                     at_ms: filter.due_ms.clone(),
                     before,
@@ -54,8 +55,14 @@ impl StatusService {
                 (self.dispatched(true, &filter, after, limit, &mut lost).await?, Vec::new())
             }
             Some(StateFilter::InDoubt) => (self.in_doubt(&filter, after, limit).await?, Vec::new()),
-            Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered).await?),
-            Some(StateFilter::Cancelled) => (Vec::new(), completed(End::Cancelled).await?),
+            Some(StateFilter::Delivered) => (Vec::new(), completed(End::Delivered, None).await?),
+            Some(StateFilter::Cancelled) => (Vec::new(), completed(End::Cancelled, None).await?),
+            Some(StateFilter::Replaced) => {
+                (Vec::new(), completed(End::Cancelled, Some(EndedAs::Replaced)).await?)
+            }
+            Some(StateFilter::Expired) => {
+                (Vec::new(), completed(End::Cancelled, Some(EndedAs::Expired)).await?)
+            }
         };
         let service = self.timers.clone();
         let describe = move || {
@@ -135,8 +142,14 @@ impl StatusService {
             .collect())
     }
 
-    /// Marks overdue messages as in flight or parked, and adds the reason why they are waiting.
+    /// Adds when messages expire. Marks overdue ones as in flight or parked, and adds the reason
+    /// why they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
+        for (timer, message) in timers.iter().zip(&mut *messages) {
+            let record = timer.record.as_ref().filter(|_| message.state.is_held());
+            let deadline_ms = record.and_then(|it| self.timers.expiry_deadline_ms(&it.held.hold));
+            message.expires = deadline_ms.map(stamp);
+        }
         let overdue =
             timers.iter().zip(messages).filter(|(_, it)| it.state == MessageState::Overdue);
         let mut overdue: HashMap<_, _> =

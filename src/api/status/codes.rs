@@ -166,6 +166,11 @@ condition_codes! {
         title: "Committed messages that may have been cancelled are set aside",
         remedy: "Restore each file in undecided-commits/ with `send --from FILE`, or delete it.",
     }
+    MessagesExpired = "messages-expired" {
+        severity: Ticket,
+        title: "Messages have expired, and were saved instead of being delivered",
+        remedy: "Deliver each file in expired/ with `send --from FILE`, or delete it.",
+    }
     HandoffInDoubt = "handoff-in-doubt" {
         severity: Page,
         title: "An evacuation was interrupted, and its messages are not delivered",

@@ -17,7 +17,7 @@ use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
 use crate::cli::value_parsers::{address, duration_within, one_of, size_within};
 use crate::config::broker_map::BrokerMap;
-use crate::config::failover::FailoverAfter;
+use crate::config::failover::{FailoverAfter, TopicDurations};
 use crate::config::topics::TopicPatterns;
 use crate::config::{
     self, BadDelay, BrokerPorts, Config, Flush, Invalid, OnStoreFailure, Policy, Settings,
@@ -191,6 +191,18 @@ pub(crate) struct ServeArgs {
         default_value = config::DEFAULT_FAILOVER_AFTER
     )]
     failover_after: FailoverAfter,
+
+    /// Save a held message in expired/ instead of delivering it more than this long after its due
+    /// time, 1s to 30d. Can be set per topic, like --failover-after. A message's own
+    /// SCHEDULE_EXPIRE_MS takes precedence.
+    #[arg(
+        long,
+        value_name = "DURATION|off|PATTERN=DURATION,...",
+        env = "ROCKETMQ_TIMER_PROXY_EXPIRE_AFTER",
+        hide_env_values = true,
+        default_value = "off"
+    )]
+    expire_after: TopicDurations,
 
     /// How long to retry a due message that the broker rejects before parking it, 1s to 30d. Parked
     /// messages stay on disk and are retried every hour, or by `redrive`.
@@ -436,6 +448,7 @@ impl ServeArgs {
         settings.admin_token_file = self.admin_token_file;
         settings.peers = self.peers.map(|PeerAddresses(peers)| peers).unwrap_or_default();
         settings.max_frame = self.max_frame;
+        settings.expire_after = self.expire_after;
         settings.tls = self.tls.into_settings()?;
         settings.acl = self.acl.into_settings()?;
         settings.adoption = self.adoption.into_settings()?;

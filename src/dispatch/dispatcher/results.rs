@@ -102,6 +102,8 @@ impl<S: Source> Dispatcher<S> {
                 self.redrive_at.get_or_insert(now + REDRIVE_AFTER);
                 self.with_lane(id, |state| state.lane.unreadable(job.attempt));
             }
+            SendOutcome::Expired(held) => self.on_expired(job.attempt, &held),
+            SendOutcome::ExpiredUnsaved => self.on_expired_unsaved(job.attempt, now),
             SendOutcome::NotStarted => {
                 self.with_lane(id, |state| state.lane.untried(job.attempt, now))
             }

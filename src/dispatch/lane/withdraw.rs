@@ -1,6 +1,8 @@
-//! Finds one message in a lane, for a cancel, a reschedule or a lookup.
+//! Finds or removes one message of a lane, for a cancel, a reschedule, a lookup or an expiry.
 
-use super::Lane;
+use std::time::Duration;
+
+use super::{Attempt, Lane, RejectionHistory};
 use crate::store::{Due, Place};
 
 impl Lane {
@@ -17,6 +19,18 @@ impl Lane {
         }
         let at = self.parked.iter().position(|(due, _)| key(due) == position)?;
         Some((self.parked.remove(at).0, true))
+    }
+
+    /// Removes a message that was not sent because it has expired.
+    pub(in crate::dispatch) fn expired(&mut self, attempt: Attempt) {
+        self.end_attempt(&attempt);
+    }
+
+    /// Starts the message again at `until`. Only an ordered lane waits for it.
+    pub(in crate::dispatch) fn postpone(&mut self, attempt: Attempt, until: Duration) {
+        self.end_attempt(&attempt);
+        let none = RejectionHistory { first: until, count: 0, cause: None };
+        self.rejected.insert((until, attempt.due), attempt.rejections.unwrap_or(none));
     }
 
     /// Whether [`Lane::withdraw`] would find it.

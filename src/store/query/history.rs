@@ -43,6 +43,7 @@ use self::record::HistoryBlock;
 pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
 pub(crate) use self::writer::{HistoryWriter, MAX_TOTAL_BYTES};
+use crate::api::messages::EndedAs;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::failure::is_temporary;
 use crate::store::completion::Completion;
@@ -76,6 +77,8 @@ pub(crate) struct HistoryQuery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HistoryFilter {
     pub(crate) end: End,
+    /// If set, only these of the cancelled messages match.
+    pub(crate) ended_as: Option<EndedAs>,
     pub(crate) topic: Option<Bytes>,
     /// The range of completion times.
     pub(crate) at_ms: Range<EpochMs>,
@@ -93,6 +96,7 @@ impl HistoryFilter {
         let has_topic =
             |topic: &Bytes| record.details.as_ref().is_some_and(|details| details.topic == *topic);
         has_end
+            && self.ended_as.is_none_or(|wanted| record.ended_as() == Some(wanted))
             && self.at_ms.contains(&at_ms)
             && self.before.is_none_or(|before| (at_ms, id) < before)
             && self.topic.as_ref().is_none_or(has_topic)

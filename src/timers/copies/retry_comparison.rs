@@ -19,8 +19,9 @@ pub(crate) enum Retry {
     Cancelled,
 }
 
+/// False for a message that has expired or been replaced, possibly by its own retry.
 pub(super) fn is_cancelled(message: &Message) -> bool {
-    message.state == MessageState::Cancelled
+    message.state == MessageState::Cancelled && message.ended_as.is_none()
 }
 
 pub(super) fn ended_ms(message: &Message) -> Option<EpochMs> {

@@ -49,7 +49,11 @@ fn nonzero<T: Default + PartialEq>(value: T) -> Option<T> {
 }
 
 fn state(message: &Message) -> Option<String> {
-    cell(serde_json::to_value(message.state).ok()?.as_str()?)
+    let state = match message.ended_as {
+        Some(ended_as) => serde_json::to_value(ended_as),
+        None => serde_json::to_value(message.state),
+    };
+    cell(state.ok()?.as_str()?)
 }
 
 impl Render for Message {
@@ -72,6 +76,7 @@ impl Render for Message {
             ("reason", it.why),
             ("due", it.due.map(Text::date)),
             ("dueMs", it.due_ms.and_then(cell)),
+            ("expires", it.expires.map(Text::date)),
             ("accepted", it.accepted.map(Text::date)),
             ("client", it.client),
             ("broker", it.broker),
@@ -80,6 +85,7 @@ impl Render for Message {
             ("uniqueKey", it.unique_key),
             ("keys", it.keys),
             ("tag", it.tag),
+            ("name", it.name),
             ("proxy", it.proxy),
         ] {
             named(&format!("{name:<10}"), value).into_iter().for_each(|line| text.line(line));
@@ -93,7 +99,7 @@ impl Render for Messages {
             return one.render(text);
         }
         let headings =
-            ["ID", "STATE", "COMPLETED", "DUE", "TOPIC", "TAG", "KEYS", "REASON", "PROXY"];
+            ["ID", "STATE", "COMPLETED", "DUE", "TOPIC", "TAG", "KEYS", "NAME", "REASON", "PROXY"];
         text.table(headings, &self.messages, |message| {
             let it = message.clone();
             [
@@ -104,6 +110,7 @@ impl Render for Messages {
                 it.topic,
                 it.tag.map(|tag| truncated(&tag, MAX_KEY_COLUMNS)),
                 it.keys.map(|keys| truncated(&keys, MAX_KEY_COLUMNS)),
+                it.name.map(|name| truncated(&name, MAX_KEY_COLUMNS)),
                 it.why,
                 it.proxy,
             ]

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::bloom;
 use super::labels::{EncodedLabels, TagReader};
 use super::record::{self, Completed, HistoryDetails, HistoryRecord};
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::store::completion::Completion;
 use crate::store::key_hash::{key_hash, key_hashes, split_keys};
@@ -83,6 +84,10 @@ impl Identity {
         let ending = Completed { id: self.id, at_ms, completion };
         let details = Some(HistoryDetails::clone(&self.details));
         (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
+    }
+
+    pub(in crate::store) fn set_ended_as(&mut self, ended_as: EndedAs) {
+        self.details.labels.set_ended_as(ended_as);
     }
 
     /// Records the new owner for [`Completion::Transferred`].

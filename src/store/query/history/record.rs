@@ -19,6 +19,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::labels::EncodedLabels;
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
@@ -87,6 +88,11 @@ impl HistoryRecord {
         self.ending.completion
     }
 
+    /// Why it was withdrawn, unless a request has cancelled it.
+    pub(crate) fn ended_as(&self) -> Option<EndedAs> {
+        self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
+    }
+
     /// The latest due time that the message has had. `None` for version 1 records.
     pub(crate) fn latest_due_ms(&self) -> Option<EpochMs> {
         match self.keys[..] {
@@ -105,7 +111,10 @@ impl HistoryRecord {
     pub(crate) fn to_cancel_record(&self, key: MessageKey, broker: &str) -> Option<CancelRecord> {
         let latest_due_ms = self.latest_due_ms()?;
         let record = CancelRecord::from_journal(key, latest_due_ms, broker, self.completion());
-        Some(record.with_unique_key_hash(self.unique_key_hash()))
+        Some(
+            record
+                .with_unique_key_hash(self.unique_key_hash().filter(|_| self.ended_as().is_none())),
+        )
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
@@ -342,7 +351,7 @@ mod tests {
             queue: 3,
             offset: Some(0),
             rejections: 0,
-            labels: EncodedLabels::new(b"AC11", Some(b"close"), b"order-1"),
+            labels: EncodedLabels::new(b"AC11", Some(b"close"), None, b"order-1"),
         };
         let ending = |id, at_ms, completion| Completed { id: TimerId(id), at_ms, completion };
         let first = ending(9 << 50, 1_700_000_000_001, Completion::Delivered);

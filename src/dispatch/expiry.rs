@@ -1,0 +1,68 @@
+//! Keeps a message from its broker if it is later than its expiry allows.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::send_attempt::SendOutcome;
+use crate::clock::EpochMs;
+use crate::store::{Due, Held, Hold, Lsn, ReadError};
+
+/// Decides when messages expire, and takes over those that have.
+pub(crate) trait Expirer: Send + Sync {
+    /// The last time at which the message may be sent. `None` if it never expires.
+    fn deadline_ms(&self, hold: &Hold) -> Option<EpochMs>;
+
+    /// Returns when the messages are durable in a file.
+    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Completes a saved message, which no lane has any more. `maybe_sent`: an attempt of this
+    /// process got no response. Must not block.
+    fn complete(&self, due: Due, held: &Held, maybe_sent: bool);
+}
+
+/// What the expiry means for the messages of one read. Most reads have no message that can expire.
+#[derive(Default)]
+pub(super) struct ExpiryCheck(HashMap<Lsn, Result<EpochMs, SendOutcome>>);
+
+impl ExpiryCheck {
+    /// Saves the messages that have expired.
+    pub(super) async fn run(
+        expirer: Option<&dyn Expirer>,
+        read: &[(Due, Result<Held, ReadError>)],
+        now_ms: EpochMs,
+    ) -> Self {
+        let Some(expirer) = expirer else { return Self::default() };
+        let mut results = HashMap::new();
+        let mut expired = Vec::new();
+        for (due, held) in read {
+            let Ok(held) = held else { continue };
+            match expirer.deadline_ms(&held.hold) {
+                Some(deadline_ms) if deadline_ms < now_ms => expired.push((due.lsn, held)),
+                Some(deadline_ms) => drop(results.insert(due.lsn, Ok(deadline_ms))),
+                None => {}
+            }
+        }
+        if expired.is_empty() {
+            return Self(results);
+        }
+        let saved = expirer.save(expired.iter().map(|(_, held)| Held::clone(held)).collect()).await;
+        for (lsn, held) in expired {
+            let outcome = match &saved {
+                Ok(()) => {
+                    let hold = Hold { body: Bytes::new(), ..held.hold.clone() };
+                    SendOutcome::Expired(Box::new(Held { id: held.id, hold }))
+                }
+                Err(_) => SendOutcome::ExpiredUnsaved,
+            };
+            results.insert(lsn, Err(outcome));
+        }
+        Self(results)
+    }
+
+    /// The last time at which the message may be sent, or the outcome of its job if that has passed.
+    pub(super) fn take(&mut self, lsn: Lsn) -> Result<EpochMs, SendOutcome> {
+        self.0.remove(&lsn).unwrap_or(Ok(EpochMs::MAX))
+    }
+}

@@ -1,0 +1,133 @@
+//! Saves and completes the messages that are too late to be delivered.
+
+mod files;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use self::files::ExpiredFiles;
+use super::{TimerService, export_format};
+use crate::clock::EpochMs;
+use crate::dispatch::expiry::Expirer;
+use crate::metrics::schedule::ExpiryMetrics;
+use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
+use crate::sync::Mutex;
+use crate::util::log_limit::LogLimiter;
+
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+
+impl TimerService {
+    /// The last time at which the message may be sent. `None` if it never expires.
+    pub(crate) fn expiry_deadline_ms(&self, hold: &Hold) -> Option<EpochMs> {
+        let lateness_ms = hold.expiry_ms().or_else(|| self.default_expiry_ms(&hold.lane.topic))?;
+        hold.due_ms.checked_add_unsigned(lateness_ms)
+    }
+
+    /// From `--expire-after`.
+    pub(crate) fn default_expiry_ms(&self, topic: &[u8]) -> Option<u64> {
+        self.settings.expire_after.of(topic)?.as_millis().try_into().ok()
+    }
+}
+
+pub(crate) struct ExpiryService {
+    timers: Arc<TimerService>,
+    files: Arc<Mutex<ExpiredFiles>>,
+    metrics: ExpiryMetrics,
+    log: LogLimiter,
+}
+
+impl ExpiryService {
+    pub(crate) fn new(timers: Arc<TimerService>, metrics: ExpiryMetrics) -> Self {
+        let files =
+            ExpiredFiles::new(timers.store.disk().clone(), timers.settings.expired_dir.clone());
+        Self { timers, files: Arc::new(Mutex::new(files)), metrics, log: LogLimiter::default() }
+    }
+
+    /// Follows the operator's deletions. Never returns.
+    pub(crate) async fn keep_counted(self: Arc<Self>) {
+        loop {
+            // After an error, the gauge keeps its value.
+            if let Ok(count) = self.with_files(ExpiredFiles::count).await {
+                self.metrics.files.set(count.try_into().unwrap_or(i64::MAX));
+            }
+            sleep(COUNT_INTERVAL).await;
+        }
+    }
+
+    async fn with_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut ExpiredFiles) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let files = Arc::clone(&self.files);
+        spawn_blocking(move || work(&mut files.lock())).await?
+    }
+
+    async fn write(&self, messages: Vec<Held>) -> io::Result<()> {
+        // The store needs the rest of the disk to complete messages.
+        if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
+            self.timers.store.rejection()
+        {
+            return Err(io::Error::other(err));
+        }
+        let account = self.timers.settings.account.clone();
+        let now_ms = self.timers.now_ms();
+        let write = move |files: &mut ExpiredFiles| {
+            let mut lines = Vec::new();
+            for mut held in messages {
+                held.hold.set_original_id(None);
+                // Otherwise it would expire again when it is restored.
+                held.hold.set_expiry_ms(NEVER_EXPIRES);
+                export_format::write_backup(&held, account.as_deref(), &mut lines)
+                    .map_err(io::Error::other)?;
+            }
+            files.append(&lines, now_ms)
+        };
+        self.with_files(write).await
+    }
+
+    fn report(&self, count: usize, saved: &io::Result<()>) {
+        let now = self.timers.clock.monotonic();
+        match saved {
+            Ok(()) => {
+                self.metrics.files.set(self.metrics.files.get().max(1));
+                if let Some(unlogged) = self.log.may_log("saved", now) {
+                    tracing::warn!(count, unlogged, "messages have expired; saved in expired/");
+                }
+            }
+            Err(err) => {
+                self.metrics.failed_saves.inc();
+                if let Some(unlogged) = self.log.may_log("unsaved", now) {
+                    tracing::error!(%err, unlogged, "cannot save expired messages; they stay pending");
+                }
+            }
+        }
+    }
+}
+
+impl Expirer for ExpiryService {
+    fn deadline_ms(&self, hold: &Hold) -> Option<EpochMs> {
+        self.timers.expiry_deadline_ms(hold)
+    }
+
+    fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>> {
+        let save = async move {
+            let count = messages.len();
+            let saved = self.write(messages).await;
+            self.report(count, &saved);
+            saved.map_err(|err| err.to_string())
+        };
+        save.boxed()
+    }
+
+    fn complete(&self, due: Due, held: &Held, maybe_sent: bool) {
+        let maybe_sent = maybe_sent || self.timers.maybe_sent_before_start(due.lsn, &held.hold);
+        self.timers.store.complete_expired(due, held, maybe_sent);
+        self.metrics.messages.inc();
+    }
+}
