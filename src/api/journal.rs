@@ -104,6 +104,9 @@ pub(crate) struct JournalQueue {
     /// The queue may have messages that this proxy has not recovered and sees no owner of.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) unrecovered: bool,
+    /// With `incomplete`: the proxy has set messages aside, which may be the missing ones.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) set_aside: bool,
     pub(crate) problems: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) proxy: Option<String>,

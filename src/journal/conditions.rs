@@ -119,6 +119,16 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
              until then, unless you run `journal --force-takeover {journal}`; if {journal} is \
              retired, remove it from --standby-for or --group"
         )),
+        CopiesWait::Backfill => Some(format!(
+            "the owner has not written all of its earlier messages yet. Keep its data directory. \
+             This new proxy is not ready until then, unless you run `journal --force-takeover \
+             {journal}`"
+        )),
+        CopiesWait::SetAside => Some(format!(
+            "the broker has lost entries, and a peer has the messages in journal/set-aside/. Keep \
+             its data directory. This new proxy is not ready until you have restored them and run \
+             `journal --acknowledge-loss {journal}`"
+        )),
         CopiesWait::NoMaster => Some(format!(
             "a peer may have messages that this new proxy cannot copy while the broker has no \
              master. Keep that peer's data directory. This proxy is not ready until the broker \

@@ -39,20 +39,40 @@ pub(super) struct FirstStart {
     pub(super) has_been_ready: bool,
 }
 
+/// What the directory shows of earlier runs, besides the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EarlierUse {
+    WithoutJournal,
+    WithJournal,
+    /// It has ownership files.
+    AsOwner,
+}
+
 impl FirstStart {
     /// Call it before the store gets any request. Blocks.
-    pub(super) fn open(disk: &Disk, data_dir: &Path, had_journal: bool, now_ms: EpochMs) -> Self {
+    pub(super) fn open(
+        disk: &Disk,
+        data_dir: &Path,
+        earlier: EarlierUse,
+        now_ms: EpochMs,
+    ) -> std::io::Result<Self> {
         let path = data_dir.join("journal/first-start.json");
         let is_missing = matches!(path.try_exists(), Ok(false));
         let file = StateFile::<Contents>::new(disk.clone(), path, Policy::Cache);
         if let Some(Contents { log_end, started_ms, has_been_ready }) = file.load_or_log() {
-            return Self { file, log_end: Some(log_end), started_ms, has_been_ready };
+            return Ok(Self { file, log_end: Some(log_end), started_ms, has_been_ready });
         }
-        let is_first = is_missing && !had_journal;
+        let is_first = is_missing && earlier == EarlierUse::WithoutJournal;
+        // Release 0cd96f6 does not write the file, and its upgrade replaces no disk.
+        let has_been_ready = is_missing && earlier == EarlierUse::AsOwner;
         // After a crash, the next start must not pass for the first.
-        let contents = Contents { log_end: 0, started_ms: now_ms, has_been_ready: false };
-        warn_on_error(file.save_blocking(&contents));
-        Self { file, log_end: (!is_first).then_some(0), started_ms: now_ms, has_been_ready: false }
+        let contents = Contents { log_end: 0, started_ms: now_ms, has_been_ready };
+        match file.save_blocking(&contents) {
+            // Once it had ownership files, the directory would pass for an upgraded one.
+            Err(err) if earlier != EarlierUse::AsOwner => return Err(err),
+            saved => warn_on_error(saved),
+        }
+        Ok(Self { file, log_end: (!is_first).then_some(0), started_ms: now_ms, has_been_ready })
     }
 
     /// Saves the position once the store knows it, and the readiness once the journal has started.
@@ -98,7 +118,9 @@ mod tests {
     fn an_unknown_position_excludes_no_message_from_the_check() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("journal")).unwrap();
-        let open = || FirstStart::open(&Disk::default(), dir.path(), false, 7);
+        let open = || {
+            FirstStart::open(&Disk::default(), dir.path(), EarlierUse::WithoutJournal, 7).unwrap()
+        };
         assert_eq!(open().log_end, None);
         assert_eq!(open().log_end, Some(0));
         assert!(!open().has_been_ready);
@@ -108,7 +130,17 @@ mod tests {
         std::fs::write(dir.path().join("journal/first-start.json"), "{").unwrap();
         assert_eq!((open().log_end, open().started_ms, open().has_been_ready), (Some(0), 7, false));
         std::fs::remove_file(dir.path().join("journal/first-start.json")).unwrap();
-        let upgraded = FirstStart::open(&Disk::default(), dir.path(), true, 7);
-        assert_eq!((upgraded.log_end, upgraded.has_been_ready), (Some(0), false));
+        let upgraded =
+            FirstStart::open(&Disk::default(), dir.path(), EarlierUse::AsOwner, 7).unwrap();
+        assert_eq!((upgraded.log_end, upgraded.has_been_ready), (Some(0), true));
+    }
+
+    #[test]
+    fn only_a_directory_with_ownership_files_starts_without_saving_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let open =
+            |earlier| FirstStart::open(&Disk::default(), &dir.path().join("gone"), earlier, 7);
+        assert!(open(EarlierUse::WithJournal).is_err());
+        assert!(open(EarlierUse::AsOwner).is_ok());
     }
 }

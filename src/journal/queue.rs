@@ -121,6 +121,10 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
+    /// The last entry says that its writer has older messages still to append.
+    pub(super) lacks_backfill: bool,
+    /// This process has set copies aside that the broker had lost.
+    pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
     pub(super) is_abandoned: bool,
     pub(super) skew_ms: Option<i64>,
@@ -138,6 +142,7 @@ impl Report {
     pub(super) fn follow(&mut self, header: &EntryHeader) {
         self.replay_bytes = header.replay_bytes();
         self.last_entry_ms = Some(header.wall_ms);
+        self.lacks_backfill = !header.coverage.is_backfilled();
         if self.owner.as_ref() != Some(&header.writer) {
             self.owner = Some(header.writer.clone());
         }

@@ -12,6 +12,7 @@ use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalQueue, Role};
 use crate::dispatch::overrides::Listing;
+use crate::store::LaneKey;
 
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -24,6 +25,10 @@ pub(super) enum CopiesWait {
     Rejected,
     /// The owner may have messages that the entries lack.
     MissingEntries,
+    /// The owner has messages from before its claim that it has not written yet.
+    Backfill,
+    /// The broker has lost the queue, and a peer has set its copies aside.
+    SetAside,
     /// The broker has no master, and a peer may have the messages.
     NoMaster,
     /// No trace of the journal has been found, but this peer may have its messages.
@@ -81,6 +86,14 @@ impl Journal {
                 let stopped = survey.stopped.first();
                 let stopped = stopped.filter(|_| self.context.settings.waits_for_peers);
                 let silent = survey.silent.first().or(stopped).cloned();
+                let has_messages = |row: &&JournalQueue| {
+                    row.messages > 0
+                        && self.is_configured(&row.journal)
+                        && LaneKey::split_broker(&row.broker).1.is_none()
+                };
+                for row in survey.queues.iter().filter(has_messages) {
+                    self.queues.get(&row.journal, &row.broker);
+                }
                 let responses = PeerResponses { queues: survey.queues, silent };
                 *self.peer_responses.lock() = Some(responses);
             }
@@ -92,14 +105,19 @@ impl Journal {
     /// frozen.
     pub(super) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
         let is_overruled = queue.skips_readiness_wait.load(Ordering::Acquire);
-        if !self.is_new() || is_overruled || queue.mode() != Mode::Local {
+        if !self.is_new() || is_overruled {
+            return None;
+        } else if self.is_at_peer(queue, |row| row.set_aside) {
+            return Some(CopiesWait::SetAside);
+        } else if queue.mode() != Mode::Local {
             return None;
         }
         let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
             || self.context.possible_location(queue).is_some();
-        let (is_unread, is_rejected) = {
+        let (is_unread, is_rejected, awaits_backfill) = {
             let report = queue.report.lock();
-            (report.caught_up_at.is_none(), report.problem.is_some() && !report.is_outage)
+            let is_rejected = report.problem.is_some() && !report.is_outage;
+            (report.caught_up_at.is_none(), is_rejected, report.lacks_backfill && !report.is_unused)
         };
         let is_followed = !queue.is_own() && !self.is_absent(queue);
         if is_followed && self.may_lack_entries(queue) {
@@ -108,6 +126,8 @@ impl Journal {
             self.may_be_at_peer(queue).then_some(CopiesWait::NoMaster)
         } else if is_unread && is_followed {
             Some(if is_rejected { CopiesWait::Rejected } else { CopiesWait::Reading })
+        } else if awaits_backfill && is_followed {
+            Some(CopiesWait::Backfill)
         } else if queue.is_own() || self.has_trace_of(&queue.journal) {
             None
         } else {
@@ -124,7 +144,7 @@ impl Journal {
 
     fn may_lack_entries(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
-        let is_counted_by_peer = self.is_at_peer(queue, |row| row.messages > 0);
+        let is_counted_by_peer = self.is_counted_by_peer(queue);
         let report = queue.report.lock();
         // The broker may have lost its store.
         let is_empty = report.is_unused && report.owner.is_none();
@@ -140,16 +160,24 @@ impl Journal {
     fn may_be_at_peer(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let Some(owner) = overrides.listed_owner(&queue.journal, &queue.broker) else {
-            return false;
+            // Release 0cd96f6 has no roster.
+            return self.is_counted_by_peer(queue);
         };
         // A peer that has just started has not counted its messages yet.
         let has_claimed = |row: &JournalQueue| {
             !row.unrecovered && !matches!(row.role, Role::Standby | Role::Retired)
         };
-        let have_all_responded =
-            self.peer_responses.lock().as_ref().is_some_and(|it| it.silent.is_none());
-        self.is_at_peer(queue, |row| row.messages > 0 || has_claimed(row))
-            || (owner != self.context.settings.name && !have_all_responded)
+        let is_unknown = match &*self.peer_responses.lock() {
+            Some(responses) => responses.silent.is_some(),
+            None => owner != self.context.settings.name,
+        };
+        is_unknown
+            || self.is_at_peer(queue, |row| row.messages > 0 || row.copies > 0 || has_claimed(row))
+    }
+
+    /// Whether a peer has told this new directory that it has messages of the queue.
+    pub(super) fn is_counted_by_peer(&self, queue: &Queue) -> bool {
+        self.is_new() && self.is_at_peer(queue, |row| row.messages > 0)
     }
 
     /// Whether a peer's row for the queue meets the condition.

@@ -38,7 +38,10 @@ impl Journal {
 
     fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
         let has_messages = queue.report.lock().totals.messages > 0;
-        if has_messages || self.context.possible_location(queue).is_some() {
+        if has_messages
+            || self.context.possible_location(queue).is_some()
+            || self.is_counted_by_peer(queue)
+        {
             return true;
         }
         let is_unused = queue.report.lock().is_unused;

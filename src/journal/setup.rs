@@ -12,7 +12,7 @@ use futures_util::future::try_join;
 use super::connection::Masters;
 use super::context::{JournalContext, JournalParts};
 use super::directory::JournalDirectory;
-use super::first_start::FirstStart;
+use super::first_start::{EarlierUse, FirstStart};
 use super::host::Host;
 use super::keys::Keyring;
 use super::owner_state::{self, OwnerState, lock_identity};
@@ -138,7 +138,13 @@ impl JournalSetup {
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
         let states = read_states(data_dir)?;
-        let first_start = FirstStart::open(store.disk(), data_dir, had_journal, clock.wall_ms());
+        let earlier = match (had_journal, states.is_empty()) {
+            (_, false) => EarlierUse::AsOwner,
+            (true, true) => EarlierUse::WithJournal,
+            (false, true) => EarlierUse::WithoutJournal,
+        };
+        let first_start = FirstStart::open(store.disk(), data_dir, earlier, clock.wall_ms())
+            .context("cannot write journal/first-start.json in the data directory")?;
         let has_account = keys.is_encrypting();
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),

@@ -50,6 +50,9 @@ impl Journal {
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
         let former_names = self.context.former_name_warnings(&self.queues, queue);
         let problems = self.problems(queue, &report);
+        let has_loss = self.explain_loss(queue).is_some();
+        let has_set_aside =
+            report.has_set_copies_aside || self.has_set_aside_files.load(Ordering::Acquire);
         JournalQueue {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
@@ -69,8 +72,9 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: self.explain_loss(queue).is_some() || !former_names.is_empty(),
+            incomplete: has_loss || !former_names.is_empty(),
             unrecovered: self.is_unrecovered(queue),
+            set_aside: has_loss && has_set_aside,
             problems: problems.into_iter().map(|it| it.detail).collect(),
             proxy: None,
         }

@@ -11,7 +11,7 @@ use super::resolver::DNS_TIMEOUT;
 use super::sync::read_overrides;
 use super::{Peers, SHORT_TIMEOUT};
 use crate::api::client::Request;
-use crate::api::journal::{JournalQueue, Journals};
+use crate::api::journal::{JournalQueue, JournalScope, Journals};
 use crate::api::path;
 use crate::dispatch::overrides::Overrides;
 
@@ -22,7 +22,7 @@ pub(crate) struct PeerSurvey {
     pub(crate) queues: Vec<JournalQueue>,
     /// The peers that gave no valid response, and may be running.
     pub(crate) silent: Vec<String>,
-    /// The peers whose port is closed, or whose name has no address.
+    /// The peers whose port is closed, or whose name does not resolve.
     pub(crate) stopped: Vec<String>,
 }
 
@@ -40,13 +40,22 @@ impl Peers {
                 Err(_) => survey.silent.push(peer),
             }
         }
-        let unanswered = fan_out.unanswered();
+        let mut unanswered = Vec::from_iter(fan_out.unanswered());
+        unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
         let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
-        for (peer, is_stopped) in unanswered.iter().zip(states) {
+        for (peer, is_stopped) in unanswered.into_iter().zip(states) {
             let list = if is_stopped { &mut survey.stopped } else { &mut survey.silent };
             list.push(peer.clone());
         }
         survey
+    }
+
+    /// Whether `peer` stands for the former directory of a proxy that has responded.
+    fn is_replaced(&self, peer: &str, responses: &[JournalScope]) -> bool {
+        let has_responded = |name: &String| responses.iter().any(|scope| scope.name == *name);
+        let members = self.members.all();
+        let mut named = members.iter().filter(|(store, it)| it.is_called(store, peer)).peekable();
+        named.peek().is_some() && named.all(|(_, it)| it.journal.iter().any(has_responded))
     }
 }
 

@@ -134,3 +134,42 @@ fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
         test.await_journal_readiness(side);
     }
 }
+
+#[test]
+fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
+    let mut test = Test::quick();
+    test.group.start_pair();
+    test.send(B, OK);
+    test.group.await_journal(A, B, |it| it["copies"] == 1);
+    test.group.lose(B);
+    test.lose_store_of_broker();
+    test.group.start(B);
+    test.group.await_problem(B, B, "a peer has the messages in journal/set-aside/");
+    test.group.await_pair();
+    assert!(test.waits_for_journal(B));
+
+    assert_eq!(test.group.api(A, "POST", "journal/acknowledge?name=b", "").status, 200);
+    test.await_journal_readiness(B);
+}
+
+#[test]
+fn a_new_standby_waits_for_the_backfill_of_its_peer() {
+    let mut test = Test::quick();
+    test.group.has_small_segments = false;
+    let flags = std::mem::take(test.group.flags(A));
+    test.group.start(A);
+    test.producer.body = Some(vec![7; 400_000]);
+    for _ in 0..4 {
+        test.hold();
+    }
+    test.group.stop(A);
+    *test.group.flags(A) = flags;
+    test.broker.configure(|it| it.disk_usage = 0.87);
+    test.group.start_pair();
+    test.group.await_problem(B, A, "has not written all of its earlier messages");
+    assert!(test.waits_for_journal(B));
+
+    test.broker.configure(|it| it.disk_usage = 0.5);
+    test.await_journal_readiness(B);
+    assert_eq!(test.group.journal(B, A)["copies"], 4);
+}
