@@ -59,7 +59,7 @@ pub(crate) enum AdmissionAction<'a> {
         /// The first message, as a single send. All have the same topic and queue.
         first: &'a Command,
         largest: StoredSize,
-        /// Whether the batch also has members that cancel other messages.
+        /// Whether the request also cancels or replaces other messages.
         cancels: bool,
     },
     /// Wait for the broker's level table, on behalf of a send that is admitted again afterward.
@@ -190,7 +190,7 @@ impl Admission {
             BrokerAclMode::Enforced(_) if is_send(request) => {
                 return Err(Rejection::acl_setup(
                     &self.broker.name,
-                    "ACL is enabled, and authorizing a cancelling send needs the broker's rules (--acl file)",
+                    "ACL is enabled, and authorizing a send that cancels or replaces messages needs the broker's rules (--acl file)",
                 ));
             }
             // A query is forwarded, so the broker checks its topic itself.

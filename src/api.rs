@@ -35,6 +35,7 @@ pub(crate) mod path {
     pub(crate) const COPIES: &str = "/api/v1/copies";
     pub(crate) const CANCELLED_KEYS: &str = "/api/v1/copies/cancelled";
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
+    pub(crate) const NAMES: &str = "/api/v1/names";
     pub(crate) const EXPORT: &str = "/api/v1/export";
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";

@@ -12,6 +12,7 @@ mod java_number;
 pub(crate) mod observe_mode;
 pub mod order;
 mod request_reply;
+pub(crate) mod schedule;
 pub(crate) mod signature_status;
 pub(crate) mod transaction_marks;
 pub(crate) mod validate;

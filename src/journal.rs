@@ -62,6 +62,7 @@ mod worker;
 pub(crate) use self::broker_facts::{BrokerFacts, disk_usage};
 pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
+pub(crate) use self::key_requests::record_missed_requests;
 pub(crate) use self::presence::RecentAbsence;
 pub(crate) use self::reassignments::Reassignment;
 pub(crate) use self::service::Journal;

@@ -80,6 +80,7 @@ pub mod fuzz;
 pub mod intercept;
 mod journal;
 pub mod metrics;
+mod names;
 pub mod namesrv;
 mod net;
 mod peers;

@@ -17,7 +17,7 @@ use prometheus_client::registry::{Metric, Registry};
 use self::health::HealthMetrics;
 use self::help::MetricInfo;
 use self::journal::JournalMetrics;
-use self::schedule::ExpiryMetrics;
+use self::schedule::{ExpiryMetrics, NameMetrics};
 
 /// The `why` label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -273,6 +273,7 @@ pub struct Metrics {
     pub upstream_failovers: Counter,
     /// Route queries served from the cache because no name server responded.
     pub namesrv_last_known: Counter,
+    pub(crate) names: NameMetrics,
     pub(crate) expiry: ExpiryMetrics,
     pub(crate) journal: JournalMetrics,
     pub(crate) health: HealthMetrics,
@@ -345,6 +346,7 @@ impl Metrics {
             upstream_white_listed: f.add(help::UPSTREAM_WHITE_LISTED),
             upstream_failovers: f.add(help::UPSTREAM_FAILOVERS),
             namesrv_last_known: f.add(help::NAMESRV_LAST_KNOWN),
+            names: NameMetrics::new(f),
             expiry: ExpiryMetrics::new(f),
             journal: JournalMetrics::new(f),
             health: HealthMetrics::new(f),

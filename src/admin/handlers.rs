@@ -10,6 +10,7 @@ pub(super) mod extract;
 pub(super) mod journal;
 mod key_requests;
 pub(super) mod messages;
+pub(super) mod names;
 pub(super) mod overrides;
 pub(super) mod peers;
 pub(super) mod status;
@@ -25,6 +26,7 @@ use super::audit_log::AuditLogger;
 use super::status::StatusService;
 use crate::api::Merged;
 use crate::api::problem::Problem;
+use crate::names::NameService;
 use crate::peers::Peers;
 use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, Importer};
@@ -34,6 +36,7 @@ type Reply<T> = Result<Json<Merged<T>>, Problem>;
 
 pub(crate) struct AdminServices {
     pub(crate) timers: Arc<TimerService>,
+    pub(crate) names: Arc<NameService>,
     pub(crate) importer: Arc<Importer>,
     pub(crate) evacuation: EvacuatorHandle,
     pub(crate) status: Arc<StatusService>,

@@ -12,8 +12,8 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, changes, journal, messages, overrides, peers, status,
-    transactions, transfer,
+    AdminServices, access, bulk_cancel, changes, journal, messages, names, overrides, peers,
+    status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -26,6 +26,7 @@ use crate::api::changes::{
 use crate::api::copies::ChangeCopies;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
 use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
+use crate::api::names::{NameResults, NameSteps};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
@@ -126,6 +127,14 @@ fn peer_routes() -> Vec<Route> {
             .query::<CancelledKeysQuery>()
             .returns::<CancelledKeys>()
             .slow(),
+        Route::new(Post, path::NAMES, names::run_steps)
+            .named("runNameSteps", "between proxies: find or withdraw named messages")
+            .body::<NameSteps>()
+            .returns::<NameResults>()
+            .limits(BodyLimits::SENDS),
+        Route::new(Get, path::NAMES, names::open_steps)
+            .named("listNameSteps", "between proxies: the withdrawals that are being retried")
+            .returns::<NameSteps>(),
         Route::new(Get, path::TRANSACTIONS, transactions::find)
             .named("findCommit", "between proxies: find a commit")
             .query::<TransactionQuery>()

@@ -4,6 +4,7 @@
 use super::Rejection;
 use crate::acl::{AuthMethod, Authorized, Signer};
 use crate::intercept::signature_status::SignatureStatus;
+use crate::remoting::properties::name;
 use crate::upstream::broker_config::{
     ACCOUNT_REJECTED_WARNING, AccountStatus, BrokerAclMode, BrokerConfig, WHITE_LIST_WARNING,
 };
@@ -54,6 +55,10 @@ impl SigningFacts<'_> {
         let Some(proxy) = proxy else {
             return sender.map_err(|cause| match cause {
                 None => Rejection::denied(unsigned_remark.clone()),
+                Some(cause) if name::SCHEDULE.contains(&cause) => unsupported(&format!(
+                    "ACL is enabled, and delivery removes {cause}, which invalidates the message's \
+                     signature. Let the proxy sign it (--acl file, --access-key)"
+                )),
                 Some(cause) => unsupported(&format!(
                     "ACL is enabled, and {cause} changes the message before delivery, which invalidates its \
                      signature. Send a single message with __STARTDELIVERTIME or TIMER_DELIVER_MS, or let the \

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::{Merge, is_default};
+
 /// Orders the sends of one name. A send withdraws the messages with lower stamps.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
@@ -12,4 +14,171 @@ pub(crate) struct Stamp {
     pub(crate) time: u64,
     /// The store id of the proxy that has issued it.
     pub(crate) store: u64,
+}
+
+/// The most steps in one request: those of the largest batch, and of the sends that share it.
+pub(crate) const MAX_STEPS: usize = 8_192;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct NameSteps {
+    pub(crate) steps: Vec<NameStep>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TopicAndName {
+    pub(crate) topic: String,
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct NameStep {
+    pub(crate) of: TopicAndName,
+    pub(crate) action: NameAction,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum NameAction {
+    Find(NameSearch),
+    Withdraw(NameWithdrawal),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NameSearch {
+    pub(crate) wants_survivor: bool,
+    /// False for a commit, because two commits would wait for each other.
+    pub(crate) awaits_commits: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NameWithdrawal {
+    pub(crate) below: Stamp,
+    /// Otherwise the messages are replaced.
+    pub(crate) is_cancel: bool,
+    /// Of the unique keys of the messages that the search has found. Another attempt of such a send
+    /// may still be on its way.
+    pub(crate) key_hashes: Vec<u64>,
+}
+
+/// The newest pending message of a name, if a `keep` can rely on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Survivor {
+    pub(crate) id: u64,
+    pub(crate) stamp: Stamp,
+    /// False while its journal has not replicated it.
+    pub(crate) is_protected: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NameResult {
+    /// How many messages a search has found.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) pending: usize,
+    /// The highest stamp of those messages, and of the withdrawals that are being retried.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) highest: Stamp,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) survivor: Option<Survivor>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) key_hashes: Vec<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_open_commit: bool,
+    /// Set if a broker may have one of the withdrawn messages.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) late: Option<String>,
+    /// Set if a message may have been missed, or may still be delivered.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) undecided: Option<String>,
+    /// Messages are being transferred, so both of their owners may have missed one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_transferring: bool,
+    /// A message has moved to another proxy before it could be withdrawn.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_moved: bool,
+    /// This proxy's own store could not be searched.
+    #[serde(skip)]
+    pub(crate) has_failed: bool,
+}
+
+impl NameResult {
+    pub(crate) fn undecided(cause: impl ToString) -> Self {
+        Self { undecided: Some(cause.to_string()), ..Self::default() }
+    }
+
+    pub(crate) fn include(&mut self, other: Self) {
+        self.pending = self.pending.saturating_add(other.pending);
+        self.highest = self.highest.max(other.highest);
+        self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
+        self.key_hashes.extend(other.key_hashes);
+        self.has_open_commit |= other.has_open_commit;
+        self.late = self.late.take().or(other.late);
+        self.undecided = self.undecided.take().or(other.undecided);
+        self.is_transferring |= other.is_transferring;
+        self.has_moved |= other.has_moved;
+        self.has_failed |= other.has_failed;
+    }
+
+    /// For the last round of a withdrawal.
+    pub(crate) fn into_final(self) -> Self {
+        let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
+        Self { undecided: self.undecided.or(moved), ..self }
+    }
+
+    /// The survivor, unless a later message or a withdrawal has superseded it.
+    pub(crate) fn current(&self) -> Option<Survivor> {
+        self.survivor.filter(|it| it.stamp >= self.highest)
+    }
+}
+
+/// One result for each step.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct NameResults {
+    pub(crate) results: Vec<NameResult>,
+}
+
+impl Merge for NameResults {
+    fn merge(&mut self, other: Self) {
+        let mut others = other.results.into_iter();
+        for own in &mut self.results {
+            own.include(
+                others.next().unwrap_or_else(|| NameResult::undecided("a result is missing")),
+            );
+        }
+    }
+
+    fn label(&mut self, proxy: &str) {
+        for cause in self.results.iter_mut().filter_map(|it| it.undecided.as_mut()) {
+            *cause = format!("{proxy}: {cause}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_survivor_counts_only_if_no_proxy_knows_a_higher_stamp() {
+        let stamp = |time| Stamp { time, store: 1 };
+        let survivor = Some(Survivor { id: 7, stamp: stamp(5), is_protected: true });
+        let mut result = NameResult { survivor, highest: stamp(5), ..NameResult::default() };
+        result.include(NameResult { highest: stamp(4), ..NameResult::default() });
+        assert_eq!(result.current(), survivor);
+        result.include(NameResult { highest: stamp(6), ..NameResult::default() });
+        assert_eq!(result.current(), None);
+    }
+
+    #[test]
+    fn a_missing_result_is_undecided() {
+        let mut own = NameResults { results: vec![NameResult::default(); 2] };
+        own.merge(NameResults { results: vec![NameResult::default()] });
+        assert_eq!(
+            Vec::from_iter(own.results.iter().map(|it| it.undecided.is_some())),
+            [false, true]
+        );
+    }
 }

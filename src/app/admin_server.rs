@@ -82,7 +82,9 @@ impl App {
         let (evacuation, task) = evacuator.start(guard.clone());
         self.tasks.spawn(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
+        let names = Arc::clone(self.requests.names());
         if peers.is_enabled() {
+            self.tasks.spawn(Arc::clone(&names).catch_up(guard.clone()).map(Ok));
             self.tasks.spawn(
                 Arc::clone(&peers)
                     .synchronize(Arc::clone(&shared.overrides), guard.clone())
@@ -91,7 +93,7 @@ impl App {
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
-        Ok(AdminServices { timers, importer, evacuation, status, peers, audit })
+        Ok(AdminServices { timers, names, importer, evacuation, status, peers, audit })
     }
 
     fn spawn_reassigner(&mut self, context: &AppContext) {

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use tokio::task::JoinSet;
 
 use super::AppContext;
+use crate::names::NameService;
 use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
@@ -42,6 +43,13 @@ impl AppContext {
             Arc::clone(&self.services.peers),
         );
         tasks.spawn(late_send_task.map(Ok));
+        let (names, name_task) = NameService::new(
+            Arc::clone(&self.services.timers),
+            Arc::clone(&self.services.peers),
+            self.journal.clone(),
+            self.metrics.names.clone(),
+        );
+        tasks.spawn(name_task.map(Ok));
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),
@@ -56,6 +64,7 @@ impl AppContext {
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
             late_sends,
+            names,
             peers: Arc::clone(&self.services.peers),
             broker_names: self.services.overrides.clone(),
         };

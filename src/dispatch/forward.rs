@@ -72,7 +72,8 @@ pub(super) fn batchable_send(
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
     let would_delay_again = level.is_some() || has_live_delay;
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
-    let can_send_verbatim = is_signed && !would_delay_again && queue.is_none();
+    let has_schedule = held.hold.has_schedule();
+    let can_send_verbatim = is_signed && !would_delay_again && !has_schedule && queue.is_none();
     if can_send_verbatim && signer == Signer::SenderVerbatim {
         return Ok((send, Credentials::default()));
     }
@@ -85,6 +86,10 @@ pub(super) fn batchable_send(
     removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
     let has_other_time = start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
     remove(&mut send.header, &removed, due_ms, was_delayed && has_other_time);
+    if has_schedule {
+        let without = properties(&send.header).without(&name::SCHEDULE);
+        send.header.ext.set(SendField::Properties.key(send.header.code).into(), without.into());
+    }
     if let Some(queue) = queue {
         let key = SendField::QueueId.key(send.header.code).as_bytes();
         send.header.ext.set(Bytes::from_static(key), queue.to_string().into());

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::delay::RequestedDelay;
+use super::schedule::Schedule;
 use crate::acl::signature::remove_credentials;
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -19,7 +20,17 @@ pub(super) const MAX_MESSAGES: usize = 16_384;
 /// Limit on the total size of the batch-level properties once they are copied to every message.
 pub(super) const MAX_SHARED_PROPERTY_BYTES: usize = 16 << 20;
 
-/// The remark for a batch that exceeds either limit.
+/// Limit on the members with `SCHEDULE_NAME`, whose lookups must fit into a client's timeout.
+pub(crate) const MAX_NAMES: usize = 4_096;
+
+pub(super) fn too_many_names_remark() -> String {
+    format!(
+        "at most {MAX_NAMES} messages of a batch can have a SCHEDULE_NAME; send smaller batches; \
+         nothing was stored"
+    )
+}
+
+/// The remark for a batch that exceeds the limit on messages or on properties.
 pub(super) fn too_many_remark() -> String {
     format!(
         "delayed batch has too many messages: at most {MAX_MESSAGES} can be held together; send smaller \
@@ -32,10 +43,11 @@ pub(super) fn too_many_remark() -> String {
 pub(crate) struct BatchMember {
     /// The equivalent single send.
     pub(crate) send: Command,
-    /// The arrival time if the message is already due or has no delay.
+    /// The arrival time if the message has no delay, or is already due and has no expiry.
     pub(crate) due_ms: EpochMs,
     /// The property that requested a future time, if any.
     pub(crate) kind: Option<&'static str>,
+    pub(crate) schedule: Schedule,
 }
 
 /// Adds the batch-level properties to a message's own. The message's take precedence, because
@@ -57,11 +69,13 @@ pub(crate) fn split_batch(
         // Brokers ignore TRAN_MSG in a batch. In a single send it would create a half message that
         // is never committed.
         let properties = Properties::new(&properties).without(&[name::TRAN_MSG]);
-        let (due_ms, kind) =
-            match RequestedDelay::of(Properties::new(&properties), arrival_ms, policy) {
-                RequestedDelay::Later { kind, due_ms, .. } => (due_ms, Some(kind.property())),
-                _ => (arrival_ms, None),
-            };
+        let own = Properties::new(&properties);
+        // A batch with an invalid value is not held.
+        let schedule = Schedule::of(own).unwrap_or_default();
+        let (due_ms, kind) = match RequestedDelay::of(own, arrival_ms, policy) {
+            RequestedDelay::Later { kind, due_ms, .. } => (due_ms, Some(kind.property())),
+            delay => (schedule.past_due_ms(delay, own).unwrap_or(arrival_ms), None),
+        };
         let mut header = batch.header.clone();
         let code = header.code;
         let mut set = |field: SendField, value: Bytes| {
@@ -76,7 +90,8 @@ pub(crate) fn split_batch(
             header.code = SEND_MESSAGE_V2;
         }
         let body = batch.body.slice_ref(entry.body);
-        BatchMember { send: Command { serialize: batch.serialize, header, body }, due_ms, kind }
+        let send = Command { serialize: batch.serialize, header, body };
+        BatchMember { send, due_ms, kind, schedule }
     };
     Entries::new(&batch.body).map_while(Result::ok).map(member).collect()
 }

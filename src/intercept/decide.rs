@@ -8,6 +8,7 @@
 use super::batch;
 use super::delay::{Excerpt, Fault, Kind, RequestedDelay, has_level};
 use super::request_reply::ReplyExpectation;
+use super::schedule::{NameMode, Schedule};
 use crate::clock::EpochMs;
 use crate::config::units::Millis;
 use crate::config::{BadDelay, Policy};
@@ -63,13 +64,30 @@ pub fn decide(command: &Command, arrival_ms: EpochMs, master: bool, policy: &Pol
         return decider.decide_batch(&send, &command.body, arrival_ms, master);
     }
     let delay = RequestedDelay::of(send.properties(), arrival_ms, policy);
-    if delay == RequestedDelay::Nothing {
+    let schedule = Schedule::of(send.properties());
+    if delay == RequestedDelay::Nothing && schedule.as_ref().is_ok_and(|it| it.naming.is_none()) {
         return RELAY_NO_DELAY;
     }
     if let Some(why) = always_relay_reason(&send, master) {
         return Decision::Relay { why: Some(why) };
     }
     let request = ReplyExpectation::of(send.properties(), &command.header.language);
+    let schedule = match schedule {
+        Ok(schedule) => schedule,
+        Err(remark) => return reject(why::ILLEGAL, remark),
+    };
+    if is_transactional(send.properties())
+        && schedule.mode().is_some_and(|it| it != NameMode::Replace)
+    {
+        let remark = "SCHEDULE_MODE must be replace in a transaction, because the response to a \
+                      commit reaches no producer: send it as an ordinary message";
+        return reject(why::HALF, remark.to_owned());
+    }
+    if let Some(decision) =
+        decider.decide_scheduled(&schedule, delay, send.properties(), arrival_ms)
+    {
+        return decision;
+    }
     if is_transactional(send.properties()) {
         return decider.decide_half(delay, arrival_ms);
     }
@@ -151,6 +169,42 @@ struct Decider<'a> {
 }
 
 impl Decider<'_> {
+    /// `None` if the `SCHEDULE_` properties do not change the decision. A broker ignores them, so no
+    /// policy relays a message that depends on them.
+    fn decide_scheduled(
+        &self,
+        schedule: &Schedule,
+        delay: RequestedDelay<'_>,
+        properties: Properties<'_>,
+        arrival_ms: EpochMs,
+    ) -> Option<Decision> {
+        if schedule.is_empty() {
+            return None;
+        }
+        let named = Decision::Hold { due_ms: arrival_ms, kind: name::SCHEDULE_NAME };
+        match delay {
+            _ if schedule.mode() == Some(NameMode::Cancel) => Some(named),
+            RequestedDelay::Later { .. } => None,
+            RequestedDelay::Nothing => schedule.naming.is_some().then_some(named),
+            RequestedDelay::Past(kind) => {
+                let due_ms = schedule.past_due_ms(delay, properties);
+                let due_ms = due_ms.or(schedule.naming.is_some().then_some(arrival_ms))?;
+                Some(Decision::Hold { due_ms, kind: kind.property() })
+            }
+            RequestedDelay::BrokerLevel => {
+                let remark = "a message with a SCHEDULE_ property cannot use a delay level with \
+                              --delay-levels off; use another delay property, such as TIMER_DELAY_MS";
+                Some(reject(why::ILLEGAL, remark.to_owned()))
+            }
+            RequestedDelay::BadLevel(value) => {
+                Some(reject(why::UNREADABLE, bad_level_remark(value)))
+            }
+            RequestedDelay::Bad { kind, value, fault } => {
+                Some(self.reject_invalid(kind, value, fault))
+            }
+        }
+    }
+
     fn decide_single(&self, delay: RequestedDelay<'_>) -> Decision {
         let relay = |why| Decision::Relay { why: Some(why) };
         match delay {
@@ -184,6 +238,11 @@ impl Decider<'_> {
             );
             return Decision::Relay { why: Some(why) };
         }
+        self.reject_invalid(kind, value, fault)
+    }
+
+    fn reject_invalid(&self, kind: Kind, value: &[u8], fault: Fault) -> Decision {
+        let property = kind.property();
         let limit = Millis(i128::from(self.policy.max_delay_ms));
         let limit = format!("the maximum delay is {limit} (--max-delay)");
         let unit = kind.unit();
@@ -227,6 +286,7 @@ impl Decider<'_> {
         master: bool,
     ) -> Decision {
         let mut malformed = false;
+        let mut names = 0;
         let (mut count, mut overall) = (0, RELAY_NO_DELAY);
         let has_batch_delay = body_names_a_delay(send.properties().bytes());
         for entry in Entries::new(body) {
@@ -238,11 +298,11 @@ impl Decider<'_> {
             let own = entry.properties;
             let merged = has_batch_delay.then(|| batch::merge_properties(own, send.properties()));
             let properties = merged.as_deref().map_or(own, Properties::new);
-            let decision = match properties.get(name::TIMER_DEL_UNIQKEY) {
-                // This entry cancels a held message, which the broker does not know about.
-                Some(_) => Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY },
-                None => self
-                    .decide_member(RequestedDelay::of(properties, arrival_ms, self.policy), count),
+            let schedule = Schedule::of(properties);
+            names += usize::from(schedule.as_ref().is_ok_and(|it| it.naming.is_some()));
+            let decision = match names > batch::MAX_NAMES {
+                true => reject(why::BATCH, batch::too_many_names_remark()),
+                false => self.decide_member(properties, schedule, arrival_ms, count),
             };
             if precedence(&decision) > precedence(&overall) {
                 overall = decision;
@@ -269,17 +329,32 @@ impl Decider<'_> {
     }
 
     /// Decides on one message of a batch. Rejecting it rejects the whole batch.
-    fn decide_member(&self, delay: RequestedDelay<'_>, number: usize) -> Decision {
-        let remark = match delay {
-            // The broker rejects an invalid level only in the request header.
-            RequestedDelay::BadLevel(value) if !self.oneway => {
-                format!("{}={} is not a valid delay level", name::DELAY, Excerpt(value))
+    fn decide_member(
+        &self,
+        properties: Properties<'_>,
+        schedule: Result<Schedule, String>,
+        arrival_ms: EpochMs,
+        number: usize,
+    ) -> Decision {
+        let delay = RequestedDelay::of(properties, arrival_ms, self.policy);
+        let decision = match schedule {
+            Err(remark) => reject(why::BATCH, remark),
+            // This entry cancels a held message, which the broker does not know about.
+            Ok(_) if properties.get(name::TIMER_DEL_UNIQKEY).is_some() => {
+                Decision::Hold { due_ms: arrival_ms, kind: name::TIMER_DEL_UNIQKEY }
             }
-            delay => match self.decide_single(delay) {
-                Decision::Refuse { remark, .. } => remark,
-                decision => return decision,
-            },
+            Ok(schedule) => {
+                match (self.decide_scheduled(&schedule, delay, properties, arrival_ms), delay) {
+                    (Some(decision), _) => decision,
+                    // The broker rejects an invalid level only in the request header.
+                    (None, RequestedDelay::BadLevel(value)) if !self.oneway => {
+                        reject(why::BATCH, bad_level_remark(value))
+                    }
+                    (None, delay) => self.decide_single(delay),
+                }
+            }
         };
+        let Decision::Refuse { remark, .. } = decision else { return decision };
         let remark = format!("message {number} of the batch: {remark}; nothing was stored");
         reject(why::BATCH, remark)
     }
@@ -301,6 +376,10 @@ impl Decider<'_> {
             delay => self.decide_single(delay),
         }
     }
+}
+
+fn bad_level_remark(value: &[u8]) -> String {
+    format!("{}={} is not a valid delay level", name::DELAY, Excerpt(value))
 }
 
 /// Ranks the decisions within a batch. The highest applies: a rejection, otherwise the latest due

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use super::delay::{Kind, RequestedDelay};
+use super::schedule::Schedule;
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::broker_message::BrokerMessage;
@@ -78,6 +79,7 @@ pub(crate) struct CommittedMessage {
     pub(crate) due_ms: EpochMs,
     /// The property that requested the delay.
     pub(crate) kind: &'static str,
+    pub(crate) schedule: Schedule,
 }
 
 /// Whether a half message has a delay property. Even a past time counts, because an earlier commit
@@ -88,7 +90,7 @@ pub(crate) fn has_delay_property(half: &BrokerMessage, now_ms: EpochMs, policy: 
 
 /// Converts a half message that is committed at `now_ms` into a message to hold. Returns `None` if
 /// the broker should commit it: it has no delay, or an absolute time set by the producer has
-/// passed.
+/// passed and it has neither a name nor an expiry.
 pub(crate) fn committed_message(
     half: &BrokerMessage,
     now_ms: EpochMs,
@@ -100,9 +102,12 @@ pub(crate) fn committed_message(
     let due = properties.get(name::DUE_TIMESTAMP);
     // Consumers must not see a delivery time that a proxy added.
     let is_added_by_proxy = due.is_some() && due == properties.get(name::START_DELIVER_TIME);
+    let schedule = Schedule::of_transaction(properties);
     let (due_ms, kind) = match RequestedDelay::of(properties, now_ms, &policy) {
         RequestedDelay::Later { kind, due_ms, .. } => (due_ms, kind),
-        RequestedDelay::Past(kind) if is_added_by_proxy => (now_ms, kind),
+        delay @ RequestedDelay::Past(kind) if is_added_by_proxy || !schedule.is_empty() => {
+            (schedule.past_due_ms(delay, properties).unwrap_or(now_ms), kind)
+        }
         _ => return None,
     };
     let mut removed = HALF_MESSAGE_PROPERTIES.to_vec();
@@ -133,7 +138,7 @@ pub(crate) fn committed_message(
     // Set separately because the properties may not be valid UTF-8.
     let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
     send.header.ext.set(Bytes::from_static(key), remaining.into());
-    Some(CommittedMessage { send, due_ms, kind: kind.property() })
+    Some(CommittedMessage { send, due_ms, kind: kind.property(), schedule })
 }
 
 #[cfg(test)]
@@ -187,7 +192,7 @@ mod tests {
     fn commit_yields_ordinary_send_with_producer_properties() {
         let own = format!("KEYS\u{1}k\u{2}__STARTDELIVERTIME\u{1}{}\u{2}UNIQ_KEY\u{1}A1", NOW + 7);
         let added = format!("{own}\u{2}CLUSTER\u{1}c\u{2}TRANSACTION_CHECK_TIMES\u{1}1");
-        let CommittedMessage { send, due_ms, kind } =
+        let CommittedMessage { send, due_ms, kind, .. } =
             committed_message(&half(&added), NOW, &Policy::default()).unwrap();
         assert_eq!((due_ms, kind), (NOW + 7, "__STARTDELIVERTIME"));
         assert_eq!(properties(&send), format!("PGROUP\u{1}shop\u{2}{own}"));

@@ -151,6 +151,10 @@ impl PendingResponse {
         Self { recall_handle: recall, ..self }
     }
 
+    pub(crate) fn without_recall_handle(self) -> Self {
+        Self { recall_handle: None, ..self }
+    }
+
     /// Uses this broker's region and trace flag instead of the defaults.
     pub fn stamped(self, stamp: Arc<Stamp>) -> Self {
         Self { stamp, ..self }

@@ -9,8 +9,14 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::{SIGNATURE, Send};
 
-/// Properties that delivery removes (P10).
-const REMOVED_ON_DELIVERY: [&str; 3] = [name::DELAY, name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
+/// Properties that delivery removes (P10). The last two can stay on a 4.x broker.
+const REMOVED_ON_DELIVERY: [&str; 5] = [
+    name::SCHEDULE_NAME,
+    name::SCHEDULE_EXPIRE_MS,
+    name::DELAY,
+    name::TIMER_DELAY_SEC,
+    name::TIMER_DELAY_MS,
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignatureStatus {

@@ -14,6 +14,7 @@ use super::key_request_budget::Needed;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
+use crate::peers::FanOut;
 use crate::store::{CancelRecord, KeyRequest, Replicated};
 
 /// Beyond the budget, one record stands for all requests of this long.
@@ -21,10 +22,53 @@ const ANY_REQUEST_PERIOD_MS: i64 = 10_000;
 /// A bulk cancel has up to 100,000 keys.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Call it after the round that has changed the matches. Fails unless each proxy that has not
+/// responded will learn of the requests before it delivers.
+pub(crate) async fn record_missed_requests(
+    journal: Option<&Journal>,
+    peers: &mut FanOut,
+    requests: &[KeyRequest],
+) -> Result<(), String> {
+    let silent = peers.silent_journals();
+    if silent.is_empty() || requests.is_empty() {
+        return Ok(());
+    }
+    let record = async {
+        let journal = journal.ok_or("this proxy has no --journal")?;
+        journal.record_key_requests(&silent, requests).await?;
+        if !silent.iter().all(|name| journal.will_check_requests(name)) {
+            return Err(
+                "it ran an earlier release; start it, or run `peers --remove NAME`".to_owned()
+            );
+        }
+        // A proxy that has returned meanwhile may have searched for the records too early.
+        peers.check_still_silent(&silent).await
+    };
+    let recorded = Box::pin(record).await;
+    recorded.map_err(|cause| {
+        let names = Vec::from_iter(silent).join(", ");
+        format!(
+            "{names} may have unjournaled matches, and the request cannot be saved for its return: \
+             {cause}"
+        )
+    })
+}
+
 impl Journal {
+    /// Also true for a proxy that will not return with its disk.
+    fn will_check_requests(&self, name: &String) -> bool {
+        let parts = &self.context.parts;
+        let mut members = parts.peers.members.all().into_values();
+        // The peer's last response takes precedence, because it may have been downgraded.
+        match members.find(|member| member.journal.as_ref() == Some(name)) {
+            Some(member) => member.checks_requests,
+            None => parts.overrides.snapshot().membership(name).is_some(),
+        }
+    }
+
     /// Returns when the store and the writable queues have the records. `silent` has the journals
     /// of the proxies that have missed the requests.
-    pub(crate) async fn record_key_requests(
+    async fn record_key_requests(
         &self,
         silent: &BTreeSet<String>,
         requests: &[KeyRequest],

@@ -336,7 +336,7 @@ impl Outbox {
         }
     }
 
-    fn confirmation(&self, lsn: u64) -> Option<Confirmation> {
+    pub(super) fn confirmation(&self, lsn: u64) -> Option<Confirmation> {
         match self.mode {
             Mode::Retired => Some(Confirmation::Replicated),
             Mode::Forced | Mode::Removing(_) => Some(Confirmation::Missing),

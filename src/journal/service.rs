@@ -98,6 +98,17 @@ impl Journal {
         }
     }
 
+    /// Whether the queue has the record, even if the broker has not replicated it.
+    pub(crate) fn has_record(&self, broker: &str, lsn: Lsn) -> bool {
+        let confirmation = self.queues.of_lane(broker).outbox.lock().confirmation(lsn.0);
+        confirmation.is_some_and(|it| it != Confirmation::Missing)
+    }
+
+    /// Whether a forced redirect keeps the changes of these lanes from their queue.
+    pub(crate) fn is_bypassed(&self, lane_broker: &str) -> bool {
+        self.queues.of_lane(lane_broker).mode() == Mode::Forced
+    }
+
     /// Like [`Self::confirm`], but a message that has completed needs no copy.
     pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), String> {
         let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {

@@ -41,7 +41,7 @@ pub(super) const INTERCEPT_HELD: MetricInfo = (
     "intercept_held",
     "Delayed sends selected to be held, including a few that are rejected afterwards. Label `why` \
      is the delay property: `DELAY`, `__STARTDELIVERTIME`, `TIMER_DELAY_SEC`, `TIMER_DELAY_MS`, \
-     `TIMER_DELIVER_MS`",
+     `TIMER_DELIVER_MS`, or `SCHEDULE_NAME` for a named message without a delay",
 );
 
 pub(super) const INTERCEPT_REFUSED: MetricInfo = (

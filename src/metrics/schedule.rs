@@ -20,6 +20,51 @@ const EXPIRED_FAILED_SAVES: MetricInfo = (
     "Failures to save expired messages. They stay pending, and are not delivered",
 );
 
+const NAMES_REPLACED: MetricInfo =
+    ("names_replaced", "Messages of this proxy that a later message of their name has replaced");
+
+const NAMES_CANCELLED: MetricInfo = (
+    "names_cancelled",
+    "Messages of this proxy that a send with `SCHEDULE_MODE=cancel` has cancelled",
+);
+
+const NAMES_KEPT: MetricInfo = (
+    "names_kept",
+    "Messages with `SCHEDULE_MODE=keep` that were not stored, because their name was pending",
+);
+
+const NAMES_UNCONFIRMED: MetricInfo = (
+    "names_unconfirmed",
+    "Sends and commits with names after which an older message could still arrive, usually because \
+     a peer or a journal did not respond",
+);
+
+const NAMES_OPEN_WITHDRAWALS: MetricInfo = (
+    "names_open_withdrawals",
+    "Names whose older messages this proxy is still trying to withdraw, up to 100,000",
+);
+
+#[derive(Debug, Clone)]
+pub(crate) struct NameMetrics {
+    pub(crate) replaced: Counter,
+    pub(crate) cancelled: Counter,
+    pub(crate) kept: Counter,
+    pub(crate) unconfirmed: Counter,
+    pub(crate) open_withdrawals: Gauge,
+}
+
+impl NameMetrics {
+    pub(super) fn new(f: &mut Families) -> Self {
+        Self {
+            replaced: f.add(NAMES_REPLACED),
+            cancelled: f.add(NAMES_CANCELLED),
+            kept: f.add(NAMES_KEPT),
+            unconfirmed: f.add(NAMES_UNCONFIRMED),
+            open_withdrawals: f.add(NAMES_OPEN_WITHDRAWALS),
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct ExpiryMetrics {
     pub(crate) messages: Counter,

@@ -41,6 +41,14 @@ pub mod name {
     pub const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
     /// Cancels the delayed message with this unique key. The send that carries it is not delivered.
     pub const TIMER_DEL_UNIQKEY: &str = "TIMER_DEL_UNIQKEY";
+    /// Identifies one pending message of a topic.
+    pub(crate) const SCHEDULE_NAME: &str = "SCHEDULE_NAME";
+    /// What a send does with the pending message of its name.
+    pub(crate) const SCHEDULE_MODE: &str = "SCHEDULE_MODE";
+    /// The greatest acceptable lateness.
+    pub(crate) const SCHEDULE_EXPIRE_MS: &str = "SCHEDULE_EXPIRE_MS";
+    /// Delivery removes them, so that a forwarded message replaces no other.
+    pub(crate) const SCHEDULE: [&str; 3] = [SCHEDULE_NAME, SCHEDULE_MODE, SCHEDULE_EXPIRE_MS];
     /// The due time of a message that was held. It informs consumers and requests no further delay.
     pub const DUE_TIMESTAMP: &str = "DUE_TIMESTAMP";
     /// Whether a broker waits for flush and replication before responding.
@@ -91,6 +99,11 @@ impl<'a> Properties<'a> {
             (!name.is_empty() && !value.is_empty()).then_some(value)
         };
         self.parts().filter_map(value).last()
+    }
+
+    /// Whether `name` has an entry without a value, which all other methods ignore.
+    pub(crate) fn has_empty(&self, name: &str) -> bool {
+        self.parts().any(|part| part.strip_prefix(name.as_bytes()) == Some(&[NAME_END]))
     }
 
     /// Like [`Properties::get`] for several names, in one pass.

@@ -24,6 +24,10 @@ const DELAY_SUFFIXES: [&[u8]; 6] = [
     b"_UNIQKEY", // TIMER_DEL_UNIQKEY, which cancels another message
 ];
 
+/// The prefix of the properties of named and expiring messages, and the rest of each name.
+static SCHEDULE_STEM: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("SCHEDULE_"));
+const SCHEDULE_SUFFIXES: [&[u8]; 3] = [b"NAME", b"MODE", b"EXPIRE_MS"];
+
 /// The property that marks a half message.
 static HALF_MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("TRAN_MSG"));
 /// A field that only END_TRANSACTION has.
@@ -85,12 +89,22 @@ pub fn body_names_a_delay(body: &[u8]) -> bool {
     has_delay_name(body, false)
 }
 
-/// Whether `bytes` contain a delay property name followed by the name separator, which may be
-/// escaped in JSON.
+/// Whether a property string may have a property of named and expiring messages.
+pub(crate) fn may_have_schedule(properties: &[u8]) -> bool {
+    has_name(&SCHEDULE_STEM, &SCHEDULE_SUFFIXES, properties, false)
+}
+
+/// Whether `bytes` contain the name of a property that can make the proxy hold a message.
 fn has_delay_name(bytes: &[u8], json: bool) -> bool {
-    DELAY_STEM.find_iter(bytes).any(|at| {
-        let rest = after(bytes, at + DELAY_STEM.needle().len());
-        DELAY_SUFFIXES.iter().any(|ending| {
+    has_name(&DELAY_STEM, &DELAY_SUFFIXES, bytes, json)
+        || has_name(&SCHEDULE_STEM, &SCHEDULE_SUFFIXES, bytes, json)
+}
+
+/// The name must be followed by the name separator, which may be escaped in JSON.
+fn has_name(stem: &Finder<'_>, suffixes: &[&[u8]], bytes: &[u8], json: bool) -> bool {
+    stem.find_iter(bytes).any(|at| {
+        let rest = after(bytes, at + stem.needle().len());
+        suffixes.iter().any(|ending| {
             let next = rest.strip_prefix(*ending).and_then(<[u8]>::first);
             next.is_some_and(|byte| *byte == NAME_END || (json && *byte == b'\\'))
         })

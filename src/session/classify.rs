@@ -17,6 +17,7 @@ use crate::metrics::{Why, why};
 use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
+use crate::remoting::scan::may_have_schedule;
 use crate::remoting::send::Send;
 use crate::session::local_requests::may_find_held;
 use crate::session::local_requests::recall::cancel_target;
@@ -27,6 +28,8 @@ pub(super) enum Intent {
     /// P2: a send that is already due waits behind earlier messages of its queue. It is relayed if
     /// it cannot be held.
     HoldForOrder(ValidatedMessages),
+    /// A send with names for a topic that is not held. It is relayed unless they are pending.
+    CheckNames(ValidatedMessages),
     /// A half message with a delay.
     Prepare {
         due_ms: EpochMs,
@@ -103,6 +106,7 @@ impl RequestContext {
         {
             return Ok(RequestClass::Admit(Intent::AwaitLevels { arrival }));
         }
+        let unheld_names = self.unheld_names(send, &decision, scope, arrival, policy);
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
                 if let Some(messages) = self.hold_for_retry_check(send, arrival, policy) {
@@ -136,7 +140,30 @@ impl RequestContext {
         if let Some(why) = relayed {
             self.count_relayed(why);
         }
-        Ok(RequestClass::Relay)
+        Ok(unheld_names
+            .map_or(RequestClass::Relay, |it| RequestClass::Admit(Intent::CheckNames(it))))
+    }
+
+    /// The messages of a send that is relayed, if an earlier configuration or a peer may hold one of
+    /// their names.
+    fn unheld_names(
+        &self,
+        send: &Command,
+        decision: &Decision,
+        scope: HoldScope,
+        arrival: EpochMs,
+        policy: &Policy,
+    ) -> Option<ValidatedMessages> {
+        let Decision::Hold { due_ms, kind } = *decision else { return None };
+        let view = Send::of(&send.header).filter(|_| scope != HoldScope::Held && !is_half(send))?;
+        let may_have_names = may_have_schedule(view.properties().bytes())
+            || (view.is_batch() && may_have_schedule(&send.body));
+        if !may_have_names || !self.shared.requests.as_ref()?.names().may_have_messages() {
+            return None;
+        }
+        let messages = self.validate_messages(send, arrival, due_ms, kind, policy).ok()?;
+        let has_names = messages.namings().next().is_some();
+        has_names.then_some(messages)
     }
 
     pub(super) fn count_relayed(&self, why: &'static str) {

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use super::classify::{Intent, RequestClass};
 use super::context::{LocalResponse, RequestContext};
 use super::late_sends::SendTime;
+use super::named_send::reject_unheld;
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
@@ -135,6 +136,16 @@ impl RequestContext {
     ) -> Result<Option<Admitted>, Rejection> {
         let action = match intent {
             Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
+            Intent::CheckNames(messages) => {
+                if !Box::pin(self.must_apply_names(request, messages)).await? {
+                    return Ok(None);
+                }
+                let admitted = self.admission.admit(request, AdmissionAction::Cancel).await?;
+                return match messages.action(request) {
+                    AdmissionAction::Cancel => Ok(Some(admitted)),
+                    _ => Err(reject_unheld()),
+                };
+            }
             Intent::Prepare { .. } => self.check_store().map(|()| AdmissionAction::Prepare)?,
             Intent::AwaitLevels { .. } => {
                 return Err(Rejection::unavailable("the broker has not reported its delay levels"));
@@ -186,7 +197,9 @@ impl RequestContext {
             }
             (
                 Ok(Some(admitted)),
-                Intent::Hold(mut messages) | Intent::HoldForOrder(mut messages),
+                Intent::Hold(mut messages)
+                | Intent::HoldForOrder(mut messages)
+                | Intent::CheckNames(mut messages),
             ) => {
                 let announced = std::mem::take(&mut messages.announced);
                 self.hold(&request, messages, &admitted, reservation);

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::SessionShared;
 use super::context::RequestContext;
+use super::named_send::NamedRequest;
 use super::response_queue::Reservation;
-use crate::admission::{AdmissionAction, Admitted, Rejection};
+use crate::admission::{AdmissionAction, Admitted, Rejection, topic_of};
 use crate::api::changes::Recall;
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -13,13 +14,16 @@ use crate::intercept::batch::{BatchMember, split_batch};
 use crate::intercept::delay::level_above_table;
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
+use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::validate::{self, StoredSize};
 use crate::metrics::{Why, why};
+use crate::names::Member;
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::session::local_requests::recall::cancel_target;
+use crate::store::Hold;
 use crate::timers::PendingCommit;
 
 /// The validated contents of a send request.
@@ -35,10 +39,12 @@ enum SendContents {
     Single {
         due_ms: EpochMs,
         kind: &'static str,
+        expire_ms: Option<u64>,
     },
+    /// Also a single send that has a name.
     Batch {
         held: Vec<BatchMember>,
-        /// The cancelling members, with their positions in the batch.
+        /// The members with `TIMER_DEL_UNIQKEY`, with their positions in the batch.
         cancels: Vec<(usize, Recall)>,
     },
 }
@@ -58,17 +64,33 @@ impl ValidatedMessages {
         }
     }
 
+    pub(super) fn namings(&self) -> impl Iterator<Item = &Naming> {
+        let members = match &self.contents {
+            SendContents::Single { .. } => &[][..],
+            SendContents::Batch { held, .. } => held,
+        };
+        members.iter().filter_map(|member| member.schedule.naming.as_ref())
+    }
+
     /// The admission action for `request`, which contained these messages.
     pub(super) fn action<'a>(&'a self, request: &'a Command) -> AdmissionAction<'a> {
         let (first, cancels) = match &self.contents {
             SendContents::Single { .. } => (request, false),
-            SendContents::Batch { held, cancels } => match held.first() {
-                Some(first) => (&first.send, !cancels.is_empty()),
+            SendContents::Batch { held, cancels } => match held.iter().find(|it| !cancels_name(it))
+            {
+                Some(first) => {
+                    (&first.send, !cancels.is_empty() || self.namings().next().is_some())
+                }
                 None => return AdmissionAction::Cancel,
             },
         };
         AdmissionAction::Hold { first, largest: self.largest, cancels }
     }
+}
+
+/// Such a member is not stored.
+fn cancels_name(member: &BatchMember) -> bool {
+    member.schedule.mode() == Some(NameMode::Cancel)
 }
 
 impl RequestContext {
@@ -89,20 +111,38 @@ impl RequestContext {
                 Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark)
             })
         };
-        if !Send::of(&send.header).is_some_and(|view| view.is_batch()) {
-            let contents = SendContents::Single { due_ms, kind };
-            return Ok(ValidatedMessages::new(arrival, validate(send, None)?, contents));
-        }
+        let single = Send::of(&send.header).filter(|view| !view.is_batch());
+        // A send with an invalid value is not held.
+        let members = match single.map(|it| Schedule::of(it.properties()).unwrap_or_default()) {
+            Some(Schedule { naming: None, expire_ms }) => {
+                let contents = SendContents::Single { due_ms, kind, expire_ms };
+                return Ok(ValidatedMessages::new(arrival, validate(send, None)?, contents));
+            }
+            Some(schedule) => {
+                vec![BatchMember { send: send.clone(), due_ms, kind: Some(kind), schedule }]
+            }
+            None => split_batch(send, arrival, policy),
+        };
         let (mut largest, mut held, mut cancels) = (StoredSize::default(), Vec::new(), Vec::new());
-        for (position, member) in split_batch(send, arrival, policy).into_iter().enumerate() {
+        for (position, member) in members.into_iter().enumerate() {
             if let Some(recall) = cancel_target(&member.send) {
                 cancels.push((position, recall));
-            } else {
-                largest = largest.max(validate(&member.send, Some(position))?);
-                held.push(member);
+                continue;
+            } else if !cancels_name(&member) {
+                largest =
+                    largest.max(validate(&member.send, single.is_none().then_some(position))?);
             }
+            held.push(member);
         }
-        Ok(ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels }))
+        let messages =
+            ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels });
+        let is_supported =
+            self.shared.requests.is_some() && std::str::from_utf8(topic_of(send)).is_ok();
+        if !is_supported && messages.namings().next().is_some() {
+            let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
+            return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
+        }
+        Ok(messages)
     }
 
     pub(super) fn hold(
@@ -113,20 +153,33 @@ impl RequestContext {
         reservation: Reservation,
     ) {
         let (shared, broker, arrival) = (&self.shared, &self.port.broker, messages.arrival);
-        let record = |send: &Command, due_ms, kind: Option<&'static str>| {
+        let record = |send: &Command, due_ms, kind: Option<&'static str>, expire_ms| {
             if let Some(kind) = kind {
                 self.count_held(send, kind);
             }
             let ordered =
                 is_ordered(send, &shared.policy.ordered_topics, &shared.order_topics.borrow());
             let client = self.admission.client.clone();
-            signed_record(send, admitted.signer, &broker.name, due_ms, arrival, client, ordered)
+            let mut hold = signed_record(
+                send,
+                admitted.signer,
+                &broker.name,
+                due_ms,
+                arrival,
+                client,
+                ordered,
+            );
+            if let Some(lateness_ms) = expire_ms {
+                hold.set_expiry_ms(lateness_ms);
+            }
+            hold
         };
         let pending = self.pending_response(request, &admitted.config);
+        let has_names = messages.namings().next().is_some();
         let (held, cancels) = match messages.contents {
             SendContents::Batch { held, cancels } => (held, cancels),
-            SendContents::Single { due_ms, kind } => {
-                let hold = record(request, due_ms, Some(kind));
+            SendContents::Single { due_ms, kind, expire_ms } => {
+                let hold = record(request, due_ms, Some(kind), expire_ms);
                 let Reservation { budget: spent, permit } = reservation;
                 let callback =
                     self.responses.hold_callback(pending.with_recall_handle(&hold), permit, spent);
@@ -137,12 +190,22 @@ impl RequestContext {
                 );
             }
         };
-        let is_mixed = !cancels.is_empty() || held.iter().any(|member| member.kind.is_none());
-        let holds: Vec<_> = held.iter().map(|it| record(&it.send, it.due_ms, it.kind)).collect();
-        let (positions, cancels) = cancels.into_iter().unzip();
-        let pending = pending.with_placeholders(positions);
+        let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
+        let (positions, recalls): (_, Vec<_>) = cancels.into_iter().unzip();
+        let mut pending = pending.with_placeholders(positions);
+        if let Some(requests) = shared.requests.as_ref().filter(|_| has_names) {
+            let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
+            let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
+            if let Some(hold) = members.first().and_then(Member::hold).filter(|_| is_single) {
+                pending = pending.with_recall_handle(hold);
+            }
+            let named = NamedRequest { members, recalls, pending };
+            return self.hold_named(requests, request, named, reservation);
+        }
+        let is_mixed = !recalls.is_empty() || held.iter().any(|member| member.kind.is_none());
+        let holds: Vec<_> = held.iter().map(record).collect();
         if let Some(requests) = shared.requests.as_ref().filter(|_| is_mixed) {
-            return self.hold_mixed_batch(requests, holds, cancels, pending, reservation);
+            return self.hold_mixed_batch(requests, holds, recalls, pending, reservation);
         }
         let Reservation { budget: spent, permit } = reservation;
         let callbacks = self.responses.batch_callbacks(pending, permit, spent, holds.len());
@@ -167,5 +230,14 @@ impl RequestContext {
                  seconds, set TIMER_DELAY_SEC)"
             );
         }
+    }
+}
+
+fn to_member(member: &BatchMember, record: impl Fn(&BatchMember) -> Hold) -> Member {
+    match member.schedule.naming.clone() {
+        None => Member::Unnamed(record(member)),
+        Some(Naming { name, mode: NameMode::Replace }) => Member::Replace(name, record(member)),
+        Some(Naming { name, mode: NameMode::Keep }) => Member::Keep(name, record(member)),
+        Some(Naming { name, mode: NameMode::Cancel }) => Member::Cancel(name),
     }
 }

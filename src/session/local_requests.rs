@@ -31,6 +31,7 @@ use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
+use crate::names::NameService;
 use crate::peers::Peers;
 use crate::remoting::code::request;
 use crate::remoting::command::Command;
@@ -115,6 +116,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
     pub(crate) late_sends: LateSendChecker,
+    pub(crate) names: Arc<NameService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
@@ -148,6 +150,10 @@ impl LocalRequests {
 
     pub(crate) fn timers(&self) -> &TimerService {
         &self.parts.timers
+    }
+
+    pub(crate) fn names(&self) -> &Arc<NameService> {
+        &self.parts.names
     }
 
     pub(crate) fn late_sends(&self) -> &LateSendChecker {

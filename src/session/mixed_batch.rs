@@ -10,56 +10,43 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::changes::Recall;
 use crate::intercept::hold::PendingResponse;
-use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
+use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, SYSTEM_BUSY};
+use crate::remoting::command::Command;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
 
 /// Clients time out after 3 s.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const UNCONFIRMED_REMARK: &str = "the batch is stored, but its cancels or the delivery of its messages without a delay \
                            are not confirmed yet";
+
+/// What the response to a stored batch waits for.
+pub(super) struct StoredBatch {
+    pub(super) deliveries: Vec<oneshot::Receiver<DeliverySubscription>>,
+    pub(super) recalls: Vec<Recall>,
+    pub(super) deadline: Instant,
+}
 
 impl RequestContext {
     pub(super) fn hold_mixed_batch(
         self: &Arc<Self>,
         requests: &Arc<LocalRequests>,
         holds: Vec<Hold>,
-        cancels: Vec<Recall>,
+        recalls: Vec<Recall>,
         pending: PendingResponse,
         reservation: Reservation,
     ) {
-        let with_callback = |hold: Hold| {
-            let (sender, receiver) = oneshot::channel();
-            let is_due = hold.due_ms <= hold.accepted_ms;
-            let subscribe = requests.store().delivery_subscriber();
-            let (subscribed, delivery) = oneshot::channel();
-            let respond = Box::new(move |outcome| drop(sender.send(outcome)));
-            let respond = self.shared.after_journal(&hold.lane.broker, respond);
-            let callback: HoldCallback = Box::new(move |outcome| {
-                if let (Outcome::Held(id), true) = (&outcome, is_due) {
-                    drop(subscribed.send(subscribe(*id)));
-                }
-                respond(outcome);
-            });
-            let stored = async move {
-                (receiver.await.unwrap_or(Outcome::Refused(HoldError::Closed)), delivery.await.ok())
-            };
-            ((hold, callback), stored)
-        };
-        let (holds, receivers): (Vec<_>, Vec<_>) = holds.into_iter().map(with_callback).unzip();
-        self.shared.hold_all(&self.port.broker.cluster, holds);
-
+        let (outcomes, deliveries) = self.submit_batch(requests, holds);
         let (this, requests) = (Arc::clone(self), Arc::clone(requests));
         self.spawn(async move {
-            let (outcomes, deliveries): (Vec<_>, Vec<_>) =
-                join_all(receivers).await.into_iter().unzip();
+            let outcomes = outcomes.await;
             let Reservation { budget: spent, permit } = reservation;
             drop(spent);
             if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))) {
@@ -68,22 +55,74 @@ impl RequestContext {
                     .push(ResponseContent::BatchHeld { pending, outcomes }, permit);
             }
             this.shared.count_accepted(&outcomes);
-            let cancelled = this.start_cancels(requests, cancels);
-            let confirmed = async {
-                join_all(deliveries.into_iter().flatten().map(DeliverySubscription::wait)).await;
-                cancelled.await.ok()
-            };
             let mut response = pending.batch_response(&outcomes);
-            if let Some(success) =
-                response.as_mut().filter(|it| it.header.code != FLUSH_DISK_TIMEOUT)
-                && let Some((code, remark)) =
-                    failure(timeout(CONFIRM_TIMEOUT, confirmed).await.ok().flatten())
-            {
-                success.header.code = code;
-                success.header.remark = Some(remark.into());
-            }
+            let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            let stored = StoredBatch { deliveries, recalls, deadline };
+            this.confirm_batch(requests, stored, &mut response).await;
             this.respond((response, None), permit);
         });
+    }
+
+    /// Queues the messages as one group. Also subscribes to the deliveries of those that are due,
+    /// unless they may be replaced or expire instead.
+    pub(super) fn submit_batch(
+        &self,
+        requests: &LocalRequests,
+        holds: Vec<Hold>,
+    ) -> (impl Future<Output = Vec<Outcome>> + use<>, Vec<oneshot::Receiver<DeliverySubscription>>)
+    {
+        let mut deliveries = Vec::new();
+        let with_callback = |hold: Hold| {
+            let (sender, receiver) = oneshot::channel();
+            let respond = Box::new(move |outcome| drop(sender.send(outcome)));
+            let mut callback = self.shared.after_journal(&hold.lane.broker, respond);
+            if hold.due_ms <= hold.accepted_ms && !hold.has_schedule() {
+                let subscribe = requests.store().delivery_subscriber();
+                let (subscribed, delivery) = oneshot::channel();
+                deliveries.push(delivery);
+                callback = Box::new(move |outcome| {
+                    if let Outcome::Held(id) = &outcome {
+                        drop(subscribed.send(subscribe(*id)));
+                    }
+                    callback(outcome);
+                });
+            }
+            let stored =
+                async move { receiver.await.unwrap_or(Outcome::Refused(HoldError::Closed)) };
+            ((hold, callback), stored)
+        };
+        let (holds, outcomes): (Vec<(_, HoldCallback)>, Vec<_>) =
+            holds.into_iter().map(with_callback).unzip();
+        self.shared.hold_all(&self.port.broker.cluster, holds);
+        (join_all(outcomes), deliveries)
+    }
+
+    /// Applies the recalls, waits for the deliveries, and adds a failure to the response.
+    pub(super) async fn confirm_batch(
+        self: &Arc<Self>,
+        requests: Arc<LocalRequests>,
+        StoredBatch { deliveries, recalls, deadline }: StoredBatch,
+        response: &mut Option<Command>,
+    ) {
+        if deliveries.is_empty() && recalls.is_empty() {
+            return;
+        }
+        let cancelled = self.start_cancels(requests, recalls);
+        let confirmed = async {
+            let subscriptions = join_all(deliveries).await.into_iter().flatten();
+            join_all(subscriptions.map(DeliverySubscription::wait)).await;
+            cancelled.await.ok()
+        };
+        let is_success = |it: &&mut Command| {
+            ![FLUSH_DISK_TIMEOUT, SYSTEM_BUSY, ILLEGAL_OPERATION].contains(&it.header.code)
+        };
+        if let Some(success) = response.as_mut().filter(is_success)
+            && let Some((code, remark)) =
+                failure(timeout_at(deadline, confirmed).await.ok().flatten())
+        {
+            success.header.code = code;
+            success.header.remark = Some(remark.into());
+        }
     }
 
     /// Applies the cancels, even after the response has been sent. Reports those that failed.

@@ -26,7 +26,9 @@ use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
+use super::removal::Removal;
 use super::replication::Replicated;
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 
 /// The outcome of a cancel or reschedule.
@@ -164,7 +166,17 @@ impl Store {
     /// Cancels a message that was already looked up. The request is queued when this returns.
     /// [`Changed::TooLate`] also stands for a cancel that [`Store::is_unconfirmed`].
     pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
-        let removal = self.removal(&found.held, found.lsn);
+        self.remove_found(self.removal(&found.held, found.lsn), found, maybe_sent)
+    }
+
+    /// Like [`Store::cancel_found`], for a message whose name has a later one.
+    pub(crate) fn replace_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
+        let mut removal = self.removal(&found.held, found.lsn);
+        removal.set_ended_as(EndedAs::Replaced);
+        self.remove_found(removal, found, maybe_sent)
+    }
+
+    fn remove_found(&self, removal: Removal, found: &Found, maybe_sent: bool) -> ChangeFuture {
         let hold = &found.held.hold;
         let (report, mut replicated) = oneshot::channel();
         let complete = move |_: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
@@ -195,6 +207,15 @@ impl Store {
             self.route_withdrawal(Withdrawal::probe(position, |is_pending| {
                 drop(reply.send(Ok(is_pending)))
             }));
+        })
+    }
+
+    /// Like [`Store::is_pending`], but false during a delivery attempt, and after an unanswered one.
+    pub(crate) fn is_unsent(&self, found: &Found) -> BoxFuture<'static, Result<bool, HoldError>> {
+        self.request(|reply| {
+            let position = (found.held.hold.due_ms, found.lsn);
+            let probe = Withdrawal::probe(position, |is_unsent| drop(reply.send(Ok(is_unsent))));
+            self.route_withdrawal(probe.only_unsent());
         })
     }
 

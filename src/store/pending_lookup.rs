@@ -7,13 +7,16 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::handle::Store;
+use super::message::Lsn;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use super::query::scan::Filter;
 use super::query::{Found, KeyQuery, LookupError, insert_latest};
 
 /// A key with more completed records is examined incrementally, and those are not returned.
-const MAX_COMPLETED: usize = BATCHED_PAGE_RECORDS;
+fn max_completed(query: &KeyQuery) -> usize {
+    if query.is_name() { 0 } else { BATCHED_PAGE_RECORDS }
+}
 
 /// The latest records of the messages that have a key, in order of acceptance.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -42,7 +45,7 @@ struct Search<'a> {
     progress: KeyProgress,
     /// The records that were pending or withdrawn when they were examined.
     open: Vec<Found>,
-    /// The others, up to [`MAX_COMPLETED`].
+    /// The others, up to [`max_completed`].
     completed: Vec<Found>,
 }
 
@@ -92,6 +95,26 @@ impl Store {
         Ok(candidates)
     }
 
+    /// Like [`Self::find_candidates`], but returns only the messages that are pending or withdrawn,
+    /// and leaves set-aside slots to the caller.
+    pub(crate) async fn find_named(
+        &self,
+        query: &KeyQuery,
+        limit: usize,
+        patience: Duration,
+    ) -> Result<Vec<Found>, LookupError> {
+        assert!(query.is_name(), "only the search for a name examines every record");
+        self.load_matches(|| query.names()).await;
+        Ok(self.search_key(query, limit, patience).await?.open)
+    }
+
+    /// Call it with the records of a search that have completed since.
+    pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
+        if !completed.is_empty() {
+            self.shared.finder.progress_of(query).remove_open(query, completed);
+        }
+    }
+
     async fn search_key(
         &self,
         query: &KeyQuery,
@@ -100,7 +123,7 @@ impl Store {
     ) -> Result<Candidates, LookupError> {
         let finder = &self.shared.finder;
         let undone_withdrawals = self.shared.counts.undone_withdrawals();
-        let known = finder.progress.get(query);
+        let known = finder.progress_of(query).get(query);
         let progress = known
             .filter(|it| it.undone_withdrawals == undone_withdrawals)
             .unwrap_or(KeyProgress { undone_withdrawals, ..KeyProgress::default() });
@@ -111,7 +134,8 @@ impl Store {
         };
         let page = within(patience, finder.read_page_of(first)).await?;
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
-        if page.is_last && progress.completed == 0 && is_one_message {
+        let needs_no_state = page.found.is_empty() || (is_one_message && !query.is_name());
+        if page.is_last && progress.completed == 0 && needs_no_state {
             return Ok(Candidates { open: keep_latest(page.found), ..Candidates::default() });
         }
         let search =
@@ -151,7 +175,7 @@ impl Search<'_> {
                 continue;
             }
             self.progress.completed += 1;
-            if self.progress.completed <= MAX_COMPLETED {
+            if self.progress.completed <= max_completed(self.query) {
                 self.completed.push(record);
             }
         }
@@ -163,17 +187,17 @@ impl Search<'_> {
             return Err(LookupError::TooMany);
         }
         self.progress.next = page.next;
-        if self.progress.completed > MAX_COMPLETED {
+        if self.progress.completed > max_completed(self.query) {
             let open = self.open.iter().map(|record| record.lsn);
             self.progress.open = open.filter(|lsn| *lsn < page.next).collect();
-            store.shared.finder.progress.insert(self.query, self.progress.clone());
+            store.shared.finder.progress_of(self.query).insert(self.query, self.progress.clone());
         }
         Ok(self.progress.completed > completed_before)
     }
 
     fn finish(self) -> Candidates {
         let Self { query, progress, mut open, mut completed, .. } = self;
-        if progress.completed > MAX_COMPLETED {
+        if progress.completed > max_completed(query) {
             query.prefer_id(&mut open);
             return Candidates { open, completed: Vec::new(), omitted: progress.completed };
         }

@@ -33,10 +33,14 @@ use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::lookup_names::LookupNames;
+use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
+const KEY_PROGRESS_BYTES: usize = 16 << 20;
+/// For about 200,000 names that are used repeatedly.
+const NAME_PROGRESS_BYTES: usize = 64 << 20;
 
 /// Why a lookup has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -104,6 +108,8 @@ pub(crate) struct KeyQuery {
     topic: Option<Bytes>,
     key: Bytes,
     is_unique_key: bool,
+    /// The key is the mark of a name.
+    is_name: bool,
 }
 
 impl KeyQuery {
@@ -114,7 +120,17 @@ impl KeyQuery {
 
     pub(crate) fn id_or_unique_key(id: Option<TimerId>, topic: Option<&[u8]>, key: &[u8]) -> Self {
         let topic = topic.map(Bytes::copy_from_slice);
-        Self { id, topic, key: Bytes::copy_from_slice(key), is_unique_key: true }
+        Self { id, topic, key: Bytes::copy_from_slice(key), is_unique_key: true, is_name: false }
+    }
+
+    pub(crate) fn name(topic: &[u8], name: &str) -> Self {
+        let topic = Some(Bytes::copy_from_slice(topic));
+        let key = Mark::Name(name).to_string().into();
+        Self { id: None, topic, key, is_unique_key: false, is_name: true }
+    }
+
+    pub(super) fn is_name(&self) -> bool {
+        self.is_name
     }
 
     /// The unique key is only a fallback for the id.
@@ -134,7 +150,7 @@ impl KeyQuery {
 
     /// The hashes to search an index for, given its `topics`. Message keys are hashed with theirs.
     fn hashes(&self, topics: &[impl AsRef<[u8]>]) -> Vec<u64> {
-        let mut hashes = vec![unique_key_hash(&self.key)];
+        let mut hashes = Vec::from_iter((!self.is_name).then(|| unique_key_hash(&self.key)));
         hashes.extend(self.id.map(|id| id.0));
         match &self.topic {
             _ if self.is_unique_key => {}
@@ -188,7 +204,8 @@ pub(super) struct Finder {
     active_index: Arc<ActiveKeyIndex>,
     sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
-    pub(super) progress: Arc<ProgressCache>,
+    key_progress: Arc<ProgressCache>,
+    name_progress: Arc<ProgressCache>,
     batcher: Arc<Batcher<Self>>,
     lookup_permits: Arc<Semaphore>,
     list_permits: Arc<Semaphore>,
@@ -205,12 +222,17 @@ impl Finder {
             active_index: Arc::default(),
             sealed_indexes: Arc::default(),
             key_index,
-            progress: Arc::default(),
+            key_progress: Arc::new(ProgressCache::new(KEY_PROGRESS_BYTES)),
+            name_progress: Arc::new(ProgressCache::new(NAME_PROGRESS_BYTES)),
             batcher: Arc::default(),
             lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             list_permits: semaphore(1),
             history_permits: semaphore(1),
         }
+    }
+
+    pub(super) fn progress_of(&self, query: &KeyQuery) -> &ProgressCache {
+        if query.is_name { &self.name_progress } else { &self.key_progress }
     }
 
     pub(super) async fn find(&self, id: TimerId) -> Result<Option<Found>, LookupError> {

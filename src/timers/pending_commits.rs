@@ -159,10 +159,19 @@ impl PendingCommits {
     /// Waits briefly. Returns the key hashes that still have a pending commit from before the call.
     /// Later ones could keep a busy key waiting for ever.
     pub(super) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
-        if self.lock().pending.is_empty() {
+        self.wait_before(hashes, u64::MAX).await
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().pending.is_empty()
+    }
+
+    /// Like [`Self::wait`], for the commits that have a lower number.
+    pub(crate) async fn wait_before(&self, hashes: &[u64], number: u64) -> Vec<u64> {
+        if self.is_empty() {
             return Vec::new();
         }
-        let end = self.lock().next_number;
+        let end = self.lock().next_number.min(number);
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         let mut open = hashes.to_vec();
         loop {
@@ -184,6 +193,11 @@ fn key_hashes(unique_key: &[u8], keys: &[u8]) -> Arc<[u64]> {
 }
 
 impl PendingCommit {
+    /// Later commits have higher numbers.
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
     /// The hash of the unique key is the last.
     pub(crate) fn key_hashes(&self) -> &[u64] {
         &self.keys

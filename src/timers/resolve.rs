@@ -37,6 +37,8 @@ const MAX_UNCONFIRMED_CANCELS: usize = 200_000;
 pub(crate) enum Operation {
     Inspect,
     Cancel,
+    /// A cancel because the message's name has a later one.
+    Replace,
     Reschedule(EpochMs),
 }
 
@@ -44,7 +46,7 @@ impl Operation {
     pub(super) fn new_due_ms(self) -> Option<EpochMs> {
         match self {
             Self::Reschedule(due_ms) => Some(due_ms),
-            Self::Inspect | Self::Cancel => None,
+            Self::Inspect | Self::Cancel | Self::Replace => None,
         }
     }
 }
@@ -205,7 +207,9 @@ impl TimerService {
     ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
         let change = match operation {
             Operation::Inspect => Ok(None),
-            Operation::Cancel if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS => {
+            Operation::Cancel | Operation::Replace
+                if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS =>
+            {
                 Ok(None)
             }
             _ => self.store.begin_change(&record.held),
@@ -231,6 +235,12 @@ impl TimerService {
             Operation::Cancel => self
                 .store
                 .cancel_found(record, maybe_sent)
+                .map_ok(state(TimerState::Cancelled))
+                .err_into()
+                .boxed(),
+            Operation::Replace => self
+                .store
+                .replace_found(record, maybe_sent)
                 .map_ok(state(TimerState::Cancelled))
                 .err_into()
                 .boxed(),

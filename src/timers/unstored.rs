@@ -24,6 +24,11 @@ impl Unstored {
 }
 
 impl TimerService {
+    /// Has the sends with these keys checked that are on their way now.
+    pub(crate) fn record_changes(&self, key_hashes: &[u64]) {
+        self.recent_changes.record(key_hashes, since_boot());
+    }
+
     /// Every change starts with this, before its lookup. It follows the path of a message, and so
     /// misses none that moves on meanwhile.
     pub(super) async fn prepare_change(
@@ -31,7 +36,7 @@ impl TimerService {
         key_hashes: Vec<u64>,
         ids: &[Option<TimerId>],
     ) -> Unstored {
-        self.recent_changes.record(&key_hashes, since_boot());
+        self.record_changes(&key_hashes);
         let committing = self.commits.wait(&key_hashes).await;
         let mut names = key_hashes;
         names.extend(ids.iter().flatten().map(|id| id.0));

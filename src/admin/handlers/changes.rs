@@ -362,7 +362,7 @@ pub(crate) async fn cancelled_keys(
     Ok(Json(found))
 }
 
-fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
+pub(super) fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {
     if !call.is_forwarded() {
         let detail = "this endpoint is for other proxies; use DELETE /api/v1/timers/{id} to \
              cancel a message on any proxy";

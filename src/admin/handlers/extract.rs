@@ -146,7 +146,7 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
     match uri.path() {
         path::TIMERS if has_param(uri, "key") => Extent::Names,
         // `FanOut::check_still_silent` requests /live after a change by key.
-        path::RECALL | path::COPIES | path::LIVE => Extent::Names,
+        path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
         path::PAUSES | path::RATES | path::REDIRECTS | path::REDRIVE => Extent::Overview,

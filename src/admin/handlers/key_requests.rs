@@ -4,6 +4,7 @@ use super::AdminServices;
 use super::extract::ApiCall;
 use crate::api::Merged;
 use crate::api::changes::{BulkResults, NameResult};
+use crate::journal::record_missed_requests;
 use crate::store::KeyRequest;
 use crate::timers::TopicScope;
 
@@ -15,42 +16,15 @@ pub(super) async fn record_for_silent_proxies<T>(
     requests: &[KeyRequest],
     result: &mut Merged<T>,
 ) {
-    let silent = call.peers.silent_journals();
-    if silent.is_empty() || requests.is_empty() || result.is_partial() {
+    if call.peers.silent_journals().is_empty() || result.is_partial() {
         return;
     }
     let requests = match &call.scope {
         TopicScope::All => requests.to_vec(),
         TopicScope::Only(topics) => requests.iter().flat_map(|it| it.within(topics)).collect(),
     };
-    let record = async {
-        let journal = api.status.journal.as_ref().ok_or("this proxy has no --journal")?;
-        journal.record_key_requests(&silent, &requests).await?;
-        if !silent.iter().all(|name| will_check_requests(api, name)) {
-            return Err(
-                "it ran an earlier release; start it, or run `peers --remove NAME`".to_owned()
-            );
-        }
-        // A proxy that has returned meanwhile may have searched for the records too early.
-        call.peers.check_still_silent(&silent).await
-    };
-    if let Err(cause) = Box::pin(record).await {
-        let names = Vec::from_iter(silent).join(", ");
-        result.problems.push(format!(
-            "{names} may have unjournaled matches, and the request cannot be saved for its \
-             return: {cause}"
-        ));
-    }
-}
-
-/// Also true for a proxy that will not return with its disk.
-fn will_check_requests(api: &AdminServices, name: &String) -> bool {
-    let mut members = api.peers.members.all().into_values();
-    // The peer's last response takes precedence, because it may have been downgraded.
-    match members.find(|member| member.journal.as_ref() == Some(name)) {
-        Some(member) => member.checks_requests,
-        None => api.status.overrides.snapshot().membership(name).is_some(),
-    }
+    let journal = api.status.journal.as_deref();
+    result.problems.extend(record_missed_requests(journal, &mut call.peers, &requests).await.err());
 }
 
 /// The requests for the lines that have matched a message by a key.

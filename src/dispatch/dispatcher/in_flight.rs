@@ -7,7 +7,7 @@ use crate::store::{Due, Lsn, Withdrawal};
 #[derive(Default)]
 pub(super) struct InFlight {
     messages: HashMap<Lsn, Due>,
-    withdrawals: HashMap<Lsn, Withdrawal>,
+    withdrawals: HashMap<Lsn, Vec<Withdrawal>>,
 }
 
 impl InFlight {
@@ -15,10 +15,10 @@ impl InFlight {
         self.messages.insert(due.lsn, due);
     }
 
-    /// Returns the withdrawal that waited for this message, if any.
-    pub(super) fn finish(&mut self, lsn: Lsn) -> Option<Withdrawal> {
+    /// Returns the withdrawals that waited for this message.
+    pub(super) fn finish(&mut self, lsn: Lsn) -> Vec<Withdrawal> {
         self.messages.remove(&lsn);
-        self.withdrawals.remove(&lsn)
+        self.withdrawals.remove(&lsn).unwrap_or_default()
     }
 
     /// Keeps the withdrawal until its message finishes. Returns it if the message is not in flight.
@@ -27,7 +27,7 @@ impl InFlight {
         if !self.contains(lsn) {
             return Some(withdrawal);
         }
-        self.withdrawals.insert(lsn, withdrawal);
+        self.withdrawals.entry(lsn).or_default().push(withdrawal);
         None
     }
 

@@ -29,7 +29,9 @@ impl<S: Source> Dispatcher<S> {
         if withdrawal.is_probe() {
             let is_pending = self.in_flight.contains(lsn)
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
-            return withdrawal.reply_to_probe(is_pending);
+            let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(lsn);
+            let is_excluded = withdrawal.is_for_unsent && may_be_sent;
+            return withdrawal.reply_to_probe(is_pending && !is_excluded);
         }
         let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };
         let mut lanes = self.lanes.iter_mut();
@@ -51,9 +53,9 @@ impl<S: Source> Dispatcher<S> {
         self.dispatch_all();
     }
 
-    /// Marks an attempt as finished and runs any deferred withdrawal.
+    /// Marks an attempt as finished and runs the deferred withdrawals.
     pub(super) fn finish_attempt(&mut self, lsn: Lsn) {
-        if let Some(withdrawal) = self.in_flight.finish(lsn) {
+        for withdrawal in self.in_flight.finish(lsn) {
             self.withdraw(withdrawal);
         }
     }

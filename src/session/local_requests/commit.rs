@@ -13,6 +13,7 @@
 mod commit_file;
 mod end_half;
 mod fetch_half;
+mod hold_committed;
 mod locks;
 mod pending_retries;
 mod repetition;
@@ -20,7 +21,6 @@ mod retry;
 mod saved_commit;
 mod set_aside;
 
-use std::borrow::Cow;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -39,25 +39,19 @@ use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
 use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
-use crate::acl::Signer;
-use crate::admission::{Admission, AdmissionAction, HoldScope};
+use crate::admission::{Admission, HoldScope};
 use crate::clock::EpochMs;
-use crate::config::Policy;
 use crate::disk::Disk;
-use crate::intercept::delay::has_level;
-use crate::intercept::half_message::{
-    CommittedMessage, committed_message, destination, has_delay_property,
-};
-use crate::intercept::hold::signed_record;
-use crate::intercept::order::is_ordered;
+use crate::intercept::half_message::{destination, has_delay_property};
+use crate::intercept::schedule::keys_with_name;
 use crate::intercept::transaction_marks::TransactionMarks;
-use crate::metrics::{Metrics, Why};
+use crate::metrics::Metrics;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::store::{Found, Held, Hold, Lsn, Outcome};
+use crate::store::Found;
 use crate::timers::PendingCommit;
 
 /// Values of `commitOrRollback`.
@@ -65,8 +59,6 @@ const COMMIT: u64 = 8;
 const ROLLBACK: u64 = 12;
 const MAX_IN_FLIGHT: usize = 20_000;
 const MAX_SEARCHES: usize = 8;
-/// After this long, a commit is held even if the journal cannot be written.
-const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A broker's name and the `msgId` of a transaction.
 type TransactionKey = (String, Bytes);
@@ -138,6 +130,8 @@ struct Commit {
     all_keys: Option<PendingCommit>,
     /// An earlier run received it, and may have completed it just before a crash.
     is_resumed: bool,
+    /// Its [`PendingCommit::number`], which orders the commits of one name.
+    number: u64,
 }
 
 impl Commit {
@@ -154,6 +148,7 @@ impl Commit {
             identity: None,
             all_keys: None,
             is_resumed: false,
+            number: 0,
         }
     }
 
@@ -192,9 +187,9 @@ impl LocalRequests {
     pub(crate) fn note_delayed_half(&self, send: &Command) {
         let Some(send) = Send::of(&send.header) else { return };
         self.commits.open.expect_commits();
-        let keys = send.properties().find([name::UNIQ_KEY, name::KEYS]);
-        let [unique_key, keys] = keys.map(Option::unwrap_or_default);
-        self.parts.timers.commits.record_half_message(unique_key, keys, send.born_ms());
+        let unique_key = send.properties().get(name::UNIQ_KEY).unwrap_or_default();
+        let keys = keys_with_name(send.properties());
+        self.parts.timers.commits.record_half_message(unique_key, &keys, send.born_ms());
     }
 
     /// Call it before the connection's next request is read, which may be a cancel.
@@ -216,7 +211,8 @@ impl LocalRequests {
             return request.reply(SYSTEM_BUSY, Some(cause));
         };
         let _lock = self.commits.locks.acquire(key.clone()).await;
-        let mut commit = Commit::new(request.clone(), admission, key);
+        let mut commit =
+            Commit { number: pending.number(), ..Commit::new(request.clone(), admission, key) };
         match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
@@ -280,9 +276,10 @@ impl LocalRequests {
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
             if commit.identity.replace(marks.identity()).is_none() {
-                let keys = half.properties().find([name::UNIQ_KEY, name::KEYS]);
-                let [unique_key, keys] = keys.map(Option::unwrap_or_default);
-                commit.all_keys = Some(self.parts.timers.commits.begin_with_keys(unique_key, keys));
+                let unique_key = half.properties().get(name::UNIQ_KEY).unwrap_or_default();
+                let keys = keys_with_name(half.properties());
+                commit.all_keys =
+                    Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();
@@ -321,118 +318,6 @@ impl LocalRequests {
         }
         *unreplicated = None;
         Ok(())
-    }
-
-    /// Where the message is or was held. `None`: it is due, and the broker can commit it.
-    async fn hold_once(
-        &self,
-        half: &BrokerMessage,
-        marks: TransactionMarks,
-        commit: &Commit,
-    ) -> Result<Option<Holding>, CommitError> {
-        let Commit { request, admission, open_since, .. } = commit;
-        let admitted = match admission.admit(request, AdmissionAction::Commit).await {
-            Err(rejection) if rejection.is_denial() => {
-                return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
-            }
-            other => other,
-        };
-        if let Some(cause) = self.parts.store.poisoned() {
-            // The store has failed, so a record found now may be missing after a restart.
-            return Err(CommitError::Retry(cause));
-        }
-        self.record_if_check_back(half, commit);
-        let search = self.search_permit(half, commit).await?;
-        // Before the search, so that two proxies that ask each other cannot both go on.
-        let _holding = self.parts.timers.commits.begin_hold(&marks.written);
-        let may_be_repeated = self.may_be_repeated(half, commit);
-        if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
-            return Ok(Some(holding));
-        }
-        drop(search);
-        let now_ms = self.now_ms();
-        let policy = self.policy_for(half, admission)?;
-        let message = committed_message(half, now_ms, &policy);
-        let is_due_at_broker = message.is_none();
-        // A peer may have it open too, and would not learn of a commit at the broker.
-        let is_shared = may_be_repeated && self.parts.peers.is_enabled();
-        let overdue = || committed_message(half, half.born_ms, &policy).filter(|_| is_shared);
-        let Some(message) = message.or_else(overdue) else { return Ok(None) };
-        // Another proxy that gets a check-back would not find an unjournaled message.
-        if let Some(journal) = &self.parts.journal
-            && open_since.is_none_or(|since| since.elapsed() < JOURNAL_TIMEOUT)
-        {
-            journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
-        }
-        match admitted {
-            Ok(it) => {
-                let held =
-                    self.hold(&message, marks, it.signer, now_ms, admission, may_be_repeated);
-                match held.await? {
-                    Ok(holding) => Ok(Some(holding)),
-                    Err(_) if is_due_at_broker => Ok(None),
-                    Err(refusal) => Err(CommitError::Retry(refusal)),
-                }
-            }
-            Err(_) if message.due_ms <= now_ms => Ok(None),
-            Err(rejection) => Err(CommitError::Retry(rejection.remark)),
-        }
-    }
-
-    /// A message with a delay level needs its broker's table.
-    fn policy_for(
-        &self,
-        half: &BrokerMessage,
-        admission: &Admission,
-    ) -> Result<Cow<'_, Policy>, CommitError> {
-        match admission.policy(&self.parts.policy) {
-            Err(unknown) if has_level(half.properties()) => Err(CommitError::Retry(unknown.remark)),
-            known => Ok(known.unwrap_or(Cow::Borrowed(&self.parts.policy))),
-        }
-    }
-
-    /// The inner error is a refusal, after which nothing is stored.
-    async fn hold(
-        &self,
-        message: &CommittedMessage,
-        marks: TransactionMarks,
-        signer: Signer,
-        now_ms: EpochMs,
-        admission: &Admission,
-        may_be_repeated: bool,
-    ) -> Result<Result<Holding, String>, CommitError> {
-        let CommittedMessage { send, due_ms, kind } = message;
-        let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
-        if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
-            return Err(CommitError::Retry(cause));
-        }
-        let _budget = parts.budget.take(send.body.len()).await;
-        let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
-        let mut hold =
-            signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
-        hold.keys = marks.append_to(&hold.keys);
-        if may_be_repeated && *due_ms <= now_ms {
-            // An earlier commit may have gone to the broker, which leaves no record here.
-            hold.set_maybe_sent();
-        }
-        let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
-        match parts.store.submit_async(hold).await {
-            Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
-                parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
-                parts.metrics.intercept_accepted.inc();
-                let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });
-                Ok(Ok(Holding { record: record.map(found) }))
-            }
-            Some(Outcome::Unconfirmed { why, .. }) => {
-                for mark in marks.written {
-                    let holding = parts.timers.commits.begin_hold(std::slice::from_ref(&mark));
-                    self.commits.unconfirmed.insert(mark, holding);
-                }
-                Err(CommitError::retry(why))
-            }
-            Some(Outcome::Refused(why)) => Ok(Err(why.to_string())),
-            None => Err(CommitError::retry("shutting down")),
-        }
     }
 }
 

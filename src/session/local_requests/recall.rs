@@ -112,6 +112,10 @@ pub(crate) fn cancel_target(send: &Command) -> Option<Recall> {
     let view = Send::of(&send.header).filter(|view| !view.is_batch())?;
     let properties = view.properties();
     let target = properties.get(name::TIMER_DEL_UNIQKEY)?;
+    if properties.get(name::SCHEDULE_NAME).is_some() {
+        // Such a send is rejected.
+        return None;
+    }
     let topic = view.topic();
     // Since 5.3.2, the key is prefixed with `topic+`.
     let with_topic = target.strip_prefix(topic).and_then(|rest| rest.strip_prefix(b"+"));

@@ -103,6 +103,8 @@ pub struct Withdrawal {
     pub place: Place,
     /// The message's topic, for the per-topic counts.
     pub(crate) topic: Bytes,
+    /// For a probe: a message that a broker may have does not count as pending.
+    pub(crate) is_for_unsent: bool,
     reply: WithdrawalReply,
 }
 
@@ -129,12 +131,26 @@ pub enum Withdrawn {
 impl Withdrawal {
     /// Creates a request. `reply` receives the result and must not block.
     pub fn new(place: Place, reply: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
-        Self { place, topic: Bytes::new(), reply: WithdrawalReply::Withdraw(Box::new(reply)) }
+        Self {
+            place,
+            topic: Bytes::new(),
+            is_for_unsent: false,
+            reply: WithdrawalReply::Withdraw(Box::new(reply)),
+        }
     }
 
     /// Takes the same path as a withdrawal, but only finds out whether the message is pending.
     pub(crate) fn probe(place: Place, is_pending: impl FnOnce(bool) + Send + 'static) -> Self {
-        Self { place, topic: Bytes::new(), reply: WithdrawalReply::Probe(Box::new(is_pending)) }
+        Self {
+            place,
+            topic: Bytes::new(),
+            is_for_unsent: false,
+            reply: WithdrawalReply::Probe(Box::new(is_pending)),
+        }
+    }
+
+    pub(crate) fn only_unsent(self) -> Self {
+        Self { is_for_unsent: true, ..self }
     }
 
     pub(crate) fn is_probe(&self) -> bool {

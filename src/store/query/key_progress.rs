@@ -7,7 +7,6 @@ use super::KeyQuery;
 use crate::store::message::Lsn;
 use crate::sync::Mutex;
 
-const MAX_BYTES: usize = 16 << 20;
 /// An estimate of an entry's memory, apart from its key and its list.
 const ENTRY_BYTES: usize = 256;
 
@@ -25,21 +24,32 @@ pub(in crate::store) struct KeyProgress {
     pub(in crate::store) undone_withdrawals: u64,
 }
 
-/// Forgets the least recently used keys beyond [`MAX_BYTES`].
+/// Forgets the least recently used keys beyond its limit.
 pub(in crate::store) struct ProgressCache(Mutex<State>);
 
 struct State {
     keys: LruCache<KeyQuery, KeyProgress>,
     bytes: usize,
-}
-
-impl Default for ProgressCache {
-    fn default() -> Self {
-        Self(Mutex::new(State { keys: LruCache::unbounded(), bytes: 0 }))
-    }
+    max_bytes: usize,
 }
 
 impl ProgressCache {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self(Mutex::new(State { keys: LruCache::unbounded(), bytes: 0, max_bytes }))
+    }
+
+    /// Spares the next search the records that the caller has completed itself.
+    pub(in crate::store) fn remove_open(&self, query: &KeyQuery, completed: &[Lsn]) {
+        let state = &mut *self.0.lock();
+        if let Some(progress) = state.keys.peek_mut(query) {
+            let before = progress.open.len();
+            progress.open.retain(|lsn| !completed.contains(lsn));
+            let removed = before - progress.open.len();
+            progress.completed += removed;
+            state.bytes -= removed * size_of::<Lsn>();
+        }
+    }
+
     pub(in crate::store) fn get(&self, query: &KeyQuery) -> Option<KeyProgress> {
         self.0.lock().keys.get(query).cloned()
     }
@@ -50,7 +60,7 @@ impl ProgressCache {
         if let Some(replaced) = state.keys.put(query.clone(), progress) {
             state.bytes -= size_of_entry(query, &replaced);
         }
-        while state.bytes > MAX_BYTES
+        while state.bytes > state.max_bytes
             && let Some((query, progress)) = state.keys.pop_lru()
         {
             state.bytes -= size_of_entry(&query, &progress);
@@ -69,7 +79,8 @@ mod tests {
 
     #[test]
     fn forgets_the_least_recently_used_key_when_full() {
-        let cache = ProgressCache::default();
+        const MAX_BYTES: usize = 1 << 20;
+        let cache = ProgressCache::new(MAX_BYTES);
         let keys = [b"a", b"b", b"c"].map(|key| KeyQuery::any_key(None, key));
         let open = vec![Lsn(8); MAX_BYTES / size_of::<Lsn>() / 3];
         for key in [0, 1, 1, 0, 2].map(|at| &keys[at]) {

@@ -12,7 +12,7 @@ use super::retry_comparison::{Retry, accepted_at, as_sent, classify, compare, is
 use crate::api::cancelled_keys::{CancelledKey, MAX_CANCELS_PER_KEY};
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
-use crate::api::messages::{IdQuery, KeyQuery, Message, Messages};
+use crate::api::messages::{IdQuery, KeyQuery, Message, MessageState, Messages};
 use crate::api::path;
 use crate::api::problem::Problem;
 use crate::clock::EpochMs;
@@ -211,7 +211,7 @@ impl TimerService {
         mut unexplained: Vec<&CancelledKey>,
     ) -> Result<bool, String> {
         let mut found = self.find_unique_key(peers, &send.unique_key).await?;
-        found.retain(|it| is_cancelled(it) || it.state.is_held());
+        found.retain(|it| it.state == MessageState::Cancelled || it.state.is_held());
         if found.len() > MAX_CANCELS_PER_KEY {
             // Too many to compare.
             return Ok(true);

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use crate::api::cancelled_keys::MissedRequest;
 use crate::api::copies::SendIdentity;
 use crate::clock::EpochMs;
+use crate::intercept::schedule::keys_with_name;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
 use crate::store::{KEY_REQUEST_RETENTION_MS, KeyRequest};
@@ -38,9 +39,9 @@ pub(super) fn are_retained(since_ms: EpochMs, complete_from_ms: EpochMs) -> bool
 }
 
 pub(super) fn requests_selecting(send: Send<'_>) -> Vec<KeyRequest> {
-    let [unique_key, keys, tag] = send.properties().find([name::UNIQ_KEY, name::KEYS, name::TAGS]);
-    let unique_key = unique_key.unwrap_or_default();
-    KeyRequest::selecting(send.topic(), unique_key, keys.unwrap_or_default(), tag)
+    let [unique_key, tag] = send.properties().find([name::UNIQ_KEY, name::TAGS]);
+    let keys = keys_with_name(send.properties());
+    KeyRequest::selecting(send.topic(), unique_key.unwrap_or_default(), &keys, tag)
 }
 
 /// When the send was made, if the producer's clock is plausible. A frozen proxy accepts it later.

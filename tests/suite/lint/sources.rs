@@ -25,6 +25,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("peers", &["dispatch"]),
     ("timers", &["remoting", "store", "intercept", "dispatch", "peers"]),
     ("journal", &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers"]),
+    ("names", &["remoting", "store", "intercept", "dispatch", "peers", "timers", "journal"]),
     (
         "transfer",
         &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "journal"],
@@ -41,6 +42,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "timers",
             "upstream",
             "journal",
+            "names",
         ],
     ),
     (
@@ -55,6 +57,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "timers",
             "transfer",
             "journal",
+            "names",
         ],
     ),
     (
@@ -72,6 +75,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "timers",
             "transfer",
             "journal",
+            "names",
         ],
     ),
     ("fuzz", &["remoting", "store", "intercept", "timers", "session", "journal"]),

@@ -1,0 +1,31 @@
+//! Handles a peer's steps for named messages.
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+
+use super::Api;
+use super::changes::check_is_from_peer;
+use super::extract::{ApiCall, bounded, parse_body};
+use crate::api::names::{MAX_STEPS, NameResults, NameSteps};
+use crate::api::problem::Problem;
+use crate::intercept::schedule::check_name;
+
+pub(crate) async fn run_steps(
+    State(api): Api,
+    call: ApiCall,
+    body: Bytes,
+) -> Result<Json<NameResults>, Problem> {
+    check_is_from_peer(&call)?;
+    let NameSteps { steps } = parse_body(&body, r#"{"steps": []}"#)?;
+    bounded("steps", steps.len(), 0..=MAX_STEPS)?;
+    for step in &steps {
+        check_name(step.of.name.as_bytes()).map_err(|cause| Problem::of("name", cause))?;
+    }
+    Ok(Json(api.names.run_here(&steps).await))
+}
+
+pub(crate) async fn open_steps(State(api): Api, call: ApiCall) -> Result<Json<NameSteps>, Problem> {
+    check_is_from_peer(&call)?;
+    Ok(Json(api.names.open_steps()))
+}

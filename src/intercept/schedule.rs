@@ -1,0 +1,182 @@
+//! Parses the properties of named and expiring messages. Does no I/O.
+
+use std::borrow::Cow;
+
+use super::delay::{Excerpt, Kind, RequestedDelay};
+use super::java_number::{self, ParsedLong};
+use crate::clock::EpochMs;
+use crate::remoting::properties::{Properties, name};
+use crate::remoting::scan::may_have_schedule;
+use crate::store::Mark;
+
+const MAX_NAME_BYTES: usize = 128;
+/// The longest `--max-delay`.
+const MAX_EXPIRE_MS: u64 = 3_660 * 86_400_000;
+/// September 2001. An earlier delivery time is a placeholder for no delay.
+const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameMode {
+    Replace,
+    Keep,
+    Cancel,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Naming {
+    pub(crate) name: String,
+    pub(crate) mode: NameMode,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Schedule {
+    pub(crate) naming: Option<Naming>,
+    pub(crate) expire_ms: Option<u64>,
+}
+
+impl Schedule {
+    /// Fails with the remark for the producer.
+    pub(crate) fn of(properties: Properties<'_>) -> Result<Self, String> {
+        if !may_have_schedule(properties.bytes()) {
+            return Ok(Self::default());
+        }
+        // A broker would ignore it, and so a cancel could be delivered.
+        if let Some(empty) = name::SCHEDULE.into_iter().find(|it| properties.has_empty(it)) {
+            return Err(format!("{empty} is empty"));
+        }
+        let [given_name, mode, expire_ms] = properties.find(name::SCHEDULE);
+        let naming = match (given_name, mode) {
+            (None, None) => None,
+            (None, Some(mode)) => {
+                return Err(format!("SCHEDULE_MODE={} needs a SCHEDULE_NAME", Excerpt(mode)));
+            }
+            (Some(_), _) if properties.get(name::TIMER_DEL_UNIQKEY).is_some() => {
+                return Err("SCHEDULE_NAME cannot be combined with TIMER_DEL_UNIQKEY".to_owned());
+            }
+            (Some(given), mode) => {
+                let invalid = |cause| format!("SCHEDULE_NAME={} {cause}", Excerpt(given));
+                let name = check_name(given).map_err(invalid)?.to_owned();
+                Some(Naming { name, mode: mode.map_or(Ok(NameMode::Replace), parse_mode)? })
+            }
+        };
+        Ok(Self { naming, expire_ms: expire_ms.map(parse_expiry).transpose()? })
+    }
+
+    /// For a half message. Only one that has bypassed the proxy can have anything else.
+    pub(crate) fn of_transaction(properties: Properties<'_>) -> Self {
+        let mut schedule = Self::of(properties).unwrap_or_default();
+        schedule.naming.take_if(|it| it.mode != NameMode::Replace);
+        schedule
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn mode(&self) -> Option<NameMode> {
+        self.naming.as_ref().map(|it| it.mode)
+    }
+
+    /// The due time of an overdue message, if its expiry counts from it.
+    pub(crate) fn past_due_ms(
+        &self,
+        delay: RequestedDelay<'_>,
+        properties: Properties<'_>,
+    ) -> Option<EpochMs> {
+        let RequestedDelay::Past(kind @ (Kind::StartDeliverTime | Kind::DeliverMs)) = delay else {
+            return None;
+        };
+        self.expire_ms?;
+        match java_number::parse_long(properties.get(kind.property())?) {
+            ParsedLong::Valid(due_ms @ MIN_DUE_MS..) => Some(due_ms),
+            _ => None,
+        }
+    }
+}
+
+/// The words by which a request can select the message: its keys, and the mark of its name.
+pub(crate) fn keys_with_name(properties: Properties<'_>) -> Cow<'_, [u8]> {
+    let [keys, given_name] = properties.find([name::KEYS, name::SCHEDULE_NAME]);
+    let keys = keys.unwrap_or_default();
+    match given_name.and_then(|it| check_name(it).ok()) {
+        Some(name) => [keys, b" ", Mark::Name(name).to_string().as_bytes()].concat().into(),
+        None => keys.into(),
+    }
+}
+
+/// The error completes a sentence about the name.
+pub(crate) fn check_name(name: &[u8]) -> Result<&str, String> {
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+        return Err(format!("has {} bytes; a name has 1 to {MAX_NAME_BYTES}", name.len()));
+    }
+    let name = std::str::from_utf8(name).map_err(|_| "is not UTF-8")?;
+    if name.chars().any(|it| it.is_whitespace() || it.is_control()) {
+        return Err("contains a space or a control character".to_owned());
+    }
+    Ok(name)
+}
+
+fn parse_mode(mode: &[u8]) -> Result<NameMode, String> {
+    match mode {
+        b"replace" => Ok(NameMode::Replace),
+        b"keep" => Ok(NameMode::Keep),
+        b"cancel" => Ok(NameMode::Cancel),
+        _ => Err(format!("SCHEDULE_MODE={} is not replace, keep or cancel", Excerpt(mode))),
+    }
+}
+
+fn parse_expiry(value: &[u8]) -> Result<u64, String> {
+    let number = match java_number::parse_long(value) {
+        ParsedLong::Valid(number) => u64::try_from(number).ok(),
+        _ => None,
+    };
+    number.filter(|ms| (1..=MAX_EXPIRE_MS).contains(ms)).ok_or_else(|| {
+        format!(
+            "SCHEDULE_EXPIRE_MS={} is not a number of milliseconds from 1 to {MAX_EXPIRE_MS}; it \
+             takes the greatest acceptable lateness, not a date",
+            Excerpt(value)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Schedule, String> {
+        Schedule::of(Properties::new(text.replace('=', "\u{1}").replace(';', "\u{2}").as_bytes()))
+    }
+
+    #[test]
+    fn the_default_mode_is_replace() {
+        assert!(parse("KEYS=SCHEDULE_NAME;SCHEDULE_OTHER=1").unwrap().is_empty());
+        let naming = Some(Naming { name: "订单-1".into(), mode: NameMode::Replace });
+        let expected = Schedule { naming, expire_ms: Some(5) };
+        assert_eq!(parse("SCHEDULE_NAME=订单-1;SCHEDULE_EXPIRE_MS=5;"), Ok(expected));
+        let longest = format!("SCHEDULE_MODE=keep;SCHEDULE_NAME={}", "n".repeat(MAX_NAME_BYTES));
+        assert_eq!(parse(&longest).unwrap().mode(), Some(NameMode::Keep));
+    }
+
+    #[test]
+    fn each_invalid_value_is_rejected_with_its_cause() {
+        let too_long = format!("SCHEDULE_NAME={}", "n".repeat(MAX_NAME_BYTES + 1));
+        for (text, cause) in [
+            (too_long.as_str(), "has 129 bytes"),
+            ("SCHEDULE_NAME=a b", "contains a space"),
+            ("SCHEDULE_NAME=a\u{a0}b", "contains a space"),
+            ("SCHEDULE_NAME=a=b", "control character"),
+            ("SCHEDULE_NAME=;KEYS=k", "SCHEDULE_NAME is empty"),
+            ("SCHEDULE_NAME=a;SCHEDULE_MODE=", "SCHEDULE_MODE is empty"),
+            ("SCHEDULE_MODE=cancel", "needs a SCHEDULE_NAME"),
+            ("SCHEDULE_NAME=a;SCHEDULE_MODE=CANCEL", "is not replace, keep or cancel"),
+            ("SCHEDULE_NAME=a;TIMER_DEL_UNIQKEY=A1", "cannot be combined"),
+            ("SCHEDULE_EXPIRE_MS=0", "from 1 to"),
+            ("SCHEDULE_EXPIRE_MS=-5", "from 1 to"),
+            ("SCHEDULE_EXPIRE_MS=5m", "from 1 to"),
+            ("SCHEDULE_EXPIRE_MS=1800000000000", "not a date"),
+        ] {
+            let remark = parse(text).unwrap_err();
+            assert!(remark.contains(cause), "{text:?}: {remark}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Named messages: a send replaces, keeps or cancels the pending message of its name.
+//!
+//! ```text
+//! find at every proxy ─► stamp and hold here ─► withdraw lower stamps at every proxy
+//! ```
+//!
+//! A name's state is its pending records. `docs/design/names.md` explains the protocol.
+
+mod local;
+mod open_withdrawals;
+mod rounds;
+mod send;
+mod table;
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::join;
+
+use self::open_withdrawals::OpenWithdrawals;
+use self::rounds::RoundQueue;
+pub(crate) use self::send::{Applied, Member, Sender};
+use self::table::NameTable;
+use crate::journal::Journal;
+use crate::metrics::schedule::NameMetrics;
+use crate::peers::Peers;
+use crate::timers::TimerService;
+
+pub(crate) struct NameService {
+    timers: Arc<TimerService>,
+    peers: Arc<Peers>,
+    journal: Option<Arc<Journal>>,
+    metrics: NameMetrics,
+    table: Arc<NameTable>,
+    open: OpenWithdrawals,
+    send_rounds: RoundQueue,
+    /// Separate, because the search of a send waits for commits.
+    commit_rounds: RoundQueue,
+}
+
+impl NameService {
+    /// Also returns its task.
+    pub(crate) fn new(
+        timers: Arc<TimerService>,
+        peers: Arc<Peers>,
+        journal: Option<Arc<Journal>>,
+        metrics: NameMetrics,
+    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+        let (send_rounds, sends) = RoundQueue::new();
+        let (commit_rounds, commits) = RoundQueue::new();
+        let service = Arc::new(Self {
+            timers,
+            peers,
+            journal,
+            open: OpenWithdrawals::new(metrics.open_withdrawals.clone()),
+            metrics,
+            table: Arc::default(),
+            send_rounds,
+            commit_rounds,
+        });
+        let rounds = join(sends.run(Arc::clone(&service)), commits.run(Arc::clone(&service)));
+        let task = join(rounds, Arc::clone(&service).retry_withdrawals());
+        (service, task.map(|_| ()))
+    }
+
+    /// Whether this proxy's store is the only place where a message can be.
+    fn is_alone(&self) -> bool {
+        !self.peers.is_enabled() && self.journal.is_none()
+    }
+
+    /// False only if no proxy can have a message.
+    pub(crate) fn may_have_messages(&self) -> bool {
+        !self.is_alone() || !self.timers.store.is_known_empty()
+    }
+}

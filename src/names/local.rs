@@ -1,0 +1,246 @@
+//! Finds and withdraws the messages of a name in this proxy's store.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use super::NameService;
+use crate::api::names::{
+    NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
+    TopicAndName,
+};
+use crate::remoting::message_id;
+use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
+use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
+
+/// Less than a peer waits for the response.
+const STEP_TIMEOUT: Duration = Duration::from_millis(900);
+/// A name has one message, apart from those of unfinished sends.
+const MAX_KEY_HASHES: usize = 16;
+/// A round is over by then.
+const TRANSFER_MARGIN_MS: i64 = 5_000;
+
+/// The word by which lookups find the messages of a name.
+pub(super) fn mark_of(of: &TopicAndName) -> String {
+    Mark::Name(&of.name).to_string()
+}
+
+fn query_of(of: &TopicAndName) -> KeyQuery {
+    KeyQuery::name(of.topic.as_bytes(), &of.name)
+}
+
+fn failure(cause: &LookupError) -> NameResult {
+    NameResult { has_failed: true, ..NameResult::undecided(cause) }
+}
+
+impl NameService {
+    pub(crate) async fn run_here(&self, steps: &[NameStep]) -> NameResults {
+        let run = async |NameStep { of, action }: &NameStep| match action {
+            NameAction::Find(search) => self.find_here(of, *search).await.0,
+            NameAction::Withdraw(withdrawal) => self.withdraw_here(of, withdrawal, None).await,
+        };
+        NameResults { results: join_all(steps.iter().map(run)).await }
+    }
+
+    /// Also returns the records.
+    pub(super) async fn find_here(
+        &self,
+        of: &TopicAndName,
+        search: NameSearch,
+    ) -> (NameResult, Vec<Found>) {
+        if search.awaits_commits && !self.await_commits(of, u64::MAX).await {
+            return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
+        }
+        // Before the lookup: a withdrawal that is not open any more has ended.
+        let open = self.open.stamp_of(of);
+        let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT).await {
+            Ok(records) => records,
+            Err(cause) => return (failure(&cause), Vec::new()),
+        };
+        let newest = records.iter().max_by_key(|it| it.held.hold.stamp());
+        let unique_keys = records.iter().rev().map(|it| &it.held.hold.unique_key);
+        let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
+        let mut result = NameResult {
+            pending: records.len(),
+            highest: newest.map(|it| it.held.hold.stamp()).max(open).unwrap_or_default(),
+            key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
+            undecided: self.check_complete(of).err().map(|cause| cause.to_string()),
+            ..NameResult::default()
+        };
+        if let Some(newest) = newest.filter(|_| search.wants_survivor) {
+            result.survivor = Box::pin(self.as_survivor(newest)).await;
+        }
+        (result, records)
+    }
+
+    /// Waits briefly for the name's commits that have a lower number. Returns whether they are over.
+    pub(super) async fn await_commits(&self, of: &TopicAndName, number: u64) -> bool {
+        let commits = &self.timers.commits;
+        commits.is_empty()
+            || commits
+                .wait_before(&[unique_key_hash(mark_of(of).as_bytes())], number)
+                .await
+                .is_empty()
+    }
+
+    /// Those of the messages that are pending, or that another request has withdrawn for now.
+    async fn open_records(
+        &self,
+        of: &TopicAndName,
+        deadline: Instant,
+    ) -> Result<Vec<Found>, LookupError> {
+        let query = query_of(of);
+        let find = self.timers.store.find_named(&query, MAX_BULK_RECORDS, STEP_TIMEOUT);
+        timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy))
+    }
+
+    /// Fails if the name may have a message that no lookup finds.
+    fn check_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {
+        let store = &self.timers.store;
+        store.check_none_set_aside(&Filter::default().due_ms)?;
+        if store.unconfirmed_cancels() == 0 {
+            return Ok(());
+        }
+        let topic = Some(of.topic.as_bytes());
+        store.check_confirmed(&HistoryQuery::default().or_key(topic, mark_of(of).as_bytes()))
+    }
+
+    /// `None` unless the message will be delivered, and no broker can have it yet.
+    async fn as_survivor(&self, record: &Found) -> Option<Survivor> {
+        let timers = &self.timers;
+        let hold = &record.held.hold;
+        let is_protected = match &self.journal {
+            Some(journal) => journal.confirm(&hold.lane, record.lsn).await.is_ok(),
+            None => true,
+        };
+        let is_waiting = timeout_at(Instant::now() + STEP_TIMEOUT, timers.store.is_unsent(record));
+        let is_usable = is_waiting.await == Ok(Ok(true))
+            && !hold.is_maybe_sent()
+            && !timers.maybe_sent_before_start(record.lsn, hold)
+            && timers.expiry_deadline_ms(hold).is_none_or(|at_ms| timers.now_ms() <= at_ms);
+        is_usable.then(|| Survivor {
+            id: record.held.public_id().0,
+            stamp: hold.stamp(),
+            is_protected,
+        })
+    }
+
+    /// With `only_broker`, withdraws only the messages that have this value in their lane.
+    pub(super) async fn withdraw_here(
+        &self,
+        of: &TopicAndName,
+        withdrawal: &NameWithdrawal,
+        only_broker: Option<&str>,
+    ) -> NameResult {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let name = self.table.enter(of.clone());
+        name.observe(withdrawal.below);
+        self.timers.record_changes(&withdrawal.key_hashes);
+        // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
+        let is_shared = !withdrawal.is_cancel && only_broker.is_none();
+        let number = is_shared.then(|| name.request_replace(withdrawal.below));
+        let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
+            return NameResult::undecided("an earlier withdrawal of the name has not finished");
+        };
+        let (below, count) = match number.map(|number| name.unserved_replaces(number)) {
+            None => (withdrawal.below, 0),
+            Some(Some(requested)) => requested,
+            Some(None) => return self.without_messages(),
+        };
+        let mut records = match self.records_below(of, below, deadline).await {
+            Ok(records) => records,
+            Err(cause) => return failure(&cause),
+        };
+        records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
+        let result = self.withdraw_records(of, records, withdrawal.is_cancel, deadline).await;
+        if result.undecided.is_none() && !result.has_moved {
+            name.set_served(count);
+        }
+        result
+    }
+
+    async fn records_below(
+        &self,
+        of: &TopicAndName,
+        below: Stamp,
+        deadline: Instant,
+    ) -> Result<Vec<Found>, LookupError> {
+        let hash = unique_key_hash(mark_of(of).as_bytes());
+        if !self.timers.store.wait_for_holds(vec![hash], deadline - Instant::now()).await.is_empty()
+        {
+            return Err(LookupError::Busy);
+        }
+        let mut records = self.open_records(of, deadline).await?;
+        records.retain(|it| it.held.hold.stamp() < below);
+        Ok(records)
+    }
+
+    /// For a send that has had the name to itself, so that its search is still valid.
+    pub(super) async fn withdraw_found(
+        &self,
+        of: &TopicAndName,
+        withdrawal: &NameWithdrawal,
+        records: Vec<Found>,
+    ) -> NameResult {
+        self.timers.record_changes(&withdrawal.key_hashes);
+        self.withdraw_records(of, records, withdrawal.is_cancel, Instant::now() + STEP_TIMEOUT)
+            .await
+    }
+
+    async fn withdraw_records(
+        &self,
+        of: &TopicAndName,
+        records: Vec<Found>,
+        is_cancel: bool,
+        deadline: Instant,
+    ) -> NameResult {
+        let mut timers = Timer::join(records, Vec::new());
+        let operation = if is_cancel { Operation::Cancel } else { Operation::Replace };
+        self.timers.apply(&mut timers, operation, deadline).await;
+        let mut result = self.without_messages();
+        let mut completed = Vec::new();
+        for timer in &timers {
+            let id = || message_id::short(timer.id.0);
+            let explain = || format!("{}: {}", id(), timer.state.explanation().unwrap_or_default());
+            match &timer.state {
+                TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
+                TimerState::Delivered => result.late = Some(format!("{} has been delivered", id())),
+                TimerState::MaybeDelivered | TimerState::Ended => {
+                    result.late = Some(explain());
+                    result.undecided = result.undecided.or(self.bypassed_journal(timer));
+                }
+                TimerState::Transferred(_) => result.has_moved = true,
+                TimerState::Held
+                | TimerState::Rescheduled
+                | TimerState::InDoubt(_)
+                | TimerState::Changing
+                | TimerState::Unknown(_) => result.undecided = Some(explain()),
+            }
+        }
+        // The others have a history entry, because another request or a delivery came first.
+        let is_own = |it: &&Timer| {
+            matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
+                && it.history.is_none()
+        };
+        let counter = if is_cancel { &self.metrics.cancelled } else { &self.metrics.replaced };
+        counter.inc_by(timers.iter().filter(is_own).count() as u64);
+        self.timers.store.forget_completed(&query_of(of), &completed);
+        let incomplete = || self.check_complete(of).err().map(|cause| cause.to_string());
+        NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
+    }
+
+    fn bypassed_journal(&self, timer: &Timer) -> Option<String> {
+        let broker = &timer.record.as_ref()?.held.hold.lane.broker;
+        self.journal.as_ref()?.is_bypassed(broker).then(|| {
+            "a forced redirect bypasses the journal, so a takeover can undo the withdrawal".into()
+        })
+    }
+
+    fn without_messages(&self) -> NameResult {
+        let transfers_until_ms = self.timers.transfers_until_ms.load(Ordering::Acquire);
+        let is_transferring = transfers_until_ms >= self.timers.now_ms() - TRANSFER_MARGIN_MS;
+        NameResult { is_transferring, ..NameResult::default() }
+    }
+}

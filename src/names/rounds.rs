@@ -1,0 +1,156 @@
+//! Runs steps at every proxy. The steps of concurrent sends share a request to each peer.
+
+use std::sync::Arc;
+
+use hyper::Method;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+
+use super::NameService;
+use super::local::mark_of;
+use crate::api::client::Request;
+use crate::api::names::{MAX_STEPS, NameAction, NameResult, NameStep, NameSteps};
+use crate::api::{Merged, path};
+use crate::peers::{Extent, FanOut};
+use crate::store::KeyRequest;
+
+/// One slow message must not delay all sends, and a peer must not get a connection for each.
+const MAX_CONCURRENT_ROUNDS: usize = 8;
+/// A round takes no further send once it has this many steps.
+const ROUND_STEPS: usize = 1_024;
+const MAX_QUEUED_SENDS: usize = 4_096;
+
+const _: () = assert!(ROUND_STEPS + crate::intercept::batch::MAX_NAMES <= MAX_STEPS);
+
+type Job = (Vec<NameStep>, oneshot::Sender<Vec<NameResult>>);
+
+pub(super) struct RoundQueue(mpsc::Sender<Job>);
+
+pub(super) struct RoundRunner(mpsc::Receiver<Job>);
+
+impl RoundQueue {
+    pub(super) fn new() -> (Self, RoundRunner) {
+        let (sender, jobs) = mpsc::channel(MAX_QUEUED_SENDS);
+        (Self(sender), RoundRunner(jobs))
+    }
+
+    async fn run(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
+        let count = steps.len();
+        let (reply, results) = oneshot::channel();
+        // If the task has ended, the reply is dropped with the job.
+        drop(self.0.send((steps, reply)).await);
+        let stopping = |_| vec![NameResult::undecided("the proxy is stopping"); count];
+        results.await.unwrap_or_else(stopping)
+    }
+}
+
+impl RoundRunner {
+    pub(super) async fn run(mut self, service: Arc<NameService>) {
+        let mut rounds = JoinSet::new();
+        while let Some(first) = self.0.recv().await {
+            while rounds.try_join_next().is_some() {}
+            if rounds.len() == MAX_CONCURRENT_ROUNDS {
+                rounds.join_next().await;
+            }
+            let mut steps = Vec::new();
+            let mut replies = Vec::new();
+            let mut next = Some(first);
+            while let Some((own, reply)) = next {
+                if !reply.is_closed() {
+                    replies.push((own.len(), reply));
+                    steps.extend(own);
+                }
+                next = (steps.len() < ROUND_STEPS).then(|| self.0.try_recv().ok()).flatten();
+            }
+            if steps.is_empty() {
+                continue;
+            }
+            let service = Arc::clone(&service);
+            rounds.spawn(async move {
+                let mut results = service.run_round(steps).await.into_iter();
+                for (count, reply) in replies {
+                    drop(reply.send(results.by_ref().take(count).collect()));
+                }
+            });
+        }
+    }
+}
+
+impl NameService {
+    /// Returns one result for each step.
+    pub(super) async fn run_everywhere(
+        &self,
+        queue: &RoundQueue,
+        steps: Vec<NameStep>,
+    ) -> Vec<NameResult> {
+        if steps.is_empty() {
+            Vec::new()
+        } else if self.is_alone() {
+            Box::pin(self.run_here(&steps)).await.results
+        } else {
+            queue.run(steps).await
+        }
+    }
+
+    /// A message in transit can be missed by both its owners, so the steps are then repeated once.
+    pub(super) async fn withdraw_everywhere(
+        &self,
+        queue: &RoundQueue,
+        steps: Vec<NameStep>,
+    ) -> Vec<NameResult> {
+        let mut results = self.run_everywhere(queue, steps.clone()).await;
+        let may_have_missed = |it: &NameResult| it.is_transferring || it.has_moved;
+        if self.peers.is_enabled() && results.iter().any(may_have_missed) {
+            for (first, second) in results.iter_mut().zip(self.run_everywhere(queue, steps).await) {
+                *first = NameResult { late: first.late.take().or(second.late.clone()), ..second };
+            }
+        }
+        results.into_iter().map(NameResult::into_final).collect()
+    }
+
+    async fn run_round(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
+        let mut peers = self.peers.fan_out().for_messages(Extent::Names);
+        let steps = NameSteps { steps };
+        let request = Request::new(Method::POST, path::NAMES);
+        let request = if peers.has_peers() { request.json(&steps) } else { request };
+        let local = async { Ok(self.run_here(&steps.steps).await) };
+        let responses = peers.gather(&request, local).await;
+        let older = responses.errors.iter().filter(|(_, problem)| problem.is_not_found());
+        let older: Vec<_> =
+            older.map(|(peer, _)| format!("{peer} runs a release without names")).collect();
+        let (mut results, mut missing) = match responses.merge() {
+            Ok(Merged { body, unanswered, problems }) => {
+                (body.results, Merged { body: (), unanswered, problems })
+            }
+            Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
+        };
+        missing.problems.extend(older.into_iter().chain(peers.unsearched_journal()));
+        let complete = match missing.into_complete() {
+            Ok(()) => self.record_for_silent_proxies(&mut peers, &steps.steps).await,
+            Err(cause) => Err(cause),
+        };
+        if let Err(cause) = complete {
+            for result in &mut results {
+                result.undecided.get_or_insert_with(|| cause.clone());
+            }
+        }
+        results
+    }
+
+    /// A standby has only the journaled messages of the proxy that it responds for.
+    async fn record_for_silent_proxies(
+        &self,
+        peers: &mut FanOut,
+        steps: &[NameStep],
+    ) -> Result<(), String> {
+        if peers.silent_journals().is_empty() {
+            return Ok(());
+        }
+        let withdrawals = steps.iter().filter(|it| matches!(it.action, NameAction::Withdraw(_)));
+        let request = |NameStep { of, .. }: &NameStep| {
+            KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None)
+        };
+        let requests: Vec<_> = withdrawals.map(request).collect();
+        crate::journal::record_missed_requests(self.journal.as_deref(), peers, &requests).await
+    }
+}

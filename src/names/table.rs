@@ -1,0 +1,212 @@
+//! Coordinates the requests that use a name at the same time. A name has an entry only while one of
+//! them is running, and the entry says nothing about its messages.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
+
+use crate::api::names::{Stamp, TopicAndName};
+use crate::clock::EpochMs;
+use crate::sync::Mutex;
+
+#[derive(Default)]
+pub(super) struct NameTable(Mutex<HashMap<TopicAndName, Entry>>);
+
+#[derive(Default)]
+struct Entry {
+    users: usize,
+    /// How many users it has had.
+    total_users: u64,
+    /// Later stamps must be higher.
+    highest: Stamp,
+    last_send: Option<Arc<Progress>>,
+    /// Lets one withdrawal run at a time.
+    withdrawal: Option<Arc<Semaphore>>,
+    /// The highest stamp below which a replace has asked to withdraw, and how many have asked.
+    requested: (Stamp, u64),
+    /// How many of those requests have been served.
+    served: u64,
+}
+
+/// How far a send has got.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// Its messages are in the store's queue, or never will be.
+    pub(super) submitted: SetOnce<()>,
+    pub(super) finished: SetOnce<()>,
+}
+
+/// Keeps the entry of a name.
+pub(super) struct NameUse {
+    table: Arc<NameTable>,
+    pub(super) of: TopicAndName,
+}
+
+/// Issues stamps while the table is locked.
+pub(super) struct Stamper<'a> {
+    entries: &'a mut HashMap<TopicAndName, Entry>,
+    now: Stamp,
+}
+
+impl NameTable {
+    pub(super) fn enter(self: &Arc<Self>, of: TopicAndName) -> NameUse {
+        self.enter_locked(&mut self.0.lock(), of)
+    }
+
+    fn enter_locked(
+        self: &Arc<Self>,
+        entries: &mut HashMap<TopicAndName, Entry>,
+        of: TopicAndName,
+    ) -> NameUse {
+        let entry = entries.entry(of.clone()).or_default();
+        entry.users += 1;
+        entry.total_users += 1;
+        NameUse { table: Arc::clone(self), of }
+    }
+
+    /// Enters all names at once, so that no two sends wait for each other. Also returns the sends
+    /// that this one follows.
+    pub(super) fn enqueue(
+        self: &Arc<Self>,
+        names: impl Iterator<Item = TopicAndName>,
+        send: &Arc<Progress>,
+    ) -> (Vec<NameUse>, Vec<Arc<Progress>>) {
+        let mut entries = self.0.lock();
+        let uses: Vec<_> = names.map(|of| self.enter_locked(&mut entries, of)).collect();
+        let follow = |it: &NameUse| entries.get_mut(&it.of)?.last_send.replace(Arc::clone(send));
+        let earlier = uses.iter().filter_map(follow).collect();
+        (uses, earlier)
+    }
+
+    /// `submit` must pass the messages that it stamps to the store. So a withdrawal finds a message
+    /// in the store's queue, or else the message gets a higher stamp.
+    pub(super) fn stamp<T>(
+        &self,
+        now_ms: EpochMs,
+        store: u64,
+        submit: impl FnOnce(&mut Stamper<'_>) -> T,
+    ) -> T {
+        let time = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1_000);
+        submit(&mut Stamper { entries: &mut self.0.lock(), now: Stamp { time, store } })
+    }
+}
+
+impl Stamper<'_> {
+    /// A stamp above `known` and above all others of the running requests. `None` if there is none.
+    pub(super) fn next(&mut self, name: &NameUse, known: Stamp) -> Option<Stamp> {
+        let entry = self.entries.get_mut(&name.of)?;
+        let time = entry.highest.max(known).time.checked_add(1)?;
+        entry.highest = Stamp { time: time.max(self.now.time), ..self.now };
+        Some(entry.highest)
+    }
+
+    /// Whether no other request has used the name since this one began.
+    pub(super) fn is_only_user(&self, name: &NameUse) -> bool {
+        self.entries.get(&name.of).is_some_and(|entry| entry.total_users == 1)
+    }
+}
+
+impl NameUse {
+    fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut entries = self.table.0.lock();
+        match entries.get_mut(&self.of) {
+            Some(entry) => change(entry),
+            None => unreachable!("an entry outlives its users"),
+        }
+    }
+
+    /// Makes later stamps higher than this one.
+    pub(super) fn observe(&self, stamp: Stamp) {
+        self.with_entry(|entry| entry.highest = entry.highest.max(stamp));
+    }
+
+    /// Lets whichever replace runs next withdraw the messages below this stamp too. Returns the
+    /// number of the request.
+    pub(super) fn request_replace(&self, below: Stamp) -> u64 {
+        self.with_entry(|entry| {
+            let (highest, count) = entry.requested;
+            entry.requested = (highest.max(below), count + 1);
+            count + 1
+        })
+    }
+
+    /// The stamp and the number of the requests so far. `None` if this one has been served.
+    pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Stamp, u64)> {
+        self.with_entry(|entry| (entry.served < number).then_some(entry.requested))
+    }
+
+    pub(super) fn set_served(&self, count: u64) {
+        self.with_entry(|entry| entry.served = entry.served.max(count));
+    }
+
+    /// Waits for the earlier withdrawals.
+    pub(super) async fn withdrawal_permit(&self) -> Option<OwnedSemaphorePermit> {
+        let new = || Arc::new(Semaphore::new(1));
+        let semaphore = self.with_entry(|it| Arc::clone(it.withdrawal.get_or_insert_with(new)));
+        // The semaphore is never closed.
+        semaphore.acquire_owned().await.ok()
+    }
+}
+
+impl Drop for NameUse {
+    fn drop(&mut self) {
+        let mut entries = self.table.0.lock();
+        let Some(entry) = entries.get_mut(&self.of) else { return };
+        entry.users -= 1;
+        if entry.users == 0 {
+            entries.remove(&self.of);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(name: &str) -> TopicAndName {
+        TopicAndName { topic: "Orders".into(), name: name.into() }
+    }
+
+    #[test]
+    fn a_stamp_exceeds_every_known_one_whatever_the_clock_says() {
+        let table = Arc::<NameTable>::default();
+        let order = table.enter(name("order-1"));
+        let next = |known| table.stamp(5, 7, |it| it.next(&order, Stamp { time: known, store: 9 }));
+        let time = |stamp: Option<Stamp>| stamp.map(|it| it.time);
+        assert_eq!(next(0), Some(Stamp { time: 5_000, store: 7 }));
+        assert_eq!(time(next(0)), Some(5_001));
+        assert_eq!(time(next(8_000)), Some(8_001));
+        table.enter(name("order-1")).observe(Stamp { time: 9_000, store: 9 });
+        assert_eq!(time(next(0)), Some(9_001));
+        assert_eq!(next(u64::MAX), None);
+    }
+
+    #[test]
+    fn a_send_follows_the_last_one_of_each_name_and_leaves_no_entry() {
+        let table = Arc::<NameTable>::default();
+        let [first, second] = [(); 2].map(|()| Arc::<Progress>::default());
+        let (one, earlier) = table.enqueue([name("a")].into_iter(), &first);
+        assert!(earlier.is_empty() && table.stamp(0, 0, |it| it.is_only_user(&one[0])));
+        let (both, earlier) = table.enqueue([name("a"), name("b")].into_iter(), &second);
+        assert!(matches!(&earlier[..], [only] if Arc::ptr_eq(only, &first)));
+        drop(one);
+        let is_only = |at: usize| table.stamp(0, 0, |it| it.is_only_user(&both[at]));
+        assert_eq!([is_only(0), is_only(1)], [false, true]);
+        drop(both);
+        assert!(table.0.lock().is_empty());
+    }
+
+    #[test]
+    fn a_withdrawal_serves_only_the_requests_from_before_its_start() {
+        let table = Arc::<NameTable>::default();
+        let order = table.enter(name("order-1"));
+        let stamp = |time| Stamp { time, store: 1 };
+        let numbers = [5, 6].map(|time| order.request_replace(stamp(time)));
+        assert_eq!(order.unserved_replaces(numbers[0]), Some((stamp(6), 2)));
+        let late = order.request_replace(stamp(4));
+        order.set_served(2);
+        assert_eq!(order.unserved_replaces(numbers[1]), None);
+        assert_eq!(order.unserved_replaces(late), Some((stamp(6), 3)));
+    }
+}

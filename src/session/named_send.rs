@@ -1,0 +1,150 @@
+//! A send or a batch that has names: passes it to [`crate::names`], and builds the response.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::context::RequestContext;
+use super::hold::ValidatedMessages;
+use super::mixed_batch::{CONFIRM_TIMEOUT, StoredBatch};
+use super::response_queue::{Reservation, ResponseContent};
+use crate::admission::{Rejection, topic_of};
+use crate::api::changes::Recall;
+use crate::api::names::TopicAndName;
+use crate::intercept::hold::PendingResponse;
+use crate::intercept::schedule::NameMode;
+use crate::metrics::why;
+use crate::names::{Applied, Member, Sender};
+use crate::remoting::code::response::{
+    FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, MESSAGE_ILLEGAL, SUCCESS, SYSTEM_BUSY,
+};
+use crate::remoting::command::Command;
+use crate::session::local_requests::LocalRequests;
+use crate::store::{Outcome, producer_keys};
+use crate::timers::{NOTHING_STORED, text};
+
+/// The remark of a `keep` that has stored nothing.
+pub(crate) const KEPT_REMARK: &str = "kept the pending message of this name";
+
+/// The contents of a request that has names.
+pub(super) struct NamedRequest {
+    pub(super) members: Vec<Member>,
+    /// The members with `TIMER_DEL_UNIQKEY`.
+    pub(super) recalls: Vec<Recall>,
+    pub(super) pending: PendingResponse,
+}
+
+impl RequestContext {
+    pub(super) fn hold_named(
+        self: &Arc<Self>,
+        requests: &Arc<LocalRequests>,
+        request: &Command,
+        NamedRequest { members, recalls, pending }: NamedRequest,
+        reservation: Reservation,
+    ) {
+        // Until the messages are in the store's queue, cancels by key find them only here.
+        let announce = |member: &Member| {
+            let hold = member.hold()?;
+            let commits = &requests.timers().commits;
+            Some(commits.begin_with_keys(&hold.unique_key, producer_keys(&hold.keys)))
+        };
+        let announced: Vec<_> = members.iter().filter_map(announce).collect();
+        let topic = text(topic_of(request));
+        let send =
+            requests.names().begin(Sender::Producer, &self.port.broker.name, &topic, members);
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let this = Arc::clone(self);
+        let requests = Arc::clone(requests);
+        self.spawn(Box::pin(async move {
+            let mut deliveries = Vec::new();
+            let submit = |holds| {
+                let (outcomes, due) = this.submit_batch(&requests, holds);
+                deliveries = due;
+                drop(announced);
+                outcomes
+            };
+            let applied = requests.names().apply(send, submit).await;
+            let Reservation { budget: spent, permit } = reservation;
+            drop(spent);
+            let applied = match applied {
+                Ok(applied) => applied,
+                Err(cause) => {
+                    let remark = format!("{cause}{NOTHING_STORED}");
+                    this.shared.record_failed_send(why::UNAVAILABLE, remark.clone());
+                    let response = pending.error_response(SYSTEM_BUSY, &remark);
+                    return this.respond((response, None), permit);
+                }
+            };
+            if applied.outcomes.iter().any(|it| matches!(it, Outcome::Refused(_))) {
+                let mut outcomes = applied.outcomes;
+                outcomes.retain(|it| matches!(it, Outcome::Refused(_)));
+                return this
+                    .responses
+                    .push(ResponseContent::BatchHeld { pending, outcomes }, permit);
+            }
+            this.shared.metrics.intercept_accepted.inc_by(applied.submitted as u64);
+            let mut response = response_to(pending, &applied);
+            let stored = StoredBatch { deliveries, recalls, deadline };
+            this.confirm_batch(requests, stored, &mut response).await;
+            this.respond((response, None), permit);
+        }));
+    }
+
+    /// For a topic whose sends are relayed. Returns whether the proxy must apply the request, which
+    /// then has only cancels: the broker would report a success and leave the message pending.
+    pub(super) async fn must_apply_names(
+        &self,
+        request: &Command,
+        messages: &ValidatedMessages,
+    ) -> Result<bool, Rejection> {
+        let Some(requests) = &self.shared.requests else { return Ok(false) };
+        let topic = text(topic_of(request));
+        let of = |name: &String| TopicAndName { topic: topic.clone(), name: name.clone() };
+        let names = messages.namings().map(|it| of(&it.name)).collect();
+        match requests.names().has_pending(names).await {
+            Ok(has_pending) => Ok(has_pending),
+            Err(cause) if messages.namings().any(|it| it.mode == NameMode::Cancel) => {
+                Err(Rejection::unavailable(format!("undecided: {cause}")))
+            }
+            Err(_) => Ok(false),
+        }
+    }
+}
+
+/// For a message that would be relayed although a proxy holds one of its name.
+pub(super) fn reject_unheld() -> Rejection {
+    let remark = "a message of this name is held, but this proxy does not hold the topic (--mode, \
+        --hold-topics, --skip-topics); cancel the name first";
+    Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark)
+}
+
+fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
+    let Applied { outcomes, submitted, kept, late, undecided } = applied;
+    let has_messages = submitted + kept > 0;
+    match (late, undecided) {
+        (Some(cause), _) if !has_messages => {
+            return pending.error_response(ILLEGAL_OPERATION, &format!("too late: {cause}"));
+        }
+        (None, Some(cause)) if !has_messages => {
+            return pending
+                .error_response(SYSTEM_BUSY, &format!("undecided: {cause}; retry later"));
+        }
+        _ => {}
+    }
+    // The handle would name a message that was not stored.
+    let pending = if *kept > 0 { pending.without_recall_handle() } else { pending };
+    let mut response = pending.batch_response(outcomes)?;
+    let header = &mut response.header;
+    if let Some(cause) = late {
+        let stored = "The other messages of the batch are stored; do not send them again";
+        header.code = ILLEGAL_OPERATION;
+        header.remark = Some(format!("a cancel was too late: {cause}. {stored}").into());
+    } else if let Some(cause) = undecided.as_ref().filter(|_| header.code == SUCCESS) {
+        let remark = format!("held, but an older message of the name may still arrive: {cause}");
+        header.code = FLUSH_DISK_TIMEOUT;
+        header.remark = Some(remark.into());
+    } else if *submitted == 0 && *kept > 0 {
+        header.remark.get_or_insert(KEPT_REMARK.into());
+    }
+    Some(response)
+}
