@@ -129,6 +129,18 @@ impl Console {
 
     /// Sends one message per key to `broker-a`, each due a millisecond after the previous one.
     fn hold(&self, proxy: usize, topic: &str, keys: &[impl AsRef<str>], delay_ms: i64) {
+        self.hold_with(proxy, topic, keys, delay_ms, &[]);
+    }
+
+    /// Like `hold`, and adds `properties` to each message.
+    fn hold_with(
+        &self,
+        proxy: usize,
+        topic: &str,
+        keys: &[impl AsRef<str>],
+        delay_ms: i64,
+        properties: &[(&str, &str)],
+    ) {
         let address = || broker_address(&self.proxies[proxy].namesrv, topic);
         let address = poll_until(TIMEOUT, || "a route".into(), address);
         let mut client = Client::connect(&address, Transactions::default()).unwrap();
@@ -139,6 +151,9 @@ impl Console {
             let mut sent = Record { body, ..record("shop", topic, &send, 0, message, now) };
             sent.set("KEYS", key);
             sent.set("UNIQ_KEY", format!("unique-{key}"));
+            for &(name, value) in properties {
+                sent.set(name, value);
+            }
             let response = client.call(send_request("shop", &send, &[sent]), TIMEOUT).unwrap();
             assert!([OK, NO_SLAVE].contains(&response.code), "{response:?}");
         }

@@ -21,11 +21,15 @@ const ACTIONS = {
   "DELETE timers/{id}": "cancel message {id}",
   "PATCH timers/{id}": ({ due = "" }) =>
     parseOffset(due) === 0 ? "deliver message {id} now" : "reschedule message {id} to {due}",
-  "DELETE timers": ({ key, confirm }) => {
+  "DELETE timers": ({ key, name, confirm }) => {
     if (key !== undefined) return "cancel the messages with key {key} in topic {topic}";
+    if (name !== undefined) return "cancel the message named {messageName} in topic {topic}";
     return confirm ? "cancel the messages of topic {topic}" : "preview a cancel of the messages of topic {topic}";
   },
-  "PATCH timers": "reschedule the messages with key {key} in topic {topic} to {due}",
+  "PATCH timers": ({ key, name }) =>
+    key === undefined && name !== undefined
+      ? "reschedule the message named {messageName} in topic {topic} to {due}"
+      : "reschedule the messages with key {key} in topic {topic} to {due}",
   "POST timers/cancel": "cancel a list of messages that starts with {first}",
   "POST recall": "recall message {key} of topic {topic}",
   "POST copies": "change the copies from retried sends",
@@ -107,7 +111,7 @@ function valueNode(name, values) {
   const value = values[name];
   if (!value) return "?";
   if (name === "id") return messagesLink(value, { key: value, id: value });
-  if (name === "key" || name === "first") return messagesLink(value, { key: value, topic: values.topic });
+  if (["key", "messageName", "first"].includes(name)) return messagesLink(value, { key: value, topic: values.topic });
   if (name === "reason") return html("bdi", {}, shorten(value, MAX_REASON_LENGTH));
   const isTime = ["due", "until", "dueFrom", "dueBefore"].includes(name);
   return html("strong", {}, shortName(isTime ? describeTime(value, values.at) : value));
@@ -119,7 +123,7 @@ export function auditSentence(entry) {
   const range = route === "DELETE timers" ? { dueFrom: values.from, dueBefore: values.to } : {};
   // A peer forwards a recall with its own token.
   const who = route === "POST recall" && entry.forwarded ? t("a client") : formatPrincipal(entry.who);
-  const all = { ...values, ...range, who, at: entry.at, request: entry.request };
+  const all = { ...values, ...range, who, messageName: values.name, at: entry.at, request: entry.request };
   const fill = (/** @type {Text} */ text) => translateParts(text, (name) => valueNode(name, all));
   const action = ACTIONS[route];
   if (!action) return html("span", {}, ...fill("{who} sent the unknown request {request}."));

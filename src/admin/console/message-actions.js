@@ -9,7 +9,7 @@ import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, prose, table } from "./dom.js";
 import { formatExactTime, formatRelative, formatTime, localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
-import { messageName, messagePath } from "./message-search.js";
+import { messageLabel, messagePath } from "./message-search.js";
 import { missingProxies } from "./panel.js";
 import { parseTime } from "./time-input.js";
 
@@ -93,7 +93,7 @@ const firstRows = (columns, rows) => [
 /** @returns {Column<Message>[]} */
 const previewColumns = () => [
   { label: t("Topic"), cell: (it) => it.topic },
-  { label: t("Keys"), cell: messageName },
+  { label: t("Keys"), cell: messageLabel },
   { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
 ];
 
@@ -111,7 +111,7 @@ function report(results, { success, successText }) {
   const others = results.filter((it) => it.outcome !== success);
   /** @type {Column<Result>[]} */
   const columns = [
-    { label: t("Keys"), cell: (it) => messageName(it.message) },
+    { label: t("Keys"), cell: (it) => messageLabel(it.message) },
     { label: t("Outcome"), cell: (it) => badge(OUTCOMES[it.outcome][0], t(OUTCOMES[it.outcome][1])) },
     { label: t("Reason"), kind: "text", cell: (it) => it.why && prose(localizeTimes(it.why)) },
   ];

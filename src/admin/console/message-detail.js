@@ -1,16 +1,17 @@
 // One message: its identifiers, timeline, properties and body.
 
-/** @import {AuditEntry, Message} from "./types.js" */
+/** @import {AuditEntry, EndedAs, Message} from "./types.js" */
 /** @import {Child} from "./dom.js" */
+/** @import {Text} from "./i18n.js" */
 
 import { request } from "./api.js";
 import { loadAuditLog } from "./audit-log.js";
 import { openDialog } from "./dialog.js";
 import { definitions, dim, html, toolbar } from "./dom.js";
 import { formatExactTime, formatPrincipal, formatProxy, formatRelative } from "./format.js";
-import { t } from "./i18n.js";
+import { t, translateParts } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
-import { STATES, isCompleted, messagePath, orEmpty, stateBadge } from "./message-search.js";
+import { isCompleted, messagePath, orEmpty, stateBadge, stateText } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
 import { waitingReason } from "./parked.js";
 import { escapeName } from "./text.js";
@@ -18,6 +19,14 @@ import { escapeName } from "./text.js";
 /** A few compressed kilobytes can be gigabytes of text. */
 const MAX_BODY_LENGTH = 64 * 1024;
 const AUDIT_ENTRIES = 1_000;
+const RESEND_COMMAND = "rocketmq-timer-proxy send --from FILE";
+
+/** @type {Record<EndedAs, Text>} */
+const ENDINGS = {
+  replaced: "A replaced message was withdrawn by a later message with the same name.",
+  expired:
+    "An expired message was later than its expiry allows. It is saved in expired/ in the data directory of its proxy. To resend it, run {command}.",
+};
 
 /** @typedef {{text: string, isBase64?: boolean, isCut: boolean}} Body */
 
@@ -47,9 +56,16 @@ async function readBody({ body, bodyBase64, compressed }) {
   return compressed ? inflate(bodyBase64).catch(() => raw) : raw;
 }
 
+/** @param {EndedAs} endedAs */
+export const endingNote = (endedAs) => dim(...translateParts(ENDINGS[endedAs], () => html("code", {}, RESEND_COMMAND)));
+
+/** The first clause of `why` repeats `endedAs`. The rest may warn of a possible delivery. @param {Message} message */
+const furtherReason = ({ endedAs, why }) => (endedAs ? why?.split("; ").slice(1).join("; ") : why);
+
 /** @param {Message} message @param {AuditEntry[]} log */
 function timeline(message, log) {
-  const { delivered, refusals, why } = message;
+  const { delivered, refusals } = message;
+  const why = furtherReason(message);
   const names = [message.id, message.uniqueKey].flatMap((it) => (it ? [` /api/v1/${messagePath(it)}`] : []));
   const requests = log.filter((it) => it.status === 200 && names.some((name) => it.request.endsWith(name)));
   const place =
@@ -59,7 +75,8 @@ function timeline(message, log) {
   const events = [
     [message.accepted, t("Accepted"), message.client],
     [message.dueMs, t("Due")],
-    [message.ended, t(STATES[message.state][1]), place],
+    [message.expires, t("Expires")],
+    [message.ended, stateText(message), place],
     ...requests.map((it) => {
       const title = it.request.startsWith("DELETE") ? t("Cancel request handled") : t("Reschedule request handled");
       return /** @type {(typeof events)[number]} */ ([it.at, title, formatPrincipal(it.who)]);
@@ -96,8 +113,10 @@ function contents({ properties }, body) {
 /** @param {Message} message @param {Body | null} body @param {AuditEntry[] | null} log */
 const render = (message, body, log) => [
   toolbar(stateBadge(message), ...(isCompleted(message.state) ? [] : actionButtons(() => [message]))),
+  message.endedAs && endingNote(message.endedAs),
   definitions([
     [t("Topic"), message.topic],
+    [t("Name"), escapeName(message.name ?? "")],
     [t("Tag"), escapeName(message.tag ?? "")],
     [t("Keys"), escapeName(message.keys ?? "")],
     [t("Unique key"), escapeName(message.uniqueKey ?? "")],

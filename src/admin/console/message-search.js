@@ -1,6 +1,6 @@
 // Loads one page of the messages that match a filter.
 
-/** @import {Merged, Message, MessageState, Messages} from "./types.js" */
+/** @import {Merged, Message, Messages, ShownState} from "./types.js" */
 /** @import {Tone} from "./dom.js" */
 /** @import {Text} from "./i18n.js" */
 
@@ -12,7 +12,7 @@ import { parseTime } from "./time-input.js";
 
 /** @typedef {Record<"topic" | "state" | "from" | "to" | "key" | "size" | "after", string>} Filter */
 
-/** @type {Record<MessageState, [Tone, Text]>} */
+/** @type {Record<ShownState, [Tone, Text]>} */
 export const STATES = {
   pending: ["neutral", "Pending"],
   overdue: ["bad", "Overdue"],
@@ -21,20 +21,34 @@ export const STATES = {
   "in-doubt": ["bad", "In doubt"],
   delivered: ["good", "Delivered"],
   cancelled: ["warning", "Cancelled"],
+  replaced: ["neutral", "Replaced"],
+  expired: ["bad", "Expired"],
   moved: ["neutral", "Transferred"],
   ended: ["neutral", "Completed"],
 };
 /** A short id has 16 characters; full ids and recall handles have more. */
 const ID = /^[\w+/=-]{16,}$/;
+const NAME = /^[^\p{White_Space}\p{Cc}]+$/u;
+const MAX_NAME_BYTES = 128;
+const COMPLETED_STATES = ["delivered", "cancelled", "replaced", "expired", "moved", "ended"];
+
+/** @param {string} text */
+const isName = (text) => NAME.test(text) && new TextEncoder().encode(text).length <= MAX_NAME_BYTES;
 
 /** @param {Message} message */
-export const stateBadge = ({ state }) => badge(STATES[state][0], t(STATES[state][1]));
+const appearance = ({ state, endedAs }) => STATES[endedAs ?? state];
 
 /** @param {Message} message */
-export const messageName = ({ keys, uniqueKey, id }) => (keys?.trim() ? keys : uniqueKey || id);
+export const stateText = (message) => t(appearance(message)[1]);
+
+/** @param {Message} message */
+export const stateBadge = (message) => badge(appearance(message)[0], stateText(message));
+
+/** @param {Message} message */
+export const messageLabel = ({ keys, uniqueKey, id }) => (keys?.trim() ? keys : uniqueKey || id);
 
 /** @param {string} state */
-export const isCompleted = (state) => ["delivered", "cancelled", "moved", "ended"].includes(state);
+export const isCompleted = (state) => COMPLETED_STATES.includes(state);
 
 /** @param {string} id */
 export const messagePath = (id) => `timers/${encodeURIComponent(id)}`;
@@ -51,16 +65,39 @@ export async function orEmpty(lookup) {
   }
 }
 
-/** The text may be a key or an id, so neither lookup's failure hides the other's result. @param {Filter} filter */
+/** Lists a message once, even if both lookups have found it. @param {Messages} first @param {Messages} second @returns {Messages} */
+function union(first, second) {
+  const identity = (/** @type {Message} */ { id, accepted }) => `${id} ${accepted}`;
+  const known = new Set(first.messages.map(identity));
+  return {
+    ...combineMissing(first, second),
+    messages: [...first.messages, ...second.messages.filter((it) => !known.has(identity(it)))],
+    more: first.more || second.more,
+  };
+}
+
+/**
+ * The text may be a key, an id or a name, so no lookup's failure hides another's result.
+ * An older peer cannot look up names, which must not make a match by key or id look partial.
+ * An empty result is complete only if every lookup is.
+ * @param {Filter} filter @returns {Promise<Messages>}
+ */
 async function lookUp({ key, topic }) {
-  const lookups = [orEmpty(get("timers", { key, topic }))];
-  if (ID.test(key)) lookups.push(orEmpty(request("GET", messagePath(key))));
-  const results = await Promise.allSettled(lookups);
-  const responses = results.flatMap((it) => (it.status === "fulfilled" ? [it.value] : []));
-  const found = responses.find((it) => it.messages.length > 0);
+  /** @type {Messages} */
+  const nothing = { messages: [] };
+  const results = await Promise.allSettled([
+    orEmpty(get("timers", { key, topic })),
+    ID.test(key) ? orEmpty(request("GET", messagePath(key))) : nothing,
+    isName(key) ? orEmpty(get("timers", { name: key, topic })) : nothing,
+  ]);
+  const responses = results.map((it) => (it.status === "fulfilled" ? it.value : nothing));
+  const [byKey = nothing, byId = nothing, byName = nothing] = responses;
+  const found = [byKey, byId].find((it) => it.messages.length > 0);
+  if (byName.messages.length > 0) return union(found ?? byKey, byName);
+  if (found) return found;
   const failure = results.find((it) => it.status === "rejected");
-  if (!found && failure) throw failure.reason;
-  return found ?? { ...combineMissing(...responses), messages: [] };
+  if (failure) throw failure.reason;
+  return { ...combineMissing(...responses), messages: [] };
 }
 
 /** The API applies only the topic to a lookup. @param {Filter} filter @returns {(message: Message) => boolean} */
@@ -70,11 +107,13 @@ function matcher({ topic, state, from, to }) {
   return (message) => {
     const atMs = isCompleted(state) ? Date.parse(message.ended ?? "") : (message.dueMs ?? NaN);
     const isInRange = (!from && !to) || (atMs >= fromMs && atMs < toMs);
-    return isInRange && (!state || states.includes(message.state)) && (!topic || (message.topic ?? topic) === topic);
+    // As in a list, `cancelled` includes replaced and expired messages.
+    const hasState = !state || states.includes(message.state) || state === message.endedAs;
+    return isInRange && hasState && (!topic || (message.topic ?? topic) === topic);
   };
 }
 
-/** `hidden`: matches of the key that the other fields exclude. @param {Filter} filter @returns {Promise<Messages & {hidden?: number}>} */
+/** `hidden`: matches of the search that the other fields exclude. @param {Filter} filter @returns {Promise<Messages & {hidden?: number}>} */
 export async function loadPage(filter) {
   const { topic, state, size, after } = filter;
   if (!filter.key) {

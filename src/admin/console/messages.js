@@ -1,6 +1,6 @@
 // The message table: its filter, pages and selection. The URL has the filter, the page and the open message.
 
-/** @import {Message, MessageState, Messages, View} from "./types.js" */
+/** @import {Message, Messages, ShownState, View} from "./types.js" */
 /** @import {Column} from "./dom.js" */
 /** @import {Filter} from "./message-search.js" */
 
@@ -10,8 +10,8 @@ import { button, dim, field, html, input, select, shortName, table, toolbar } fr
 import { formatExactTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
-import { openDetail } from "./message-detail.js";
-import { STATES, isCompleted, loadPage, messageName, stateBadge } from "./message-search.js";
+import { endingNote, openDetail } from "./message-detail.js";
+import { STATES, isCompleted, loadPage, messageLabel, stateBadge } from "./message-search.js";
 import { Panel, missingProxies } from "./panel.js";
 import { parkedToolbar, waitingReason } from "./parked.js";
 import { currentRoute, href, navigate } from "./route.js";
@@ -20,8 +20,18 @@ import { parseTime } from "./time-input.js";
 
 const DEFAULT_SIZE = "50";
 const SIZES = [DEFAULT_SIZE, "200", "500"];
-/** @type {MessageState[]} */
-const FILTER_STATES = ["pending", "overdue", "in-flight", "parked", "in-doubt", "delivered", "cancelled"];
+/** @type {ShownState[]} */
+const FILTER_STATES = [
+  "pending",
+  "overdue",
+  "in-flight",
+  "parked",
+  "in-doubt",
+  "delivered",
+  "cancelled",
+  "replaced",
+  "expired",
+];
 const MAX_SUGGESTIONS = 1_000;
 /** RocketMQ's limit for all properties of a message. */
 const MAX_KEY_LENGTH = 32_767;
@@ -68,7 +78,7 @@ function filterForm(filter) {
   const form = html(
     "form",
     { id: "filter", role: "search" },
-    field(t("Key or id"), key),
+    field(t("Key, name or id"), key),
     field(t("Topic"), topic),
     field(t("State"), state),
     html("label", { class: "field" }, fromLabel, from),
@@ -135,7 +145,7 @@ async function showDetail(filter, id) {
 function columns(filter, messages) {
   const detailLink = (/** @type {Message} */ message) => {
     const { id } = message;
-    const link = html("a", { href: hrefOf(filter, id), "data-action": "detail" }, shortName(messageName(message)));
+    const link = html("a", { href: hrefOf(filter, id), "data-action": "detail" }, shortName(messageLabel(message)));
     link.addEventListener("click", (event) => {
       if (event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
@@ -156,8 +166,11 @@ function columns(filter, messages) {
     { label: t("Broker"), cell: (it) => it.broker },
     { label: t("Proxy"), cell: (it) => formatProxy(it.proxy) },
   ];
+  /** @type {Column<Message>} */
+  const name = { label: t("Name"), cell: (it) => it.name };
   return [
     { label: t("Key or id"), cell: detailLink },
+    ...(messages.some(name.cell) ? [name] : []),
     { label: t("Topic"), cell: (it) => it.topic },
     { label: t("State"), cell: stateBadge },
     { label: t("Due"), kind: "time", cell: (it) => formatTime(it.dueMs) },
@@ -180,7 +193,7 @@ function selectableTable(filter, messages, selected) {
   };
   const all = checkbox(t("Select all on this page"), held);
   const boxes = new Map(
-    held.map((it) => [it, checkbox(t("Select {name}", { name: shorten(messageName(it), MAX_LABEL_LENGTH) }), [it])]),
+    held.map((it) => [it, checkbox(t("Select {name}", { name: shorten(messageLabel(it), MAX_LABEL_LENGTH) }), [it])]),
   );
   const count = html("span", { id: "selected", "aria-live": "polite" });
   const buttons = actionButtons(selection, (failed) => {
@@ -216,6 +229,15 @@ function emptyText(filter, page) {
   return filter.after ? t("No more messages.") : t("No message matches.");
 }
 
+/** Explains the replaced and expired messages of a page. @param {string} state @param {Message[]} messages */
+function endingNotes(state, messages) {
+  const endings = [...new Set(messages.flatMap((it) => it.endedAs ?? []))].sort();
+  return [
+    state === "cancelled" && endings.length > 0 && dim(t("This filter includes replaced and expired messages.")),
+    ...endings.map(endingNote),
+  ];
+}
+
 /** @param {Record<string, string>} query @returns {View} */
 export function messagesView(query) {
   const { topic = "", state = "", from = "", to = "", key = "", size = "", after = "", id } = query;
@@ -231,10 +253,11 @@ export function messagesView(query) {
     render: (page) => [
       listsAllParked && (page.messages.length > 0 || Boolean(page.lost)) && parkedToolbar(topic),
       ...(page.messages.length > 0 ? selectableTable(filter, page.messages, selected) : [dim(emptyText(filter, page))]),
+      ...endingNotes(state, page.messages),
       page.hidden
-        ? dim(t("The other filters hide {messages} with this key.", { messages: messageCount(page.hidden) }))
+        ? dim(t("The other filters hide {messages} with this key or name.", { messages: messageCount(page.hidden) }))
         : null,
-      page.more ? dim(t("More messages have this key than can be shown.")) : null,
+      page.more ? dim(t("More messages have this key or name than can be shown.")) : null,
       (page.messages.length > 0 || after) && pager(filter, page),
     ],
   });

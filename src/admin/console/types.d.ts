@@ -99,9 +99,16 @@ export interface Peer {
 export type MessageState =
   "pending" | "overdue" | "in-flight" | "parked" | "in-doubt" | "delivered" | "cancelled" | "moved" | "ended";
 
+/** Why a message in the state `cancelled` was withdrawn, unless a request has cancelled it. */
+export type EndedAs = "replaced" | "expired";
+
+/** What a badge shows, and what the filter selects. */
+export type ShownState = MessageState | EndedAs;
+
 export interface Message {
   id: string;
   state: MessageState;
+  endedAs?: EndedAs;
   ended?: string;
   delivered?: { broker: string; queue: number; offset?: number };
   refusals?: number;
@@ -116,6 +123,9 @@ export interface Message {
   keys?: string;
   keysTruncated?: boolean;
   tag?: string;
+  name?: string;
+  /** Only for a held message. */
+  expires?: string;
   properties?: Record<string, string>;
   body?: string;
   bodyBase64?: string;

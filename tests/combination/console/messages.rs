@@ -30,7 +30,7 @@ fn filter_and_page_are_in_the_url() {
     page.wait_for_text(ROWS, "order-60");
     assert_eq!(page.run("return location.hash"), "#/messages?topic=Orders&from=2h");
     console.search("order-3");
-    page.wait_for_text("#messages", "The other filters hide 1 message with this key.");
+    page.wait_for_text("#messages", "The other filters hide 1 message with this key or name.");
     page.type_into("[name=from]", &format!("2027-02-30{ENTER}"));
     page.wait_for_count("[name=from]:invalid", 1);
     console.open("messages?state=overdue");
@@ -122,6 +122,40 @@ fn detail_shows_contents_and_timeline_as_text() {
     assert_eq!(page.run("return document.querySelectorAll('img').length"), json!(0));
     console.open("audit");
     page.wait_for_text("#audit tbody tr", "ops asked to cancel message");
+    console.finish();
+}
+
+#[test]
+fn search_by_name_shows_the_pending_message_and_the_replaced_one() {
+    const NAME: &str = "<b>payment-4711</b>";
+    let console = Console::start(1, &[]);
+    let page = &console.page;
+    let properties = [("SCHEDULE_NAME", NAME), ("SCHEDULE_EXPIRE_MS", "60000")];
+    console.hold_with(0, ORDERS, &["older"], HOUR, &properties);
+    // The lookups by key and by name both find this one.
+    console.hold_with(0, ORDERS, &[NAME], 2 * HOUR, &properties);
+    console.open_until("messages?state=replaced", ROWS, "Replaced");
+    page.wait_for_count(ROWS, 1);
+
+    console.open("messages");
+    console.search(NAME);
+    page.wait_for_count(ROWS, 2);
+    let (older, newer) = (format!("{ROWS}:nth-child(1)"), format!("{ROWS}:nth-child(2)"));
+    page.wait_for_text(&older, "Replaced");
+    page.wait_for_text(&older, NAME);
+    page.wait_for_text(&newer, "Pending");
+    page.wait_for_count("#messages[data-state=partial]", 0);
+
+    console.press(&newer, "detail");
+    page.wait_for_text("#timeline", "Expires");
+    console.press("#detail", "close");
+    page.wait_for_count("#detail", 0);
+    console.press(&older, "detail");
+    page.wait_for_text("#timeline", "Replaced");
+    page.wait_for_text("#detail", "withdrawn by a later message with the same name");
+    page.wait_for_text("#detail dl", NAME);
+    page.wait_for_count("#detail [data-action=cancel]", 0);
+    page.wait_for_count("b", 0);
     console.finish();
 }
 
