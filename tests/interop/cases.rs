@@ -22,6 +22,7 @@ mod levels;
 mod message_fidelity;
 mod monitoring;
 mod mqadmin;
+mod named_messages;
 mod new_topics;
 mod observe_mode;
 mod order;

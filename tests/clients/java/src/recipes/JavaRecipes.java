@@ -1,0 +1,82 @@
+package recipes;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.time.Instant;
+import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.common.message.Message;
+
+/** The guide's recipes for the Java client. {@link Runner} calls them. */
+public final class JavaRecipes {
+    private final DefaultMQProducer producer;
+    private final String topic;
+
+    public JavaRecipes(String namesrv, String topic) throws MQClientException {
+        this.topic = topic;
+        producer = new DefaultMQProducer("producers-" + topic);
+        producer.setNamesrvAddr(namesrv);
+        producer.start();
+    }
+
+    // BEGIN docs/guide/named-messages.md
+    void orderPlaced(String orderId, Instant placedAt) throws Exception {
+        long dueMs = placedAt.plus(Duration.ofMinutes(30)).toEpochMilli();
+        Message message = new Message(topic, ("close " + orderId).getBytes(UTF_8));
+        message.putUserProperty("__STARTDELIVERTIME", Long.toString(dueMs));
+        message.putUserProperty("SCHEDULE_NAME", "payment-timeout:" + orderId);
+        send(message);
+    }
+
+    boolean orderPaid(String orderId) throws Exception {
+        Message message = new Message(topic, "cancel".getBytes(UTF_8));
+        message.putUserProperty("SCHEDULE_NAME", "payment-timeout:" + orderId);
+        message.putUserProperty("SCHEDULE_MODE", "cancel");
+        return send(message);
+    }
+
+    void heartbeat(String deviceId, Instant seenAt) throws Exception {
+        long dueMs = seenAt.plusSeconds(90).toEpochMilli();
+        Message message = new Message(topic, ("offline " + deviceId).getBytes(UTF_8));
+        message.putUserProperty("__STARTDELIVERTIME", Long.toString(dueMs));
+        message.putUserProperty("SCHEDULE_NAME", "offline:" + deviceId);
+        send(message);
+    }
+
+    void rideBooked(String rideId, Instant pickupAt) throws Exception {
+        long dueMs = pickupAt.minus(Duration.ofMinutes(5)).toEpochMilli();
+        Message message = new Message(topic, ("remind " + rideId).getBytes(UTF_8));
+        message.putUserProperty("__STARTDELIVERTIME", Long.toString(dueMs));
+        message.putUserProperty("SCHEDULE_NAME", "reminder:" + rideId);
+        message.putUserProperty("SCHEDULE_EXPIRE_MS", "120000");
+        send(message);
+    }
+
+    /** Returns false if a cancel was too late. */
+    boolean send(Message message) throws Exception {
+        Exception failure = null;
+        for (long pauseMs : new long[] {0, 200, 1000}) {
+            Thread.sleep(pauseMs);
+            try {
+                SendStatus status = producer.send(message).getSendStatus();
+                if (status == SendStatus.SEND_OK) return true;
+                failure = new IllegalStateException("unconfirmed: " + status);
+            } catch (MQBrokerException | MQClientException e) {
+                int code = responseCode(e);
+                if (code == 604) return false;
+                if (code != 2) throw e;
+                failure = e;
+            }
+        }
+        throw failure;
+    }
+
+    static int responseCode(Throwable e) {
+        if (e instanceof MQBrokerException) return ((MQBrokerException) e).getResponseCode();
+        return e instanceof MQClientException ? ((MQClientException) e).getResponseCode() : -1;
+    }
+    // END docs/guide/named-messages.md
+}

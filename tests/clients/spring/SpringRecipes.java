@@ -1,0 +1,84 @@
+import java.time.Duration;
+import java.time.Instant;
+import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.producer.SendStatus;
+import org.apache.rocketmq.spring.core.RocketMQTemplate;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.messaging.Message;
+import org.springframework.messaging.MessagingException;
+import org.springframework.messaging.support.MessageBuilder;
+
+/** The guide's recipes for RocketMQ-Spring. tests/clients/java/src/recipes/Runner.java calls them. */
+public final class SpringRecipes {
+    private final RocketMQTemplate rocketMQTemplate;
+    private final String topic;
+
+    @EnableAutoConfiguration
+    public static class Application {}
+
+    public SpringRecipes(String namesrv, String topic) {
+        this.topic = topic;
+        rocketMQTemplate = SpringApplication.run(Application.class, "--rocketmq.name-server=" + namesrv,
+            "--rocketmq.producer.group=producers-" + topic).getBean(RocketMQTemplate.class);
+    }
+
+    // BEGIN docs/guide/named-messages.md
+    void orderPlaced(String orderId, Instant placedAt) throws Exception {
+        long dueMs = placedAt.plus(Duration.ofMinutes(30)).toEpochMilli();
+        send(MessageBuilder.withPayload("close " + orderId)
+            .setHeader("__STARTDELIVERTIME", dueMs)
+            .setHeader("SCHEDULE_NAME", "payment-timeout:" + orderId)
+            .build());
+    }
+
+    boolean orderPaid(String orderId) throws Exception {
+        return send(MessageBuilder.withPayload("cancel")
+            .setHeader("SCHEDULE_NAME", "payment-timeout:" + orderId)
+            .setHeader("SCHEDULE_MODE", "cancel")
+            .build());
+    }
+
+    void heartbeat(String deviceId, Instant seenAt) throws Exception {
+        long dueMs = seenAt.plusSeconds(90).toEpochMilli();
+        send(MessageBuilder.withPayload("offline " + deviceId)
+            .setHeader("__STARTDELIVERTIME", dueMs)
+            .setHeader("SCHEDULE_NAME", "offline:" + deviceId)
+            .build());
+    }
+
+    void rideBooked(String rideId, Instant pickupAt) throws Exception {
+        long dueMs = pickupAt.minus(Duration.ofMinutes(5)).toEpochMilli();
+        send(MessageBuilder.withPayload("remind " + rideId)
+            .setHeader("__STARTDELIVERTIME", dueMs)
+            .setHeader("SCHEDULE_NAME", "reminder:" + rideId)
+            .setHeader("SCHEDULE_EXPIRE_MS", "120000")
+            .build());
+    }
+
+    /** Returns false if a cancel was too late. */
+    boolean send(Message<?> message) throws Exception {
+        Exception failure = null;
+        for (long pauseMs : new long[] {0, 200, 1000}) {
+            Thread.sleep(pauseMs);
+            try {
+                SendStatus status = rocketMQTemplate.syncSend(topic, message).getSendStatus();
+                if (status == SendStatus.SEND_OK) return true;
+                failure = new IllegalStateException("unconfirmed: " + status);
+            } catch (MessagingException e) {
+                int code = responseCode(e.getCause());
+                if (code == 604) return false;
+                if (code != 2) throw e;
+                failure = e;
+            }
+        }
+        throw failure;
+    }
+
+    static int responseCode(Throwable e) {
+        if (e instanceof MQBrokerException) return ((MQBrokerException) e).getResponseCode();
+        return e instanceof MQClientException ? ((MQClientException) e).getResponseCode() : -1;
+    }
+    // END docs/guide/named-messages.md
+}

@@ -1,0 +1,187 @@
+//! The recipes of docs/guide/named-messages.md, run with the Java clients and RocketMQ-Spring.
+
+mod recipes;
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::child_guard::{now_ms, poll_until};
+use crate::harness::{self, Harness, RECEIVE_TIMEOUT, find};
+use crate::http;
+use crate::proxy::ProxyProcess;
+
+use recipes::{RecipeClient, Recipes};
+
+const PAGE: &str = "docs/guide/named-messages.md";
+/// In the order in which the page shows each recipe.
+const SOURCES: [&str; 2] =
+    ["tests/clients/java/src/recipes/JavaRecipes.java", "tests/clients/spring/SpringRecipes.java"];
+
+// The recipes have these values built in, so the tests pass them times in the past.
+const PAYMENT_TIMEOUT_MS: i64 = 1_800_000;
+const SILENCE_MS: i64 = 90_000;
+const REMINDER_LEAD_MS: i64 = 300_000;
+const REMINDER_EXPIRY_MS: i64 = 120_000;
+const HELPER_ATTEMPTS: u64 = 3;
+
+#[test]
+fn guide_shows_the_code_that_runs() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |name: &str| fs::read_to_string(root.join(name)).unwrap();
+    let page = read(PAGE);
+    let (_, rest) = page.split_once("\n## Recipes\n").expect("a section with recipes");
+    let section = rest.split("\n## ").next().unwrap();
+    let blocks: Vec<_> = section.split("```").skip(1).step_by(2).collect();
+    for (position, name) in SOURCES.into_iter().enumerate() {
+        let shown: Vec<_> = blocks
+            .iter()
+            .skip(position)
+            .step_by(SOURCES.len())
+            .map(|block| block.strip_prefix("java\n").expect("a Java block"))
+            .collect();
+        let source = read(name);
+        let (_, code) = source.split_once(&format!("    // BEGIN {PAGE}\n")).expect(name);
+        let (code, _) = code.split_once(&format!("    // END {PAGE}\n")).expect(name);
+        let lines = code.lines().map(|line| line.strip_prefix("    ").unwrap_or(line));
+        let shown = shown.join("\n");
+        assert_eq!(shown.lines().collect::<Vec<_>>(), lines.collect::<Vec<_>>(), "{name}");
+    }
+}
+
+#[test]
+fn recipes_work_with_java_4_3_0() {
+    check_recipes(&RecipeClient::java("4.3.0"));
+}
+
+#[test]
+fn recipes_work_with_java_4_9_7() {
+    check_recipes(&RecipeClient::java("4.9.7"));
+}
+
+#[test]
+fn recipes_work_with_java_5_3_3() {
+    check_recipes(&RecipeClient::java("5.3.3"));
+}
+
+#[test]
+#[ignore = "needs a large download; run tests/interop.sh"]
+fn recipes_work_with_spring() {
+    check_recipes(&RecipeClient::spring());
+}
+
+/// The checks share one Java process, because JVMs start slowly.
+fn check_recipes(client: &RecipeClient) {
+    let harness = harness::lock();
+    let topic = harness.topic("Recipes", 1);
+    let mut proxy = harness.proxy();
+    let mut recipes = Recipes::start(client, &harness.cluster.scratch(), &proxy.namesrv, &topic);
+    check_deliveries(&harness, &proxy, &mut recipes, &topic);
+    check_late_cancel(&mut proxy, &mut recipes, &topic);
+    check_silent_peer(&harness, &mut proxy, &mut recipes, client);
+}
+
+fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recipes, topic: &str) {
+    let consumer = harness.direct_consumer(topic);
+    // During the pause, no message can leave before a slow client has replaced or cancelled it.
+    let pause = format!("/api/v1/pauses?topic={topic}");
+    change(proxy, "PUT", &pause, r#"{"for": "1h"}"#);
+    let due_ms = now_ms() + 2_000;
+    // The first reminder expires at `due_ms`. The second is late too, but within its expiry.
+    let (expired_due_ms, timely_due_ms) = (due_ms - REMINDER_EXPIRY_MS, due_ms - 30_000);
+    let sentinel_due_ms = due_ms + 1;
+
+    recipes.must_send("orderPlaced", "paid", due_ms - PAYMENT_TIMEOUT_MS);
+    recipes.must_send("orderPlaced", "unpaid", due_ms - PAYMENT_TIMEOUT_MS);
+    for _ in 0..2 {
+        assert_eq!(recipes.call("orderPaid paid"), "returned true");
+    }
+    for earlier_ms in [200, 100, 0] {
+        recipes.must_send("heartbeat", "silent", due_ms - SILENCE_MS - earlier_ms);
+    }
+    recipes.must_send("heartbeat", "alive", due_ms - SILENCE_MS);
+    recipes.must_send("heartbeat", "alive", due_ms + 3_600_000);
+    recipes.must_send("rideBooked", "expired", expired_due_ms + REMINDER_LEAD_MS);
+    recipes.must_send("rideBooked", "timely", timely_due_ms + REMINDER_LEAD_MS - 1_000);
+    recipes.must_send("rideBooked", "timely", timely_due_ms + REMINDER_LEAD_MS);
+    recipes.must_send("orderPlaced", "sentinel", sentinel_due_ms - PAYMENT_TIMEOUT_MS);
+
+    await_condition("the reminder to be too late", || now_ms() > sentinel_due_ms);
+    change(proxy, "DELETE", &pause, "");
+
+    let expected = [
+        ("close unpaid", due_ms),
+        ("offline silent", due_ms),
+        ("remind timely", timely_due_ms),
+        ("close sentinel", sentinel_due_ms),
+    ];
+    let messages = consumer.messages(expected.len(), RECEIVE_TIMEOUT);
+    for (body, due_ms) in expected {
+        let properties = &find(&messages, body).properties;
+        assert_eq!(properties["__STARTDELIVERTIME"], due_ms.to_string(), "{body}");
+        assert!(!properties.keys().any(|name| name.starts_with("SCHEDULE_")), "{properties:?}");
+    }
+    await_condition("only the live device to be pending", || proxy.metric("store_pending") == 1);
+    assert_eq!(harness.stored_count(topic, 1), 4, "{messages:?}");
+
+    let expired = expired_messages(proxy);
+    assert_eq!(expired.len(), 1, "{expired:?}");
+    assert_eq!(expired[0]["properties"]["SCHEDULE_NAME"], json!("reminder:expired"));
+    assert_eq!(expired[0]["dueMs"], json!(expired_due_ms));
+
+    // The name is free after the delivery.
+    assert_eq!(recipes.call("orderPaid unpaid"), "returned true");
+}
+
+/// Code 604: after a crash, a broker may have any message that was due.
+fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &str) {
+    // The backlog keeps the last order pending for a minute.
+    change(proxy, "PUT", &format!("/api/v1/rates?topic={topic}"), r#"{"perSecond": 1}"#);
+    for number in 0..60 {
+        recipes.must_send("orderPlaced", &number.to_string(), now_ms() - PAYMENT_TIMEOUT_MS);
+    }
+    recipes.must_send("orderPlaced", "last", now_ms() - PAYMENT_TIMEOUT_MS);
+    proxy.restart();
+    assert_eq!(recipes.call("orderPaid last"), "returned false");
+}
+
+/// Codes 10 and 2: the helper sends again, and reports no success.
+fn check_silent_peer(
+    harness: &Harness,
+    proxy: &mut ProxyProcess,
+    recipes: &mut Recipes,
+    client: &RecipeClient,
+) {
+    let mut peer = harness.proxy();
+    peer.kill();
+    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+
+    let reply = recipes.call(&format!("heartbeat unconfirmed {}", now_ms()));
+    assert!(reply.starts_with("threw ") && reply.contains("FLUSH_DISK_TIMEOUT"), "{reply}");
+    assert_eq!(proxy.metric("names_unconfirmed_total"), HELPER_ATTEMPTS);
+
+    let reply = recipes.call("orderPaid undecided");
+    assert!(reply.starts_with("threw ") && reply.contains("CODE: 2 "), "{reply}");
+    let cancels = proxy.metric("names_unconfirmed_total") - HELPER_ATTEMPTS;
+    assert_eq!(cancels, HELPER_ATTEMPTS * client.attempts_when_busy);
+}
+
+fn change(proxy: &ProxyProcess, method: &str, path: &str, body: &str) {
+    let response = http::blocking_request(&proxy.admin, method, path, body);
+    assert_eq!(response.status, 200, "{response:?}");
+}
+
+fn await_condition(what: &str, is_met: impl Fn() -> bool) {
+    poll_until(RECEIVE_TIMEOUT, || what.to_owned(), || is_met().then_some(()));
+}
+
+/// The lines of all files in `expired/`.
+fn expired_messages(proxy: &ProxyProcess) -> Vec<Value> {
+    let mut messages = Vec::new();
+    for entry in fs::read_dir(proxy.settings.data_dir.join("expired")).expect("expired/ exists") {
+        let text = fs::read_to_string(entry.unwrap().path()).unwrap();
+        messages.extend(text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+    }
+    messages
+}
