@@ -21,11 +21,12 @@ use crate::api::activity::Activity;
 use crate::api::cancel_list::CancelListQuery;
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
-    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, Recall, Recalled, Reschedule,
+    BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Recall, Recalled,
+    Reschedule,
 };
 use crate::api::copies::ChangeCopies;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
-use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages};
+use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::names::{NameResults, NameSteps};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
@@ -62,23 +63,26 @@ pub(super) fn table() -> Vec<Route> {
 fn message_routes() -> Vec<Route> {
     vec![
         Route::new(Get, path::TIMERS, messages::list)
-            .named("listMessages", "list messages, or find them by key")
+            .named("listMessages", "list messages, or find them by key or name")
             .for_applications()
             .query::<ListQuery>()
             .or_query::<KeyQuery>()
+            .or_query::<NameQuery>()
             .returns_merged::<Messages>()
             .slow(),
         Route::new(Delete, path::TIMERS, changes::cancel)
-            .named("cancelMessages", "cancel by key, or by due time")
+            .named("cancelMessages", "cancel by key, name or due time")
             .for_applications()
             .query::<ChangeByKeyQuery>()
+            .or_query::<ChangeByNameQuery>()
             .or_query::<CancelRangeQuery>()
             .returns_merged::<Changed>()
             .slow(),
         Route::new(Patch, path::TIMERS, changes::reschedule)
-            .named("rescheduleMessages", "reschedule by key")
+            .named("rescheduleMessages", "reschedule by key or name")
             .for_applications()
             .query::<ChangeByKeyQuery>()
+            .or_query::<ChangeByNameQuery>()
             .body::<Reschedule>()
             .returns_merged::<Changed>(),
         Route::new(Get, path::TIMER, messages::show)

@@ -32,6 +32,41 @@ pub(crate) struct ChangeByKeyQuery {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
+pub(crate) struct ChangeByNameQuery {
+    pub(crate) topic: String,
+    /// The message's `SCHEDULE_NAME`.
+    #[param(pattern = "^[^ ]+$", max_length = 128)]
+    pub(crate) name: String,
+    pub(crate) expect: Option<usize>,
+}
+
+/// A name is forwarded as a name, so that a peer that does not know names fails.
+#[derive(Debug, Clone, Serialize)]
+#[serde(untagged)]
+pub(crate) enum ChangeQuery {
+    Key(ChangeByKeyQuery),
+    Name(ChangeByNameQuery),
+}
+
+impl ChangeQuery {
+    pub(crate) fn expected(&self) -> Option<usize> {
+        match self {
+            Self::Key(query) => query.expect,
+            Self::Name(query) => query.expect,
+        }
+    }
+
+    pub(crate) fn expecting(&self, expect: Option<usize>) -> Self {
+        match self.clone() {
+            Self::Key(query) => Self::Key(ChangeByKeyQuery { expect, ..query }),
+            Self::Name(query) => Self::Name(ChangeByNameQuery { expect, ..query }),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 pub(crate) struct CancelRangeQuery {
     pub(crate) topic: String,
     /// The earliest due time: a date with time zone, epoch milliseconds, or a duration from now.

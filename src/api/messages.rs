@@ -17,7 +17,18 @@ pub(crate) struct KeyQuery {
     pub(crate) key: String,
     /// With `key`: only messages with this tag.
     pub(crate) tag: Option<String>,
-    /// With `key`: include properties and bodies.
+    /// With `key` or `name`: include properties and bodies.
+    pub(crate) body: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct NameQuery {
+    pub(crate) topic: Option<String>,
+    /// The message's `SCHEDULE_NAME`. Also finds each proxy's latest 100 completed messages.
+    #[param(pattern = "^[^ ]+$", max_length = 128)]
+    pub(crate) name: String,
     pub(crate) body: Option<bool>,
 }
 

@@ -16,7 +16,7 @@ use crate::remoting::message_id;
 use crate::remoting::recall_handle::RecallHandle;
 use crate::store::{
     Candidates, Filter, Found, HistoryQuery, HistoryRecord, KeyQuery, KeyRequest, LookupError,
-    TimerId,
+    Mark, TimerId,
 };
 
 /// Outcomes that are still unknown after this time are reported as undecided.
@@ -295,6 +295,14 @@ impl Selector {
         KeyRequest::new(topic, key, self.tag().map(String::as_bytes))
     }
 
+    /// Set if the key is the mark of a `SCHEDULE_NAME`.
+    pub(crate) fn schedule_name(&self) -> Option<&str> {
+        match Mark::parse(self.topic_and_key().1) {
+            Some(Mark::Name(name)) => Some(name),
+            _ => None,
+        }
+    }
+
     fn history_query(&self, records: &[Found]) -> HistoryQuery {
         let wanted = HistoryQuery::ids(records.iter().map(|it| it.held.id));
         let (topic, key) = self.topic_and_key();
@@ -311,7 +319,10 @@ impl Selector {
         let (topic, key) = self.topic_and_key();
         match self {
             Self::Name { id, .. } => KeyQuery::id_or_unique_key(*id, topic, key),
-            Self::Key { .. } => KeyQuery::any_key(topic, key),
+            Self::Key { .. } => match topic.zip(self.schedule_name()) {
+                Some((topic, name)) => KeyQuery::name(topic, name),
+                None => KeyQuery::any_key(topic, key),
+            },
         }
     }
 

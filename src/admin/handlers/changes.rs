@@ -7,12 +7,12 @@ use axum::http::{HeaderMap, StatusCode};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::key_requests::record_for_silent_proxies;
-use super::messages::{by_key, by_name, find_local};
+use super::messages::{by_key, by_name, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
 use crate::api::changes::{
-    BulkResults, CancelRangeQuery, ChangeByKeyQuery, Changed, MessageResult, Outcome, Recall,
-    Recalled, Reschedule, Results, Time,
+    BulkResults, CancelRangeQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
+    Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
@@ -52,7 +52,7 @@ pub(crate) async fn reschedule_one(
 }
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
-    if !call.has_param("key") && (call.has_param("from") || call.has_param("to")) {
+    if !call.has_key_or_name() && (call.has_param("from") || call.has_param("to")) {
         call.check_is_operator("cancel by due time")?;
         return Box::pin(cancel_range(&api, call)).await;
     }
@@ -132,9 +132,15 @@ async fn change_by_key(
     operation: Operation,
     mut call: ApiCall,
 ) -> Reply<Changed> {
-    let query: ChangeByKeyQuery = call.query()?;
-    let expect = query.expect.map(|it| bounded("expect", it, 0..=MAX_MESSAGES)).transpose()?;
-    let selector = by_key(Some(query.topic.clone()), query.key.clone(), query.tag.clone(), &call)?;
+    let query = match call.has_param("name") {
+        true => ChangeQuery::Name(call.query()?),
+        false => ChangeQuery::Key(call.query()?),
+    };
+    let expect = query.expected().map(|it| bounded("expect", it, 0..=MAX_MESSAGES)).transpose()?;
+    let selector = match query.clone() {
+        ChangeQuery::Key(it) => by_key(Some(it.topic), it.key, it.tag, &call)?,
+        ChangeQuery::Name(it) => by_schedule_name(Some(it.topic), &it.name, &call)?,
+    };
     if !call.peers.has_peers() {
         return change(api, &selector, operation, expect, call).await;
     }
@@ -152,15 +158,14 @@ async fn count_and_change(
     api: &AdminServices,
     selector: Selector,
     operation: Operation,
-    query: ChangeByKeyQuery,
+    query: ChangeQuery,
     mut call: ApiCall,
 ) -> Reply<Changed> {
-    let expect = query.expect;
-    let expecting = |expect| ChangeByKeyQuery { expect, ..query.clone() };
+    let expect = query.expected();
     let found = call
         .peers
         .gather(
-            &Request::get(path::TIMERS).query(&expecting(None)),
+            &Request::get(path::TIMERS).query(&query.expecting(None)),
             find_local(api, &selector, false),
         )
         .await;
@@ -174,7 +179,7 @@ async fn count_and_change(
     let local = async { Ok(api.timers.change(&selector, operation, share(None)).await?) };
     let changed = call
         .peers
-        .gather_each(|peer| call.request.clone().query(&expecting(share(Some(peer)))), local)
+        .gather_each(|peer| call.request.clone().query(&query.expecting(share(Some(peer)))), local)
         .await;
     finish_by_key(api, &selector, changed.merge()?, call).await
 }
@@ -184,7 +189,7 @@ async fn change_at_one(
     api: &AdminServices,
     selector: &Selector,
     operation: Operation,
-    query: &ChangeByKeyQuery,
+    query: &ChangeQuery,
     call: &mut ApiCall,
 ) -> Option<Result<Merged<Changed>, Problem>> {
     let prepare = async {
@@ -196,8 +201,7 @@ async fn change_at_one(
         let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
         Some((is_pending, Box::pin(execute)))
     };
-    let if_none =
-        call.request.clone().query(&ChangeByKeyQuery { expect: Some(0), ..query.clone() });
+    let if_none = call.request.clone().query(&query.expecting(Some(0)));
     let first = call.peers.change_at_one(&call.request, &if_none, prepare).await?;
     let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
     Some(call.peers.follow_transfers(first, &call.request, local).await)

@@ -106,6 +106,10 @@ impl ApiCall {
         has_param(&self.uri, parameter)
     }
 
+    pub(super) fn has_key_or_name(&self) -> bool {
+        has_key_or_name(&self.uri)
+    }
+
     pub(super) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         parse_query(self.uri.query().unwrap_or_default())
     }
@@ -142,9 +146,13 @@ fn has_param(uri: &Uri, parameter: &str) -> bool {
         .any(|(name, _)| name == parameter)
 }
 
+fn has_key_or_name(uri: &Uri) -> bool {
+    has_param(uri, "key") || has_param(uri, "name")
+}
+
 pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
     match uri.path() {
-        path::TIMERS if has_param(uri, "key") => Extent::Names,
+        path::TIMERS if has_key_or_name(uri) => Extent::Names,
         // `FanOut::check_still_silent` requests /live after a change by key.
         path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
         path::TIMERS | path::PARKED => Extent::Overview,
@@ -255,7 +263,9 @@ mod tests {
     #[test]
     fn only_requests_that_a_load_serves_may_precede_its_end() {
         let extent = |path: &str| extent_of(&format!("/api/v1/{path}").parse().unwrap());
-        for path in ["timers/7F01", "timers/cancel", "timers?topic=a&key=b", "recall", "copies"] {
+        for path in
+            ["timers/7F01", "timers/cancel", "timers?key=b", "timers?name=b", "recall", "copies"]
+        {
             assert_eq!(extent(path), Extent::Names, "{path}");
         }
         for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {

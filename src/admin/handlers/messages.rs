@@ -7,16 +7,19 @@ use axum::response::{IntoResponse, Response};
 
 use super::extract::{ApiCall, absolute_time, bounded, parse_after, time_range};
 use super::{AdminServices, Api, Reply};
-use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, StateFilter};
+use crate::api::messages::{IdQuery, KeyQuery, ListQuery, Messages, NameQuery, StateFilter};
 use crate::api::problem::Problem;
 use crate::api::{Merged, NoQuery};
+use crate::intercept::schedule::check_name;
 use crate::peers::Extent;
-use crate::store::Filter;
-use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
+use crate::store::{Filter, Mark};
+use crate::timers::{MAX_MESSAGES, Selector, Timer, add_contents, is_truncated};
 use crate::util::background::run_in_background;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_BODIES: usize = 100;
+/// A heartbeat replaces its message thousands of times a day.
+const MAX_COMPLETED_OF_NAME: usize = 100;
 
 pub(super) fn by_key(
     topic: Option<String>,
@@ -34,6 +37,15 @@ pub(super) fn by_key(
         return Err(Problem::of("key", cause));
     }
     Ok(Selector::Key { topic, key, tag, scope: call.scope.clone() })
+}
+
+pub(super) fn by_schedule_name(
+    topic: Option<String>,
+    name: &str,
+    call: &ApiCall,
+) -> Result<Selector, Problem> {
+    let name = check_name(name.as_bytes()).map_err(|cause| Problem::of("name", cause))?;
+    by_key(topic, Mark::Name(name).to_string(), None, call)
 }
 
 pub(super) fn by_name(
@@ -79,7 +91,11 @@ pub(super) async fn find_local(
     selector: &Selector,
     with_bodies: bool,
 ) -> Result<Messages, Problem> {
-    let (by, timers) = api.timers.find(selector).await?;
+    let (by, mut timers) = api.timers.find(selector).await?;
+    let mut more = is_truncated(&timers);
+    if selector.schedule_name().is_some() {
+        more |= keep_latest_completed(&mut timers);
+    }
     let mut messages: Vec<_> = timers.iter().map(|it| it.describe(api.timers.now_ms())).collect();
     api.status.add_delivery_state(&timers, &mut messages).await;
     let stored: Vec<_> = timers
@@ -100,10 +116,28 @@ pub(super) async fn find_local(
             .await?
             .inspect(|held| add_contents(message, &held.hold));
     }
-    Ok(Messages { by: Some(by), messages, more: is_truncated(&timers), ..Messages::default() })
+    Ok(Messages { by: Some(by), messages, more, ..Messages::default() })
+}
+
+/// Returns whether it has removed any message.
+fn keep_latest_completed(timers: &mut Vec<Timer>) -> bool {
+    timers.sort_by_key(|timer| (timer.accepted_ms, timer.local_id));
+    let completed = timers.iter().filter(|timer| !timer.state.may_be_held()).count();
+    let mut excess = completed.saturating_sub(MAX_COMPLETED_OF_NAME);
+    timers.retain(|timer| {
+        let is_removed = excess > 0 && !timer.state.may_be_held();
+        excess -= usize::from(is_removed);
+        !is_removed
+    });
+    completed > MAX_COMPLETED_OF_NAME
 }
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {
+    if call.has_param("name") {
+        let NameQuery { topic, name, body } = call.query()?;
+        let selector = by_schedule_name(topic, &name, &call)?;
+        return Ok(find(&api, &selector, body, call).await.into_response());
+    }
     if call.has_param("key") {
         let KeyQuery { topic, key, tag, body } = call.query()?;
         return Ok(find(&api, &by_key(topic, key, tag, &call)?, body, call).await.into_response());
