@@ -10,6 +10,7 @@ mod export_import;
 mod hold;
 mod journal;
 mod mixed_bursts;
+mod names;
 mod orders;
 mod pending;
 mod reclaim;
@@ -31,6 +32,7 @@ pub(crate) enum Scenario {
     Cancel,
     Reclaim,
     Journal,
+    Names,
 }
 
 impl From<Part> for Scenario {
@@ -42,7 +44,14 @@ impl From<Part> for Scenario {
 impl Scenario {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let parts = Part::ALL.into_iter().map(|(_, _, part)| Self::Part(part));
-        parts.chain([Self::Mixed, Self::Orders, Self::Cancel, Self::Reclaim, Self::Journal])
+        parts.chain([
+            Self::Mixed,
+            Self::Orders,
+            Self::Cancel,
+            Self::Reclaim,
+            Self::Journal,
+            Self::Names,
+        ])
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -53,6 +62,7 @@ impl Scenario {
             Self::Cancel => "cancel",
             Self::Reclaim => "reclaim",
             Self::Journal => "journal",
+            Self::Names => "names",
         }
     }
 
@@ -64,6 +74,7 @@ impl Scenario {
             Self::Cancel => "cancel rates beside the hold rate, with a peer, and with a reused key",
             Self::Reclaim => "disk space after cancelling 95% of the pending messages",
             Self::Journal => "hold rate, standby lag and takeover with --journal; needs a --target",
+            Self::Names => "replaces by name beside the hold rate, with many names and with one",
         }
     }
 
@@ -85,6 +96,8 @@ impl Scenario {
             Self::Part(Part::Relay) => 0,
             Self::Orders => orders::SCALE * options.messages,
             Self::Cancel => cancel::peak_pending(options) + options.max_slice_messages() / 6,
+            // Their history stays, and replaced messages are removed with a lag.
+            Self::Names => names::REPLACES * options.messages / 4,
             // The owner's store, and the standby's copies and store.
             Self::Journal => (3 * options.pending).max(options.max_slice_messages() / 6),
         }
@@ -99,6 +112,7 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Cancel => cancel::measure(bench),
         Scenario::Reclaim => reclaim::measure(bench),
         Scenario::Journal => journal::measure(bench),
+        Scenario::Names => names::measure(bench),
         Scenario::Part(Part::Disk) => disk::measure(bench),
         Scenario::Part(Part::Hold) => hold::measure(bench),
         Scenario::Part(Part::Steady) => steady_load::measure(bench),

@@ -19,6 +19,8 @@ pub(super) enum Traffic {
     Orders { topics: usize },
     /// Like `Uniform`, with a key per message.
     Keyed,
+    /// Like `Keyed`, with one of this many names, in a scattered order.
+    Named { names: usize },
     /// Sends with `TIMER_DEL_UNIQKEY`, which cancel the selected messages.
     Cancels(Selection),
 }

@@ -94,6 +94,22 @@ fn optional_scenarios_count_correctly() {
 }
 
 #[test]
+fn the_names_scenario_leaves_one_message_for_each_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(crate::BINARY)
+        .args(["bench", "names", "--json", "--messages", "20", "--data-dir"])
+        .arg(dir.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let counts = |row: &&Value| {
+        ["messages", "missing", "unreplaced"].map(|name| row["figures"][name].as_u64().unwrap())
+    };
+    assert_eq!(Vec::from_iter(rows(&report, "names").iter().map(counts)), [[2020, 0, 0], [21, 0, 0]]);
+}
+
+#[test]
 fn the_cancel_scenario_measures_and_verifies_every_kind_of_cancel() {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new(crate::BINARY)

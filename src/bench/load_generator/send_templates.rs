@@ -12,6 +12,7 @@ use crate::remoting::send::SendField;
 
 const DUE_PLACEHOLDER: &str = "1000000000000";
 const NUMBER_PLACEHOLDER: &str = "0000000000";
+const NAME_PREFIX: &str = "timeout-";
 const TOPIC_PLACEHOLDER: &str = "0000";
 /// The unique key of a cancelling send itself.
 const CANCEL_UNIQUE_KEY: &str = "7F0000010A2B63947C6B1B0000000000";
@@ -53,7 +54,7 @@ impl SendTemplates {
             Traffic::MixedClients => vec![Java, OtherGroup, OldJava, Go(3), Go(7), Cpp, Resent],
             Traffic::Compressed(interval) => [vec![Compressed], vec![Java; interval - 1]].concat(),
             Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
-            Traffic::Keyed => vec![Variant::Keyed],
+            Traffic::Keyed | Traffic::Named { .. } => vec![Variant::Keyed],
             Traffic::Cancels(_) => vec![Variant::Cancel],
         };
         let templates = variants.into_iter().map(|variant| SendTemplate::new(load, variant));
@@ -88,6 +89,8 @@ struct SendTemplate {
     topic_at: Option<usize>,
     /// The digits of the key, if each message has its own.
     key_at: Option<usize>,
+    /// The digits of the name, and all names.
+    name_at: Option<(usize, Selection)>,
     /// The messages that the sends cancel.
     cancelled: Option<Selection>,
     /// `None` for messages without a due time.
@@ -113,7 +116,14 @@ impl SendTemplate {
             Traffic::Cancels(selection) => Some(selection),
             _ => None,
         };
+        let name_at = match load.traffic {
+            Traffic::Named { names } => {
+                Some((after(NAME_PREFIX)?, Selection { first: 0, count: names }))
+            }
+            _ => None,
+        };
         Ok(Self {
+            name_at,
             opaque_at: after("\"opaque\":")?,
             number_at: after(UNIQUE_KEY_PREFIX)?,
             queue_at: after(&format!("\"{}\":\"", SendField::QueueId.key(command.header.code)))?,
@@ -141,6 +151,9 @@ impl SendTemplate {
         }
         if let Some(key_at) = self.key_at {
             write_digits(&mut frame[key_at..][..NUMBER_PLACEHOLDER.len()], number);
+        }
+        if let Some((name_at, names)) = self.name_at {
+            write_digits(&mut frame[name_at..][..NUMBER_PLACEHOLDER.len()], names.get(number));
         }
         if let Some(due_at) = self.due_at {
             let due_ms = (due_ms + self.clock_offset_ms) as usize;
@@ -173,6 +186,9 @@ fn properties(load: &Workload<'_>, variant: Variant) -> String {
     };
     if let Variant::Resent = variant {
         properties.push_str("\u{2}BORN_TIMESTAMP\u{1}1600000000123");
+    }
+    if let Traffic::Named { .. } = load.traffic {
+        properties.push_str(&format!("\u{2}SCHEDULE_NAME\u{1}{NAME_PREFIX}{NUMBER_PLACEHOLDER}"));
     }
     if has_due_time(load) {
         // Supported by this proxy and by brokers since 5.0.

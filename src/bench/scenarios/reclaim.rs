@@ -19,7 +19,7 @@ const DAY_MS: EpochMs = 86_400_000;
 /// The directory must be within the capacity formula by then.
 const MAX_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const MIB: f64 = (1 << 20) as f64;
+pub(super) const MIB: f64 = (1 << 20) as f64;
 
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let messages = format_count(bench.options.pending);
@@ -37,8 +37,7 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
         .run_closed_loop(SHAPE, due)?;
     proxy.await_slot_files(0)?;
     proxy.await_key_index()?;
-    // The formula of docs/guide/capacity.md, without --min-free.
-    let formula = (512 << 20) + 2 * messages.div_ceil(20) * (bench.options.body + 512);
+    let formula = capacity_formula(messages.div_ceil(20), bench.options.body);
     let sample = Sample::default().measured("before_mib", bytes_in(&data) as f64 / MIB);
     let sample = with_background_sends(&proxy, messages, 8, |sends| {
         let start = sends.now();
@@ -48,7 +47,7 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
         let mut http = AdminConn::open(proxy.admin)?;
         cancelled.chunks(BULK_SIZE).try_for_each(|ids| bulk_cancel(&mut http, ids))?;
         let cancelled_at = sends.now();
-        let (took, bytes) = await_size(&data, formula as u64);
+        let (took, bytes) = await_size(&data, formula);
         let compacting = cancelled_at..sends.now();
         let p99 = |period| sends.response_times_in(&[period]).quantile_ms(0.99);
         Ok(sample
@@ -61,8 +60,13 @@ fn run_slice(bench: &BenchContext, binary: &Path) -> anyhow::Result<Sample> {
     Ok(sample.counted("messages", ledger.accepted_count()))
 }
 
+/// The formula of docs/guide/capacity.md, without `--min-free` and the history.
+pub(super) fn capacity_formula(pending: usize, body_bytes: usize) -> u64 {
+    ((512 << 20) + 2 * pending * (body_bytes + 512)) as u64
+}
+
 /// Waits until the directory has at most `limit` bytes. Returns how long that took, and its size.
-fn await_size(data: &Path, limit: u64) -> (Duration, u64) {
+pub(super) fn await_size(data: &Path, limit: u64) -> (Duration, u64) {
     let clock = SystemClock::new();
     loop {
         thread::sleep(POLL_INTERVAL);
@@ -74,7 +78,7 @@ fn await_size(data: &Path, limit: u64) -> (Duration, u64) {
 }
 
 /// The allocated bytes below a directory. Files that are deleted meanwhile count as empty.
-fn bytes_in(dir: &Path) -> u64 {
+pub(super) fn bytes_in(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => bytes_in(&entry.path()),

@@ -1,0 +1,125 @@
+//! Replaces by name, in rounds, to show costs that grow with the messages that a name has had.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::reclaim::{MIB, await_size, bytes_in, capacity_formula};
+use super::{Scenario, alternate};
+use crate::bench::environment::BenchContext;
+use crate::bench::ledger::TimingLedger;
+use crate::bench::load_generator::Workload;
+use crate::bench::options::Shape;
+use crate::bench::process::{ProxyProcess, cpu_us, memory_mib};
+use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::traffic::Traffic;
+use crate::clock::{Clock, SystemClock};
+
+const SHAPE: Shape = Shape { connections: 1, window: 32 };
+/// How often each of many names is replaced.
+pub(super) const REPLACES: usize = 100;
+/// A tenth of the rounds is compared, because a single round can meet a compaction.
+const TENTHS: usize = 10;
+
+/// `names` messages are pending, and are replaced in `rounds` rounds of `sends` each.
+#[derive(Clone, Copy)]
+struct Plan {
+    names: usize,
+    rounds: usize,
+    sends: usize,
+}
+
+/// Sends rounds of messages to one proxy, and sums them up.
+struct Sender<'a> {
+    bench: &'a BenchContext,
+    proxy: ProxyProcess,
+    sent: usize,
+    rejected: usize,
+}
+
+pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
+    let messages = bench.options.messages;
+    let count = format_count(messages);
+    let cases = [
+        (
+            format!("many names: {count}, each replaced {REPLACES} times"),
+            Plan { names: messages, rounds: REPLACES, sends: messages },
+        ),
+        (
+            format!("one name: replaced {count} times"),
+            Plan { names: 1, rounds: TENTHS, sends: messages.div_ceil(TENTHS) },
+        ),
+    ];
+    // Another build may not have names.
+    let builds = bench.builds().split_off(usize::from(bench.options.against.is_some()));
+    let cases = cases.into_iter().map(|(case, plan)| {
+        let slice = |binary: &PathBuf| run_slice(bench, binary, plan);
+        alternate(Scenario::Names, case, 1, &builds, slice)
+    });
+    cases.collect()
+}
+
+fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<Sample> {
+    let plain_per_s = Sender::start(bench, binary, &bench.scratch.fresh_dir("data")?)?
+        .send(Traffic::Keyed, bench.options.messages)?;
+    let data = bench.scratch.fresh_dir("data")?;
+    let mut sender = Sender::start(bench, binary, &data)?;
+    let process = sender.proxy.process.id;
+    let traffic = Traffic::Named { names: plan.names };
+    sender.send(traffic, plan.names)?;
+    let start_cpu_us = cpu_us(process);
+    let mut rates = Vec::new();
+    let mut memory = Vec::new();
+    for tenth in 1..=TENTHS {
+        let rounds = (0..plan.rounds / TENTHS).map(|_| sender.send(traffic, plan.sends));
+        rates.push(harmonic_mean(&rounds.collect::<anyhow::Result<Vec<_>>>()?));
+        memory.push(memory_mib(process));
+        note!("names, {} % of the replaces sent", 100 * tenth / TENTHS);
+    }
+    let used_us = cpu_us(process).zip(start_cpu_us).map(|(now, then)| now - then);
+    let replaces = (plan.rounds * plan.sends) as f64;
+    let history = bytes_in(&data.join("history"));
+    let formula = capacity_formula(plan.names, bench.options.body);
+    let (_, bytes) = await_size(&data, formula + history);
+    let pending = sender.proxy.metric("store_pending")? as usize;
+    Ok(Sample::default()
+        .measured("accepted_per_s", harmonic_mean(&rates))
+        .measured("plain_holds_per_s", plain_per_s)
+        .measured("first_tenth_per_s", rates[0])
+        .measured("last_tenth_per_s", rates[TENTHS - 1])
+        .measured_opt("cpu_us_per_message", used_us.map(|used| used / replaces))
+        .measured_opt("memory_halfway_mib", memory[TENTHS / 2 - 1])
+        .measured_opt("memory_mib", memory[TENTHS - 1])
+        .measured("after_mib", bytes.saturating_sub(history) as f64 / MIB)
+        .measured("history_mib", history as f64 / MIB)
+        .measured("formula_mib", formula as f64 / MIB)
+        .counted("messages", sender.sent - sender.rejected)
+        .counted("missing", plan.names.saturating_sub(pending))
+        .counted("unreplaced", pending.saturating_sub(plan.names))
+        .counted("refused", sender.rejected))
+}
+
+/// The overall rate of rounds that have the same size.
+fn harmonic_mean(rates: &[f64]) -> f64 {
+    rates.len() as f64 / rates.iter().map(|rate| rate.recip()).sum::<f64>()
+}
+
+impl<'a> Sender<'a> {
+    fn start(bench: &'a BenchContext, binary: &Path, data: &Path) -> anyhow::Result<Self> {
+        let proxy = bench.start_proxy(binary, data, Duration::ZERO)?;
+        proxy.await_key_index()?;
+        Ok(Self { bench, proxy, sent: 0, rejected: 0 })
+    }
+
+    /// Returns the sends per second that got code 0.
+    fn send(&mut self, traffic: Traffic, messages: usize) -> anyhow::Result<f64> {
+        let options = &self.bench.options;
+        let ledger = TimingLedger::new(messages);
+        let load = Workload::delayed(self.proxy.broker, "bench", options.body, &ledger);
+        let clock = SystemClock::new();
+        let due = |_| Some(clock.wall_ms() + options.delay.as_millis() as i64);
+        Workload { traffic, first_number: self.sent, ..load }.run_closed_loop(SHAPE, due)?;
+        self.sent += messages;
+        self.rejected += ledger.rejected_count();
+        Ok(ledger.accepted_count() as f64 / clock.monotonic().as_secs_f64())
+    }
+}
