@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
+use crate::intercept::schedule::check_name;
 
 /// Parses `IP:PORT`. `localhost` always means 127.0.0.1 and is not resolved.
 pub(super) fn address(text: &str) -> Result<SocketAddr, Invalid> {
@@ -77,6 +78,11 @@ pub(super) fn delay(text: &str) -> Result<String, Invalid> {
     } else {
         time(text)
     }
+}
+
+/// Validates a `SCHEDULE_NAME`.
+pub(super) fn schedule_name(text: &str) -> Result<String, Invalid> {
+    check_name(text.as_bytes()).map(str::to_owned).map_err(|cause| Invalid(format!("it {cause}")))
 }
 
 /// Messages per second; `None` for no limit.

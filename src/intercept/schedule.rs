@@ -15,11 +15,22 @@ const MAX_EXPIRE_MS: u64 = 3_660 * 86_400_000;
 /// September 2001. An earlier delivery time is a placeholder for no delay.
 const MIN_DUE_MS: EpochMs = 1_000_000_000_000;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum NameMode {
     Replace,
     Keep,
     Cancel,
+}
+
+impl NameMode {
+    /// The value of `SCHEDULE_MODE`.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Replace => "replace",
+            Self::Keep => "keep",
+            Self::Cancel => "cancel",
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! `audit`: finds clients that bypass the proxy, by scanning a topic for delayed messages that the
-//! broker stored before their due time.
+//! broker stored before their due time, and for messages whose name no proxy has applied.
 //!
 //! It pulls messages without joining a consumer group, so nothing on the cluster changes.
 
 pub(crate) mod flags;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,6 +23,7 @@ use crate::config::Policy;
 use crate::config::address_server::parse_namesrv;
 use crate::config::units::Millis;
 use crate::intercept::delay::RequestedDelay;
+use crate::intercept::schedule::NameMode;
 use crate::metrics::Metrics;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::{request, response};
@@ -35,8 +37,8 @@ use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::util::text::plural;
 
-/// The exit code if any message was delivered early.
-const EXIT_FOUND_EARLY: u8 = 3;
+/// The exit code if any message was delivered early, or with its name.
+const EXIT_FOUND: u8 = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CLOCK_SKEW_MS: i64 = 1_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -52,14 +54,27 @@ pub(crate) struct AuditOptions {
     pub(crate) account: Option<(String, PathBuf)>,
 }
 
+/// The most recent of a client's messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Example {
+    stored_ms: EpochMs,
+    description: String,
+}
+
 /// One client's messages that were delivered early.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct EarlyMessages {
     messages: usize,
     by_ms: i64,
-    last_ms: EpochMs,
-    /// The unique key and the keys of the most recent message.
-    example: String,
+    last: Example,
+}
+
+/// One client's messages that still have their name, which a proxy would have removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct NamedMessages {
+    messages: usize,
+    cancels: usize,
+    last: Example,
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +83,50 @@ struct AuditFindings {
     /// The number of messages with a delay property.
     delayed: usize,
     early: BTreeMap<IpAddr, EarlyMessages>,
+    named: BTreeMap<IpAddr, NamedMessages>,
+}
+
+impl Example {
+    /// Describes the message by its unique key and by the property `shown`.
+    fn update(&mut self, message: &BrokerMessage, label: &str, shown: &str) {
+        if self.stored_ms > message.stored_ms {
+            return;
+        }
+        let property = |name| {
+            let text = message.properties().get(name).unwrap_or_default();
+            String::from_utf8_lossy(text).escape_debug().to_string()
+        };
+        self.stored_ms = message.stored_ms;
+        self.description =
+            format!("{} with {label} {:?}", property(name::UNIQ_KEY), property(shown));
+    }
+}
+
+impl fmt::Display for Example {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "last at {}: {}", Text::time(self.stored_ms), self.description)
+    }
 }
 
 impl AuditFindings {
     fn record(&mut self, message: &BrokerMessage, policy: &Policy) {
         self.read += 1;
+        self.check_name(message);
+        self.check_delay(message, policy);
+    }
+
+    fn check_name(&mut self, message: &BrokerMessage) {
+        let [given, mode] = message.properties().find([name::SCHEDULE_NAME, name::SCHEDULE_MODE]);
+        if given.is_none() && mode.is_none() {
+            return;
+        }
+        let named = self.named.entry(message.born_host.ip()).or_default();
+        named.messages += 1;
+        named.cancels += usize::from(mode == Some(NameMode::Cancel.as_str().as_bytes()));
+        named.last.update(message, "name", name::SCHEDULE_NAME);
+    }
+
+    fn check_delay(&mut self, message: &BrokerMessage, policy: &Policy) {
         let due_ms = match RequestedDelay::of(message.properties(), message.born_ms, policy) {
             RequestedDelay::Later { due_ms, .. } => due_ms,
             RequestedDelay::Past(_) => message.born_ms,
@@ -83,19 +137,10 @@ impl AuditFindings {
         if by_ms <= MAX_CLOCK_SKEW_MS {
             return;
         }
-        let property = |name| {
-            let text = message.properties().get(name).unwrap_or_default();
-            String::from_utf8_lossy(text).escape_debug().to_string()
-        };
-        let example = format!("{} with keys {:?}", property(name::UNIQ_KEY), property(name::KEYS));
-        let last_ms = message.stored_ms;
-        let first = EarlyMessages { messages: 0, by_ms, last_ms, example: String::new() };
-        let early = self.early.entry(message.born_host.ip()).or_insert(first);
+        let early = self.early.entry(message.born_host.ip()).or_default();
         early.messages += 1;
         early.by_ms = early.by_ms.max(by_ms);
-        if early.last_ms <= last_ms {
-            (early.last_ms, early.example) = (last_ms, example);
-        }
+        early.last.update(message, "keys", name::KEYS);
     }
 }
 
@@ -145,20 +190,20 @@ fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
         options.topic,
         Millis::from(options.since)
     );
-    for (client, early) in &findings.early {
-        let EarlyMessages { messages, by_ms, last_ms, example } = early;
+    for (client, EarlyMessages { messages, by_ms, last }) in &findings.early {
         let by = Millis(i128::from(*by_ms));
-        say!(
-            "{client}  {messages} early, by up to {by}  last at {}: {example}",
-            Text::time(*last_ms)
-        );
+        say!("{client}  {messages} early, by up to {by}  {last}");
     }
-    match findings.early.is_empty() {
-        true => {
-            say!("no message was delivered early");
-            ExitCode::SUCCESS
-        }
-        false => ExitCode::from(EXIT_FOUND_EARLY),
+    for (client, NamedMessages { messages, cancels, last }) in &findings.named {
+        let cancels = plural(*cancels, "cancel");
+        say!("{client}  {messages} with a name that no proxy applied, including {cancels}  {last}");
+    }
+    if findings.early.is_empty() {
+        say!("no message was delivered early");
+    }
+    match findings.early.is_empty() && findings.named.is_empty() {
+        true => ExitCode::SUCCESS,
+        false => ExitCode::from(EXIT_FOUND),
     }
 }
 

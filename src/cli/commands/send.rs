@@ -6,6 +6,7 @@ mod producer;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
@@ -13,7 +14,9 @@ use self::producer::Producer;
 use crate::cli::text::escaped;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::times::parse_time;
-use crate::remoting::properties::name;
+use crate::intercept::schedule::NameMode;
+use crate::remoting::properties::{Properties, name};
+use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
 
 /// What to send, and where.
@@ -43,6 +46,9 @@ pub(crate) struct SingleMessage {
     pub(crate) due: Option<String>,
     pub(crate) keys: Option<String>,
     pub(crate) tag: Option<String>,
+    pub(crate) name: Option<String>,
+    pub(crate) mode: Option<NameMode>,
+    pub(crate) expire: Option<Duration>,
     pub(crate) body: String,
 }
 
@@ -51,7 +57,9 @@ enum SendOutcome {
     Sent,
     /// Rejected, or not acknowledged.
     Failed,
-    /// A broker stored it before its due time.
+    /// Held, but an older message of its name may still arrive.
+    Unconfirmed,
+    /// A broker stored it before its due time, or without applying its name.
     Early,
 }
 
@@ -75,11 +83,29 @@ pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
             send(message.record(clock.wall_ms())?, "").await == SendOutcome::Sent
         }
         SendInput::File(path) => {
-            let send = async |record, number| send(record, &format!("line {number}: ")).await;
+            let send = async |record, number| {
+                send(for_restore(record, clock.wall_ms()), &format!("line {number}: ")).await
+            };
             file::send_all(path, clock.wall_ms(), send).await?
         }
     };
     Ok(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A saved message is older than the pending message of its name, and so must not replace it. One
+/// that has expired is sent as an ordinary message, unless a wrong clock made it expire.
+fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
+    let properties = record.properties();
+    let restored = if record.has_expired() && record.due_ms.is_none_or(|due_ms| due_ms <= now_ms) {
+        properties.without(&name::SCHEDULE)
+    } else if properties.get(name::SCHEDULE_NAME).is_some() {
+        let others = properties.without(&[name::SCHEDULE_MODE]);
+        Properties::new(&others).with_entries(&[(name::SCHEDULE_MODE, NameMode::Keep.as_str())])
+    } else {
+        return record;
+    };
+    record.set(SendField::Properties, restored);
+    record
 }
 
 impl SingleMessage {
@@ -93,8 +119,15 @@ impl SingleMessage {
             );
             record.due_ms = Some(parse_time(due, now_ms).context("--delay")?);
         }
-        let properties = [(name::KEYS, &self.keys), (name::TAGS, &self.tag)].into_iter();
-        let properties = properties.filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        let expire_ms = self.expire.map(|lateness| lateness.as_millis().to_string());
+        let properties = [
+            (name::KEYS, self.keys.as_deref()),
+            (name::TAGS, self.tag.as_deref()),
+            (name::SCHEDULE_NAME, self.name.as_deref()),
+            (name::SCHEDULE_MODE, self.mode.map(NameMode::as_str)),
+            (name::SCHEDULE_EXPIRE_MS, expire_ms.as_deref()),
+        ];
+        let properties = properties.into_iter().filter_map(|(name, value)| Some((name, value?)));
         record.set_properties(properties).map_err(anyhow::Error::msg)?;
         Ok(record)
     }

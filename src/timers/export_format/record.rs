@@ -15,6 +15,7 @@ use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties};
 use crate::remoting::send::{Send, SendField};
+use crate::store::{Mark, NEVER_EXPIRES};
 
 /// The topic whose settings a broker copies when it creates a topic on demand.
 pub(crate) const TEMPLATE_TOPIC: &str = "TBW102";
@@ -112,6 +113,12 @@ impl ExportRecord {
             ("unitMode", "false"),
         ];
         Self { send: Command::request(SEND_MESSAGE, &ext, body), due_ms: None, source: None }
+    }
+
+    /// Whether it is a line of a file in `expired/`.
+    pub(crate) fn has_expired(&self) -> bool {
+        let marks = self.source.as_ref().map_or("", |source| &source.marks);
+        Mark::all(marks.as_bytes()).any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
     }
 
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {

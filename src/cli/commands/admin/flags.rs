@@ -3,6 +3,7 @@
 mod requests;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
@@ -10,8 +11,11 @@ use crate::api::messages::StateFilter;
 use crate::api::transfer::Owner;
 use crate::cli::commands::admin::AdminOptions;
 use crate::cli::commands::send::{SendInput, SendOptions, SingleMessage};
-use crate::cli::value_parsers::{Rate, delay, host_port, rate, time};
+use crate::cli::value_parsers::{
+    Rate, delay, duration_within, host_port, rate, schedule_name, time,
+};
 use crate::config;
+use crate::intercept::schedule::NameMode;
 
 const DEFAULT_BODY: &str = "test message";
 
@@ -68,13 +72,18 @@ pub(crate) struct CommonArgs {
     json: bool,
 }
 
-/// Selects messages by id or key.
+/// Selects messages by id, key or name.
 #[derive(Debug, Args)]
 pub(crate) struct SelectorArgs {
     /// Message id, unique key, recall handle or message key. To change a message by key, add --topic.
-    name: String,
+    #[arg(required_unless_present = "name")]
+    id_or_key: Option<String>,
 
-    /// Treat NAME as a message key, and select all messages of this topic that have it.
+    /// Select the messages with this SCHEDULE_NAME. To change them, add --topic.
+    #[arg(long, conflicts_with_all = ["id_or_key", "tag"], value_parser = schedule_name)]
+    name: Option<String>,
+
+    /// Select all messages of this topic that have the key or the name.
     #[arg(long)]
     topic: Option<String>,
 
@@ -85,7 +94,7 @@ pub(crate) struct SelectorArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminSubcommand {
-    /// Look up a message by id or key and show its state.
+    /// Look up a message by id, key or name and show its state.
     ///
     /// Also finds delivered and cancelled messages, for as long as the proxy's --history.
     ///
@@ -120,18 +129,22 @@ pub(crate) enum AdminSubcommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Cancel held messages by id, key or due time range.
+    /// Cancel held messages by id, key, name or due time range.
     ///
     /// With --from or --to, it first prints a preview and a token for --confirm. The proxy backs up
     /// those messages to cancelled/ in its data directory; `send --from` restores them.
     ///
     /// Exit codes: 0 cancelled, 1 undecided, incomplete or failed (safe to retry), 3 a message was
     /// or may have been delivered, 4 not found.
-    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["name", "from", "to"])))]
+    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["id_or_key", "name", "from", "to"])))]
     Cancel {
         /// Message id, unique key or recall handle; with --topic, a message key.
+        #[arg(conflicts_with_all = ["from", "to", "confirm"])]
+        id_or_key: Option<String>,
+        /// Cancel the message with this SCHEDULE_NAME.
+        #[arg(long, requires = "topic", conflicts_with_all = ["id_or_key", "tag"], value_parser = schedule_name)]
         name: Option<String>,
-        /// Cancel the messages of this topic that have the key NAME, or are due in the time range.
+        /// Cancel the messages of this topic that have the key or name, or are due in the time range.
         #[arg(long)]
         topic: Option<String>,
         /// When cancelling by key, cancel only messages with this tag.
@@ -159,6 +172,7 @@ pub(crate) enum AdminSubcommand {
     ///
     /// Exit codes: 0 rescheduled, 1 undecided, incomplete or failed (safe to retry), 3 a message
     /// was cancelled or may already have been delivered, 4 not found.
+    #[command(mut_arg("name", |name| name.requires("topic")))]
     Reschedule {
         #[command(flatten)]
         selector: SelectorArgs,
@@ -364,12 +378,25 @@ pub(crate) struct SendArgs {
     #[arg(long, conflicts_with = "from")]
     tag: Option<String>,
 
+    /// SCHEDULE_NAME of the message, which replaces the topic's pending message of that name.
+    #[arg(long, conflicts_with = "from", value_parser = schedule_name)]
+    name: Option<String>,
+
+    /// What to do with the pending message of --name [default: replace].
+    #[arg(long, requires = "name")]
+    mode: Option<NameMode>,
+
+    /// Save the message to a file instead of delivering it later than this after its due time.
+    #[arg(long, value_name = "DURATION", conflicts_with = "from", value_parser = duration_within(("1ms", "3660d")))]
+    expire: Option<Duration>,
+
     /// Message body. If empty, a placeholder is sent: stock consumers cannot read an empty body.
     #[arg(long, default_value = "", conflicts_with = "from")]
     body: String,
 
     /// Send all messages in this cancel backup or export file, even if they are still held. The
     /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
+    /// It also sends a file of expired messages. A named message never replaces a pending one.
     #[arg(long, value_name = "FILE", conflicts_with = "topic")]
     from: Option<PathBuf>,
 
@@ -399,6 +426,9 @@ impl SendArgs {
                 due,
                 keys,
                 tag,
+                name: self.name,
+                mode: self.mode,
+                expire: self.expire,
                 body,
             }),
         };

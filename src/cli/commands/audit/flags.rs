@@ -10,10 +10,11 @@ use crate::cli::value_parsers::duration_within;
 
 /// Find clients whose delayed messages bypass the proxy.
 ///
-/// Scans a topic's recent messages for any that reached the broker before their due time. It needs
-/// no running proxy, joins no consumer group and changes nothing.
+/// Scans a topic's recent messages for any that reached the broker before their due time, or that
+/// still have a SCHEDULE_NAME, such as a cancel that consumers received as a message. It needs no
+/// running proxy, joins no consumer group and changes nothing.
 ///
-/// Exit codes: 0 no early messages, 1 failed, 3 early messages found.
+/// Exit codes: 0 no such messages, 1 failed, 3 such messages found.
 #[derive(Debug, Args)]
 pub(crate) struct AuditArgs {
     /// Topic to scan.

@@ -12,6 +12,7 @@ use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
 use crate::clock::EpochMs;
 use crate::intercept::delay::Kind;
+use crate::intercept::schedule::{NameMode, Schedule};
 use crate::metrics::Metrics;
 use crate::net::tls::UpstreamConnector;
 use crate::remoting::code::response;
@@ -20,6 +21,7 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::route::{BrokerId, broker_addresses, queues};
 use crate::remoting::send::{Send, SendField};
 use crate::remoting::{message_id, stored};
+use crate::session::named_send::KEPT_REMARK;
 use crate::timers::NOTHING_STORED;
 use crate::timers::export_format::{ExportRecord, TEMPLATE_TOPIC};
 use crate::upstream::client::Client;
@@ -29,6 +31,8 @@ use crate::upstream::{UpstreamError, address_server};
 
 /// A message that is due this soon may be due by the time it arrives.
 const EARLY_TOLERANCE_MS: i64 = 5_000;
+const NOT_HELD_REMEDY: &str =
+    "--namesrv must be the --listen of a timer proxy that holds this topic (--mode, --hold-topics)";
 /// For connecting and for a response: brokers wait for their disk and for a slave.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response codes that mean the message was stored.
@@ -88,6 +92,7 @@ impl Producer {
     ) -> anyhow::Result<(SendOutcome, String)> {
         let to = self.destination(&record).await.map_err(|err| self.explain_lookup(err))?;
         let due_ms = record.due_ms;
+        let mode = Schedule::of(record.properties()).map_err(anyhow::Error::msg)?.mode();
         let client = match self.connections.remove(&to.address).filter(Client::is_open) {
             Some(client) => client,
             None => Client::connect_with(
@@ -125,16 +130,9 @@ impl Producer {
                 to.broker
             );
         }
-        Ok(match due_ms {
-            Some(due_ms) if message_id::decode(&id).is_some() => {
-                (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
-            }
-            Some(due_ms) if due_ms > now_ms + EARLY_TOLERANCE_MS => {
-                let why = "--namesrv must be the --listen of a timer proxy that holds this topic \
-                           (--mode, --hold-topics)";
-                (SendOutcome::Early, format!("delivered early  id {id}: {why}"))
-            }
-            _ => (SendOutcome::Sent, format!("sent at once  id {id}")),
+        Ok(match mode {
+            Some(mode) => describe_named(&response, &id, mode, due_ms.unwrap_or(now_ms)),
+            None => describe_unnamed(&id, due_ms, now_ms),
         })
     }
 
@@ -178,6 +176,39 @@ impl Producer {
             queue: if has_queue { send.queue_id() } else { send.queue_id() % queues.write_queues },
             is_substitute: !has_queue || is_other(&queues.broker),
         })
+    }
+}
+
+fn describe_unnamed(id: &str, due_ms: Option<EpochMs>, now_ms: EpochMs) -> (SendOutcome, String) {
+    match due_ms {
+        Some(due_ms) if message_id::decode(id).is_some() => {
+            (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
+        }
+        Some(due_ms) if due_ms > now_ms + EARLY_TOLERANCE_MS => {
+            (SendOutcome::Early, format!("delivered early  id {id}: {NOT_HELD_REMEDY}"))
+        }
+        _ => (SendOutcome::Sent, format!("sent at once  id {id}")),
+    }
+}
+
+fn describe_named(
+    response: &Command,
+    id: &str,
+    mode: NameMode,
+    due_ms: EpochMs,
+) -> (SendOutcome, String) {
+    let remark = response.remark();
+    if message_id::decode(id).is_none() {
+        let what = "delivered as an ordinary message";
+        (SendOutcome::Early, format!("{what}  id {id}: {NOT_HELD_REMEDY}"))
+    } else if response.header.code != response::SUCCESS {
+        (SendOutcome::Unconfirmed, format!("unconfirmed  id {id}: {remark}"))
+    } else if mode == NameMode::Cancel {
+        (SendOutcome::Sent, "no message of this name is pending".to_owned())
+    } else if remark == KEPT_REMARK {
+        (SendOutcome::Sent, format!("not stored  id {id}: {remark}"))
+    } else {
+        (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
     }
 }
 

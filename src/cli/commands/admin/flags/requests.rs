@@ -3,10 +3,12 @@
 use hyper::Method;
 
 use super::{AdminSubcommand, CommonArgs, SelectorArgs};
-use crate::api::changes::{CancelRangeQuery, ChangeByKeyQuery, Changed, Reschedule, Time};
+use crate::api::changes::{
+    CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Reschedule, Time,
+};
 use crate::api::client::Request;
 use crate::api::journal::{JournalQuery, Journals, QueueQuery};
-use crate::api::messages::{KeyQuery, ListQuery, Messages};
+use crate::api::messages::{KeyQuery, ListQuery, Messages, NameQuery};
 use crate::api::overrides::{
     OptionalTopicQuery, PauseRequest, PauseSet, RateRequest, RateSet, RedirectQuery, RedirectSet,
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
@@ -28,10 +30,12 @@ impl AdminSubcommand {
                 let query = ListQuery { topic, from, to, state, limit, after };
                 reach.send::<Messages>(Request::get(path::TIMERS).query(&query))
             }
-            Self::Cancel { name: Some(name), topic, tag, expect, common: reach, .. } => reach
-                .send::<Changed>(
-                SelectorArgs { name, topic, tag }.change(Method::DELETE, expect),
-            ),
+            Self::Cancel { id_or_key, name, topic, tag, expect, common, .. }
+                if id_or_key.is_some() || name.is_some() =>
+            {
+                let selector = SelectorArgs { id_or_key, name, topic, tag };
+                common.send::<Changed>(selector.change(Method::DELETE, expect))
+            }
             Self::Cancel { topic, from, to, confirm, common: reach, .. } => {
                 let query =
                     CancelRangeQuery { topic: topic.unwrap_or_default(), from, to, confirm };
@@ -65,16 +69,7 @@ impl AdminSubcommand {
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 reach.send::<RateSet>(request.query(&TopicQuery { topic }))
             }
-            Self::Redirect { from, to, force, common: reach } => {
-                reach.send::<RedirectSet>(match to.as_str() {
-                    "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
-                    _ => put(path::REDIRECTS).query(&RedirectQuery {
-                        from,
-                        to,
-                        force: force.then_some(true),
-                    }),
-                })
-            }
+            Self::Redirect { from, to, force, common } => common.redirect(from, to, force),
             Self::Redrive { topic, common: reach } => {
                 reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
@@ -100,14 +95,30 @@ impl CommonArgs {
         (self.connection.into_options(self.json), AdminCommand::new::<T>(request))
     }
 
-    fn find(self, SelectorArgs { name, topic, tag }: SelectorArgs) -> Prepared {
-        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&name)));
-        let by_key =
-            Request::get(path::TIMERS).query(&KeyQuery { topic, key: name, tag, body: None });
+    fn find(self, SelectorArgs { id_or_key, name, topic, tag }: SelectorArgs) -> Prepared {
+        if let Some(name) = name {
+            let query = NameQuery { topic, name, body: None };
+            return self.send::<Messages>(Request::get(path::TIMERS).query(&query));
+        }
+        // Clap requires it unless --name is given.
+        let key = id_or_key.unwrap_or_default();
+        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&key)));
+        let by_key = Request::get(path::TIMERS).query(&KeyQuery { topic, key, tag, body: None });
         let Some(by_id) = by_id else { return self.send::<Messages>(by_key) };
         let (proxy, mut command) = self.send::<Messages>(by_id);
         command.fallback = Some(by_key);
         (proxy, command)
+    }
+
+    fn redirect(self, from: String, to: String, force: bool) -> Prepared {
+        self.send::<RedirectSet>(match to.as_str() {
+            "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
+            _ => put(path::REDIRECTS).query(&RedirectQuery {
+                from,
+                to,
+                force: force.then_some(true),
+            }),
+        })
     }
 
     fn journal(self, actions: [(&str, Option<String>); 4]) -> Prepared {
@@ -134,15 +145,13 @@ impl CommonArgs {
 
 impl SelectorArgs {
     fn change(self, method: Method, expect: Option<usize>) -> Request {
-        let Some(topic) = self.topic else {
-            return Request::new(method, &path::of_message(&self.name));
-        };
-        Request::new(method, path::TIMERS).query(&ChangeByKeyQuery {
-            topic,
-            key: self.name,
-            tag: self.tag,
-            expect,
-        })
+        let key = self.id_or_key.unwrap_or_default();
+        let Some(topic) = self.topic else { return Request::new(method, &path::of_message(&key)) };
+        let request = Request::new(method, path::TIMERS);
+        match self.name {
+            Some(name) => request.query(&ChangeByNameQuery { topic, name, expect }),
+            None => request.query(&ChangeByKeyQuery { topic, key, tag: self.tag, expect }),
+        }
     }
 }
 
