@@ -8,11 +8,13 @@
 //! `seeded` injects random faults under load, `stock` loses machines in front of replicated stock
 //! brokers, `directed` covers bad input, `released` the journals of earlier releases, and
 //! `operations` what operators do to a stock cluster and its proxies. A [`Producer`] records what
-//! each response promises, and `audit` checks that at the end.
+//! each response promises, and `audit` checks that at the end. `names` has its own of both, for
+//! named and expiring messages.
 
 mod audit;
 mod directed;
 mod imports;
+mod names;
 mod operations;
 mod producer;
 mod released;

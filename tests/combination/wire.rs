@@ -18,6 +18,7 @@ pub(crate) mod request {
     pub(crate) const CREATE_TOPIC: i32 = 17;
     pub(crate) const CONFIG: i32 = 26;
     pub(crate) const RUNTIME_INFO: i32 = 28;
+    pub(crate) const OFFSET_BY_TIME: i32 = 29;
     pub(crate) const MAX_OFFSET: i32 = 30;
     pub(crate) const MIN_OFFSET: i32 = 31;
     pub(crate) const VIEW: i32 = 33;

@@ -90,6 +90,19 @@ fn rate_limit_is_too_low() {
 
 #[test]
 #[ignore = "run by tests/alerts.sh"]
+fn messages_expire_during_a_pause() {
+    let mut test = Deployment::new();
+    test.flag(A, format!("--expire-after={}=1s", TOPICS[0]));
+    let mut test = test.single();
+    test.command(A, &["pause", TOPICS[0], "--for=5s"]);
+    test.hold(A, TOPICS[0], Kind::Single, 500);
+    test.expect("TimerProxyMessagesExpired ticket messages-expired");
+    fs::remove_dir_all(test.settings[A].data_dir.join("expired")).unwrap();
+    test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/alerts.sh"]
 fn a_busy_pair_with_a_paused_topic_raises_nothing() {
     let mut test = Deployment::new().pair();
     test.command(A, &["pause", TOPICS[1]]);

@@ -96,7 +96,7 @@ impl Broker {
             request::PULL if !self.topics.contains(request.get("topic")) => {
                 Packet::error(NO_TOPIC, "topic not exist")
             }
-            request::PULL | request::MIN_OFFSET | request::MAX_OFFSET => {
+            request::PULL | request::OFFSET_BY_TIME | request::MIN_OFFSET | request::MAX_OFFSET => {
                 self.queues.read(request, &self.log)
             }
             request::CREATE_TOPIC if self.options.creates_topics => {

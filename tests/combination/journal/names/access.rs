@@ -1,0 +1,57 @@
+//! Names and expiry under ACL.
+
+use std::fs;
+
+use super::sender::{named, unnamed, with_expiry};
+use super::{NAME, Test, assert_response};
+use crate::accounts::{Account, Sender, acl_file};
+use crate::journal::A;
+use crate::scenario::{HOUR, Setup};
+use crate::wire::response::{ILLEGAL, OK};
+
+fn with_acl() -> Test {
+    Test::new(Setup { broker_acl: true, ..Setup::default() })
+}
+
+fn use_acl_file(test: &mut Test) {
+    let dir = test.group.members[A].dir.path().to_owned();
+    fs::write(dir.join("plain_acl.yml"), acl_file()).unwrap();
+    test.group.flags(A).extend(["--acl=file".to_owned(), format!("--acl-dir={}", dir.display())]);
+}
+
+#[test]
+fn whoever_may_publish_may_change_a_name_and_nobody_else() {
+    let mut test = with_acl();
+    use_acl_file(&mut test);
+    test.group.use_account(A, Account::Proxy);
+    test.start(A);
+    let first = test.apply(A, "replace");
+    for credentials in Sender::UNAUTHENTICATED.into_iter().chain([Sender::Subscriber]) {
+        test.sender.credentials = credentials;
+        for mode in ["replace", "keep", "cancel"] {
+            let response = test.send(A, &named(NAME, mode, HOUR));
+            assert!(response.code != OK && response.get("msgId").is_empty(), "{response:?}");
+        }
+    }
+    assert_eq!(test.state(A, &first), "pending");
+    test.sender.credentials = Sender::Partner;
+    let second = test.apply(A, "replace");
+    test.finish(&[&second]);
+}
+
+#[test]
+fn a_proxy_that_cannot_sign_rejects_the_properties() {
+    for (has_acl_file, remedy) in [(false, "--acl file"), (true, "--access-key")] {
+        let mut test = with_acl();
+        match has_acl_file {
+            true => use_acl_file(&mut test),
+            false => test.group.flags(A).push("--acl=probe".into()),
+        }
+        test.start(A);
+        let expiring = with_expiry(unnamed(HOUR), HOUR);
+        for message in [named(NAME, "replace", HOUR), named(NAME, "cancel", 0), expiring] {
+            assert_response(&test.send(A, &message), ILLEGAL, remedy);
+        }
+        test.finish(&[]);
+    }
+}

@@ -1,0 +1,163 @@
+//! Checks what the responses to named sends have promised against what has arrived.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::sender::DUE;
+use crate::report::{Report, Violation};
+use crate::wire::Record;
+use crate::wire::response::OK;
+
+/// One message, with all attempts to send it.
+#[derive(Debug, Clone)]
+pub(super) struct Operation {
+    pub(super) message: Record,
+    /// From the start of the first attempt until no attempt can take effect any more.
+    pub(super) active_ms: Range<i64>,
+    /// The last attempt.
+    pub(super) last_ms: Range<i64>,
+    pub(super) code: i32,
+    /// The last attempt may have returned another message.
+    pub(super) may_have_kept: bool,
+    /// The response to a commit says nothing about older messages.
+    pub(super) is_commit: bool,
+}
+
+/// What has become of a message.
+struct Fate<'a> {
+    operation: &'a Operation,
+    /// When a broker first stored it.
+    arrived_ms: Option<i64>,
+    has_expired: bool,
+}
+
+impl Operation {
+    fn is_cancel(&self) -> bool {
+        self.message.get("SCHEDULE_MODE") == "cancel"
+    }
+
+    fn due_ms(&self) -> i64 {
+        self.message.number(DUE).unwrap_or(self.active_ms.start)
+    }
+
+    fn precedes(&self, later: &Self) -> bool {
+        self.active_ms.end < later.last_ms.start
+    }
+}
+
+/// `expired` is the text of all files of expired messages.
+pub(super) fn audit(operations: &[Operation], arrivals: &[Record], expired: &str) -> Report {
+    let mut report = Report::default();
+    let mut arrived_ms = BTreeMap::new();
+    for arrival in arrivals {
+        arrived_ms.entry(arrival.key()).or_insert(arrival.stored_ms);
+        if arrival.properties.keys().any(|name| name.starts_with("SCHEDULE_")) {
+            report.add(Violation::Altered, format!("{} has kept its name", arrival.key()));
+        }
+        if !operations.iter().any(|it| it.message.key() == arrival.key() && !it.is_cancel()) {
+            report.add(Violation::ForbiddenEffect, format!("{} has arrived", arrival.key()));
+        }
+    }
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for operation in operations {
+        let key = operation.message.key();
+        by_name.entry(operation.message.get("SCHEDULE_NAME")).or_default().push(Fate {
+            operation,
+            arrived_ms: arrived_ms.get(key).copied(),
+            has_expired: expired.contains(&format!(r#""UNIQ_KEY":"{key}""#)),
+        });
+    }
+    for fates in by_name.values() {
+        for fate in fates {
+            check_timing(fate, &mut report);
+            if fate.operation.code == OK {
+                check_withdrawn(fate.operation, fates, &mut report);
+                check_newest(fate.operation, fates, &mut report);
+            }
+        }
+    }
+    report
+}
+
+fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: &mut Report) {
+    let key = operation.message.key();
+    if let Some(arrived_ms) = arrived_ms {
+        report.count(if operation.is_commit { "names: committed" } else { "names: delivered" });
+        if *arrived_ms < operation.due_ms() {
+            report.add(Violation::Early, key);
+        }
+    }
+    if *has_expired {
+        report.count("names: expired");
+        if operation.message.number("SCHEDULE_EXPIRE_MS").is_none_or(|ms| ms > 60_000) {
+            report.add(Violation::Lost, format!("{key} has expired without being late"));
+        }
+    }
+}
+
+/// No earlier message arrives after a replace, unless it was due, or after a cancel.
+fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], report: &mut Report) {
+    if later.may_have_kept || later.is_commit {
+        return;
+    }
+    let earlier = fates.iter().filter(|it| it.operation.precedes(later));
+    for Fate { operation, arrived_ms, .. } in earlier.filter(|it| !it.operation.is_cancel()) {
+        let was_waiting = operation.due_ms() > later.last_ms.end;
+        let is_forbidden = |at_ms| was_waiting || (later.is_cancel() && at_ms > later.last_ms.end);
+        if arrived_ms.is_some_and(is_forbidden) {
+            let keys = [&operation.message, &later.message].map(Record::key);
+            report
+                .add(Violation::FalseCancel, format!("{} has arrived after {}", keys[0], keys[1]));
+        } else if was_waiting {
+            report.count(if later.is_cancel() { "names: cancelled" } else { "names: replaced" });
+        }
+    }
+}
+
+/// An acknowledged message completes, unless one that is not older does, or a cancel has followed.
+fn check_newest(acknowledged: &Operation, fates: &[Fate<'_>], report: &mut Report) {
+    if acknowledged.is_cancel() {
+        return;
+    }
+    let is_successor = |Fate { operation, arrived_ms, has_expired }: &Fate<'_>| {
+        if !operation.precedes(acknowledged) {
+            return operation.is_cancel() || arrived_ms.is_some() || *has_expired;
+        }
+        let was_pending = *has_expired || *arrived_ms >= Some(acknowledged.last_ms.start);
+        acknowledged.may_have_kept && was_pending
+    };
+    if !fates.iter().any(is_successor) {
+        report.add(Violation::Lost, acknowledged.message.key());
+    }
+    if acknowledged.may_have_kept {
+        report.count("names: kept");
+    }
+}
+
+#[test]
+fn the_audit_detects_each_broken_promise() {
+    let operation = |mode, start_ms| Operation {
+        message: super::sender::named("order", mode, 60_000),
+        active_ms: start_ms..start_ms + 1,
+        last_ms: start_ms..start_ms + 1,
+        code: OK,
+        may_have_kept: false,
+        is_commit: false,
+    };
+    let all = [operation("replace", 0), operation("replace", 10), operation("cancel", 20)];
+    let check = |operations: &[Operation], arrived: &[usize]| {
+        let arrival = |at: &usize| {
+            let mut record = Record { stored_ms: i64::MAX, ..Record::default() };
+            record.set("UNIQ_KEY", all[*at].message.key());
+            record
+        };
+        let report = audit(operations, &Vec::from_iter(arrived.iter().map(arrival)), "");
+        report.violations.first().map(|(violation, _)| *violation)
+    };
+    assert_eq!(check(&all[..2], &[1]), None);
+    assert_eq!(check(&all, &[]), None);
+    assert_eq!(check(&all[..2], &[0, 1]), Some(Violation::FalseCancel));
+    assert_eq!(check(&all[..2], &[]), Some(Violation::Lost));
+    assert_eq!(check(&all, &[1]), Some(Violation::FalseCancel));
+    assert_eq!(check(&all, &[2]), Some(Violation::ForbiddenEffect));
+}

@@ -1,0 +1,78 @@
+//! Names in the commands and in the API.
+
+use super::sender::named;
+use super::{NAME, Test};
+use crate::backend::Backend;
+use crate::journal::{A, TOPIC};
+use crate::scenario::{HOUR, Kind};
+use crate::wire::response::OK;
+
+const BY_NAME: [&str; 4] = ["--topic", TOPIC, "--name", NAME];
+
+impl Test {
+    #[track_caller]
+    fn by_name(&self, command: &str, flags: &[&str], code: i32) -> String {
+        self.expect_exit(A, &[&[command], &BY_NAME[..], flags].concat(), code)
+    }
+}
+
+#[test]
+fn the_commands_send_find_and_cancel_by_name() {
+    let test = Test::single(&[]);
+    test.by_name("find", &[], 4);
+    for _ in 0..2 {
+        assert!(test.by_name("send", &["--delay=1h", "--expire=5m"], 0).contains("held until"));
+    }
+    assert!(test.by_name("find", &["--json"], 0).contains("expires"));
+    assert!(test.by_name("send", &["--mode=keep"], 0).contains("not stored"));
+    let found = test.expect_exit(A, &["find", "--name", NAME], 0);
+    for text in ["replaced", "pending", NAME] {
+        assert!(found.contains(text), "{found}");
+    }
+    test.expect_exit(A, &["find", NAME], 4);
+    test.by_name("cancel", &[], 0);
+    assert!(test.by_name("send", &["--mode=cancel"], 0).contains("no message of this name"));
+    test.expect_exit(A, &["cancel", "--name", NAME], 64);
+    test.expect_exit(A, &["reschedule", "--name", NAME, "--due=1h"], 64);
+    test.finish(&[]);
+}
+
+#[test]
+fn a_lookup_has_the_pending_message_and_the_latest_completed_ones() {
+    let mut test = Test::single(&[]);
+    let batch: Vec<_> = (0..120).map(|_| named(NAME, "replace", HOUR)).collect();
+    assert_eq!(test.confirm(A, Kind::Batch, &batch).code, OK);
+    let found = test.group.api(A, "GET", &format!("timers?name={NAME}"), "").json();
+    let keys = found["messages"].as_array().unwrap().iter().map(|row| &row["uniqueKey"]);
+    assert_eq!(Vec::from_iter(keys), Vec::from_iter(batch[19..].iter().map(|it| it.key())));
+    assert_eq!(found["more"], true);
+    for query in ["name=a+b", "name=a&key=a", "name="] {
+        for method in ["GET", "DELETE"] {
+            let response = test.group.api(A, method, &format!("timers?topic={TOPIC}&{query}"), "");
+            assert_eq!(response.status, 400, "{method} {query}");
+        }
+    }
+    test.finish(&[&batch[119]]);
+}
+
+#[test]
+fn a_restored_export_does_not_replace_a_later_message() {
+    let mut test = Test::single(&[]);
+    test.apply(A, "replace");
+    let file = test.group.members[A].dir.path().join("export.jsonl");
+    std::fs::write(&file, test.run(A, &["export"]).stdout).unwrap();
+    let newest = test.apply(A, "replace");
+    let output = test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
+    assert!(output.contains("not stored"), "{output}");
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn a_cancel_that_bypasses_the_proxy_fails_and_audit_finds_it() {
+    let test = Test::single(&[]);
+    let namesrv = format!("--namesrv={}", test.broker.namesrv());
+    let output = test.by_name("send", &["--mode=cancel", &namesrv], 1);
+    assert!(output.contains("delivered as an ordinary message"), "{output}");
+    let report = test.expect_exit(A, &["audit", TOPIC, &namesrv], 3);
+    assert!(report.contains("1 with a name that no proxy applied, including 1 cancel"), "{report}");
+}

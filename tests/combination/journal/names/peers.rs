@@ -1,0 +1,127 @@
+//! Names across proxies: peers, takeovers, evacuations and imports.
+
+use super::sender::named;
+use super::{NAME, Test, assert_response};
+use crate::clock::Clock;
+use crate::cluster::from_env;
+use crate::journal::{A, B, TOPIC};
+use crate::scenario::{HOUR, Kind, Setup};
+use crate::wire::response::{BUSY, OK, UNCONFIRMED};
+
+fn peers() -> Test {
+    let mut test = Test::new(Setup::default());
+    test.start_peers();
+    test
+}
+
+#[test]
+fn each_mode_reaches_the_message_of_a_peer() {
+    let mut test = peers();
+    let first = test.apply(A, "replace");
+    let second = test.apply(B, "replace");
+    assert_response(&test.send(A, &named(NAME, "keep", HOUR)), OK, "kept");
+    assert_eq!([&first, &second].map(|it| test.state(A, it)), ["replaced", "pending"]);
+    test.apply(A, "cancel");
+    assert_eq!(test.state(B, &second), "cancelled");
+    test.finish(&[]);
+}
+
+#[test]
+fn a_later_send_wins_although_its_proxy_has_the_slower_clock() {
+    let mut test = Test::new(Setup::default());
+    let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
+    let offset_ms = timeline.now() - crate::child_guard::now_ms();
+    clock.step(&mut timeline, HOUR / 2 - offset_ms);
+    test.start_peers();
+    let first = test.apply(A, "replace");
+    let second = test.apply(B, "replace");
+    assert_eq!([&first, &second].map(|it| test.state(B, it)), ["replaced", "pending"]);
+}
+
+#[test]
+fn a_silent_peer_makes_each_mode_unconfirmed_and_catches_up_before_it_delivers() {
+    let mut test = peers();
+    test.expect_exit(B, &["pause", TOPIC], 0);
+    assert_eq!(test.confirm(B, Kind::Single, &[named(NAME, "replace", 0)]).code, OK);
+    test.group.crash(B);
+    test.run(A, &["resume", TOPIC]);
+    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "undecided");
+    let newest = named(NAME, "replace", HOUR);
+    assert_response(&test.send(A, &newest), UNCONFIRMED, "an older message of the name may");
+    assert_eq!(test.send(A, &named(NAME, "keep", HOUR)).code, UNCONFIRMED);
+    assert_eq!(test.metric(A, "names_open_withdrawals"), 1);
+
+    test.start(B);
+    assert_eq!(test.confirm(A, Kind::Single, &[named(NAME, "keep", HOUR)]).code, OK);
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn a_peer_without_names_makes_every_result_unconfirmed() {
+    let mut test = Test::new(Setup::default());
+    test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    test.start_peers();
+    assert_eq!(test.send(B, &named(NAME, "replace", HOUR)).code, OK);
+    let cause = "runs a release without names";
+    assert_response(&test.send(A, &named(NAME, "replace", HOUR)), UNCONFIRMED, cause);
+    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, cause);
+    test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 1);
+    test.expect_exit(A, &["find", "--name", "unused"], 1);
+}
+
+#[test]
+fn a_standby_applies_names_to_the_messages_of_a_lost_proxy() {
+    let mut test = Test::journal_pair();
+    test.apply(A, "replace");
+    let old = test.apply(A, "replace");
+    assert_eq!(test.confirm(A, Kind::Single, &[named("paid", "", HOUR)]).code, OK);
+    test.group.lose(A);
+    let kept = test.confirm(B, Kind::Single, &[named(NAME, "keep", HOUR)]);
+    assert_eq!(kept.code, OK);
+    let newest = test.apply(B, "replace");
+    assert_eq!(test.state(B, &old), "replaced");
+    assert_eq!(test.confirm(B, Kind::Single, &[named("paid", "cancel", 0)]).code, OK);
+
+    test.start(A);
+    test.group.await_pair();
+    test.group.lose(B);
+    test.group.await_owner(A, B);
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn an_evacuated_message_keeps_its_name() {
+    let mut test = peers();
+    let old = test.apply(A, "replace");
+    test.expect_exit(A, &["evacuate", "--to", &test.group.members[B].endpoint.admin], 0);
+    assert_eq!(test.metric(B, "store_pending"), 1);
+    let newest = test.apply(A, "replace");
+    assert_eq!(test.state(B, &old), "replaced");
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn no_name_is_confirmed_after_an_evacuation_to_a_proxy_that_is_not_a_peer() {
+    let mut test = Test::single(&[]);
+    test.start(B);
+    test.apply(A, "replace");
+    test.expect_exit(A, &["evacuate", "--to", &test.group.members[B].endpoint.admin], 0);
+    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "which is not a peer");
+    test.apply(B, "cancel");
+    test.finish(&[]);
+}
+
+#[test]
+fn an_import_skips_a_message_whose_name_has_a_later_one() {
+    let mut test = Test::single(&[]);
+    test.start(B);
+    test.apply(A, "replace");
+    let other = named("other", "replace", HOUR);
+    assert_eq!(test.send(A, &other).code, OK);
+    let exported = test.group.members[A].endpoint.export(TOPIC);
+    test.group.lose(A);
+    let newest = test.apply(B, "replace");
+    assert_eq!(test.group.members[B].endpoint.import(&exported), ["known", "held"]);
+    assert_response(&test.send(B, &named("other", "keep", HOUR)), OK, "kept");
+    test.finish(&[&newest, &other]);
+}

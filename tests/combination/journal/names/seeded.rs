@@ -1,0 +1,302 @@
+//! Concurrent senders share names and retry, while proxies are killed.
+
+use std::fmt::Debug;
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+
+use super::audit::{Operation, audit};
+use super::sender::{CLOSED, NamedSender, TIMED_OUT, named, with_expiry};
+use super::{Test, expired_files};
+use crate::backend::Backend;
+use crate::child_guard::{now_ms, poll_until};
+use crate::journal::{A, B, Group, Side, TOPIC};
+use crate::random::run_seeds;
+use crate::report::{Case, Report};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Decision, HOUR, Kind};
+use crate::wire::response::{BUSY, NOT_CANCELLED, OK};
+use crate::wire::{Packet, Record};
+
+const SENDERS: u64 = 4;
+const OUTAGES: usize = 3;
+const MAX_ATTEMPTS: usize = 4;
+/// All senders use the same few names, which change this often, so that many have a last message.
+const NAME_LIFETIME_MS: i64 = 700;
+const NAMES_IN_USE: usize = 6;
+const REQUIRED_COVERAGE: &[&str] = &[
+    "names: cancelled",
+    "names: committed",
+    "names: delivered",
+    "names: expired",
+    "names: kept",
+    "names: replaced",
+    "names: retried",
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Outage {
+    Crash,
+    Stop,
+    Lose,
+    Suspend,
+}
+
+/// The durations matter to no check. They vary what an outage meets.
+#[derive(Debug)]
+struct Step {
+    after_ms: u64,
+    lasts_ms: u64,
+    side: Side,
+    outage: Outage,
+}
+
+struct Scenario {
+    name: String,
+    seed: u64,
+    /// A pair has journals.
+    proxies: usize,
+    steps: Vec<Step>,
+}
+
+impl Case for Scenario {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn setup(&self) -> impl Debug {
+        &self.steps
+    }
+}
+
+#[test]
+fn names_keep_their_promises_on_one_proxy() {
+    run_seeds(0..2, REQUIRED_COVERAGE, |seed| generate(seed, 1), run);
+}
+
+#[test]
+fn names_keep_their_promises_on_a_pair_with_journals() {
+    run_seeds(0..3, REQUIRED_COVERAGE, |seed| generate(seed, 2), run);
+}
+
+fn generate(seed: u64, proxies: usize) -> Scenario {
+    use Outage::{Crash, Lose, Stop, Suspend};
+    let outages: &[_] = match proxies {
+        1 => &[Crash, Crash, Stop],
+        _ => &[Crash, Lose, Crash, Stop, Lose, Suspend],
+    };
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let step = |number| Step {
+        after_ms: rng.random_range(1_000..4_000),
+        lasts_ms: rng.random_range(0..2_500 * proxies as u64),
+        side: rng.random_range(0..proxies),
+        // Consecutive seeds cover every kind.
+        outage: outages[(seed as usize % outages.len() * OUTAGES + number) % outages.len()],
+    };
+    let steps = (0..OUTAGES).map(step).collect();
+    Scenario { name: format!("names-{proxies}-{seed}"), seed, proxies, steps }
+}
+
+/// One sending thread, and what it has done.
+struct Workload {
+    sender: NamedSender,
+    rng: StdRng,
+    proxies: usize,
+    operations: Vec<Operation>,
+    report: Report,
+}
+
+impl Workload {
+    fn message(&mut self, modes: &[&str]) -> Record {
+        let rng = &mut self.rng;
+        let name = format!("{}-{}", now_ms() / NAME_LIFETIME_MS, rng.random_range(0..NAMES_IN_USE));
+        let delay_ms = if rng.random_ratio(1, 8) { 0 } else { rng.random_range(1..3_000) };
+        let message = named(&name, modes[rng.random_range(0..modes.len())], delay_ms);
+        match [1, 300, HOUR].get(rng.random_range(0..8)) {
+            Some(lateness_ms) => with_expiry(message, *lateness_ms),
+            None => message,
+        }
+    }
+
+    fn step(&mut self) {
+        const MODES: [&str; 6] = ["", "replace", "replace", "keep", "keep", "cancel"];
+        let (kind, count, modes) = match self.rng.random_range(0..8) {
+            0 => return self.transaction(),
+            1 => (Kind::Batch, 3, &MODES[..]),
+            _ => (Kind::Single, 1, &MODES[..]),
+        };
+        let messages: Vec<_> = (0..count).map(|_| self.message(modes)).collect();
+        self.send(kind, &messages);
+    }
+
+    fn trace(&mut self, at: Side, messages: &[Record], start_ms: i64, response: &Packet) {
+        let describe = |it: &Record| {
+            let due = it.get(super::sender::DUE);
+            format!("{} {} {} {due}", it.key(), it.get("SCHEDULE_MODE"), it.get("SCHEDULE_NAME"))
+        };
+        let messages: Vec<_> = messages.iter().map(describe).collect();
+        let Packet { code, remark, .. } = response;
+        let took_ms = now_ms() - start_ms;
+        let line = format!("{at}: {messages:?} -> {code} after {took_ms} ms {remark}");
+        self.report.trace.push((now_ms(), line));
+        self.report.count(format!("names: code {code}"));
+    }
+
+    fn send(&mut self, kind: Kind, messages: &[Record]) {
+        let first_ms = now_ms();
+        let mut has_timed_out = false;
+        for attempt in 1..=MAX_ATTEMPTS {
+            let at = self.rng.random_range(0..self.proxies);
+            let start_ms = now_ms();
+            let response = self.sender.send(at, kind, messages);
+            self.trace(at, messages, start_ms, &response);
+            has_timed_out |= response.code == TIMED_OUT;
+            let code = response.code;
+            assert!(
+                matches!(code, TIMED_OUT..=OK | BUSY | 10..=12 | NOT_CANCELLED),
+                "{response:?}"
+            );
+            if ![OK, NOT_CANCELLED].contains(&code) && attempt < MAX_ATTEMPTS {
+                sleep(Duration::from_millis(if code == CLOSED { 100 } else { 20 }));
+                continue;
+            }
+            if code == OK && attempt > 1 {
+                self.report.count("names: retried");
+            }
+            let has_kept = kind == Kind::Batch || response.remark.contains("kept");
+            let operation = |message: &Record| Operation {
+                message: message.clone(),
+                active_ms: first_ms..if has_timed_out { i64::MAX } else { now_ms() },
+                last_ms: start_ms..now_ms(),
+                code,
+                may_have_kept: has_kept && message.get("SCHEDULE_MODE") == "keep",
+                is_commit: false,
+            };
+            return self.operations.extend(messages.iter().map(operation));
+        }
+    }
+
+    fn transaction(&mut self) {
+        let at = self.rng.random_range(0..self.proxies);
+        let messages = [self.message(&["replace"])];
+        let half = self.sender.send(at, Kind::Half, &messages);
+        if half.code != OK || self.rng.random_ratio(1, 5) {
+            return self.sender.abandon(&messages[0]);
+        }
+        let start_ms = now_ms();
+        let response = self.sender.end(at, &messages[0], &half, Decision::Commit);
+        self.trace(at, &messages, start_ms, &response);
+        let [message] = messages;
+        self.operations.push(Operation {
+            message,
+            active_ms: start_ms..if response.code == OK { now_ms() } else { i64::MAX },
+            last_ms: start_ms..now_ms(),
+            // A check-back completes the commit otherwise.
+            code: OK,
+            may_have_kept: false,
+            is_commit: true,
+        });
+    }
+}
+
+/// Ends the load even if an outage panics.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn run(scenario: &Scenario) -> Report {
+    let mut test = if scenario.proxies == 1 { Test::single(&[]) } else { Test::journal_pair() };
+    let is_over = &AtomicBool::new(false);
+    let mut report = Report::default();
+    let mut operations = Vec::new();
+    let mut expired = String::new();
+    scope(|scope| {
+        let start = |number| {
+            let mut workload = Workload {
+                sender: NamedSender::new(&test.group),
+                rng: StdRng::seed_from_u64(scenario.seed.wrapping_mul(100).wrapping_add(number)),
+                proxies: scenario.proxies,
+                operations: Vec::new(),
+                report: Report::default(),
+            };
+            workload.sender.transactions = test.sender.transactions.clone();
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    workload.step();
+                    sleep(Duration::from_millis(50));
+                }
+                workload
+            })
+        };
+        let threads: Vec<_> = (0..SENDERS).map(start).collect();
+        let stop = StopOnDrop(is_over);
+        for step in &scenario.steps {
+            sleep(Duration::from_millis(step.after_ms));
+            report.trace.push((now_ms(), format!("{step:?}")));
+            apply(&mut test.group, step, &mut expired);
+            report.trace.push((now_ms(), "the outage is over".into()));
+        }
+        sleep(Duration::from_secs(1));
+        drop(stop);
+        for workload in threads.into_iter().map(|thread| thread.join().unwrap()) {
+            operations.extend(workload.operations);
+            report.merge(workload.report);
+        }
+    });
+    settle(&mut test);
+    (0..scenario.proxies).for_each(|side| read_expired(&test.group, side, &mut expired));
+    let arrivals = test.broker.read_topic(TOPIC);
+    report.merge(audit(&operations, &arrivals, &expired));
+    report.trace.extend(arrivals.iter().map(|it| (it.stored_ms, format!("  stored {}", it.key()))));
+    report.proxy_log = test.group.logs();
+    report
+}
+
+fn read_expired(group: &Group, side: Side, text: &mut String) {
+    text.extend(expired_files(group, side).iter().map(|file| fs::read_to_string(file).unwrap()));
+}
+
+fn apply(group: &mut Group, Step { lasts_ms, side, outage, .. }: &Step, expired: &mut String) {
+    match outage {
+        Outage::Crash => group.crash(*side),
+        Outage::Stop => group.stop(*side),
+        Outage::Suspend => group.process(*side).signal(Signal::STOP),
+        Outage::Lose => {
+            group.crash(*side);
+            read_expired(group, *side, expired);
+            group.lose(*side);
+        }
+    }
+    sleep(Duration::from_millis(*lasts_ms));
+    match outage {
+        Outage::Suspend => group.process(*side).signal(Signal::CONT),
+        _ => group.start(*side),
+    }
+}
+
+/// Waits until every transaction has ended and every message has completed.
+fn settle(test: &mut Test) {
+    if test.group.running() == [A, B] {
+        test.group.await_pair();
+    }
+    let is_settled = || {
+        test.sender.connect(A);
+        let has_open_halves = !test.broker.open_halves().is_empty();
+        let listed = test.group.api(A, "GET", "timers?limit=1", "").json();
+        let is_empty = |field: &str| listed[field].as_array().is_none_or(Vec::is_empty);
+        let is_complete =
+            listed["messages"].is_array() && is_empty("problems") && is_empty("unanswered");
+        (!has_open_halves && is_complete && is_empty("messages")).then_some(())
+    };
+    poll_until(TIMEOUT, || "the last message".into(), is_settled);
+    test.await_nothing_pending();
+}
