@@ -28,6 +28,10 @@ impl<T: Merge> Responses<T> {
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
         match response {
             Ok(body) => self.bodies.push((proxy, body)),
+            Err(problem) if proxy != LOCAL && is_from_earlier_release(&problem) => {
+                let detail = format!("runs a release without this request ({problem})");
+                self.errors.push((proxy, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)));
+            }
             Err(problem) => self.errors.push((proxy, problem)),
         }
     }
@@ -91,6 +95,13 @@ impl<T: Merge> Responses<T> {
         }
         problem
     }
+}
+
+/// This proxy has parsed the request, so a peer that cannot is older.
+fn is_from_earlier_release(problem: &Problem) -> bool {
+    let is_unknown = |text| problem.detail.contains(text);
+    problem.status() == StatusCode::BAD_REQUEST
+        && ["unknown field", "unknown variant"].into_iter().any(is_unknown)
 }
 
 #[cfg(test)]
