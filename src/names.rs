@@ -9,6 +9,7 @@
 mod local;
 mod open_withdrawals;
 mod rounds;
+mod searches;
 mod send;
 mod table;
 
@@ -61,6 +62,10 @@ impl NameService {
         let rounds = join(sends.run(Arc::clone(&service)), commits.run(Arc::clone(&service)));
         let task = join(rounds, Arc::clone(&service).retry_withdrawals());
         (service, task.map(|_| ()))
+    }
+
+    pub(crate) fn timers(&self) -> &Arc<TimerService> {
+        &self.timers
     }
 
     /// Whether this proxy's store is the only place where a message can be.

@@ -51,6 +51,7 @@ use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
+use crate::sync::Mutex;
 
 /// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
@@ -120,10 +121,12 @@ pub(crate) struct TimerService {
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
     pub(crate) recent_changes: RecentChanges,
-    /// The transfer service writes this field and the next.
+    /// The transfer service writes this field and the next two.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
+    /// The proxies that this process has handed named messages to, by their store ids.
+    pub(crate) owners_of_named: Mutex<BTreeMap<Option<u64>, String>>,
     clock: Arc<dyn Clock>,
     started: Instant,
     previews: Previews,
@@ -139,6 +142,7 @@ impl TimerService {
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
+            owners_of_named: Mutex::default(),
             clock,
             started: Instant::now(),
             previews: Previews::default(),

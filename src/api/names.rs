@@ -122,7 +122,17 @@ impl NameResult {
         self.has_failed |= other.has_failed;
     }
 
-    /// For the last round of a withdrawal.
+    /// The result of a repeated step, with what only the first round may have seen.
+    pub(crate) fn followed_by(self, second: Self) -> Self {
+        Self {
+            pending: self.pending.max(second.pending),
+            highest: self.highest.max(second.highest),
+            late: self.late.or(second.late),
+            ..second
+        }
+    }
+
+    /// For the last round of a step.
     pub(crate) fn into_final(self) -> Self {
         let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
         Self { undecided: self.undecided.or(moved), ..self }
@@ -131,6 +141,11 @@ impl NameResult {
     /// The survivor, unless a later message or a withdrawal has superseded it.
     pub(crate) fn current(&self) -> Option<Survivor> {
         self.survivor.filter(|it| it.stamp >= self.highest)
+    }
+
+    /// The stamp of the survivor, if its send has not withdrawn the older messages yet.
+    pub(crate) fn unfinished_replace(&self) -> Option<Stamp> {
+        self.current().filter(|it| it.is_protected && self.pending > 1).map(|it| it.stamp)
     }
 }
 

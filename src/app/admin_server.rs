@@ -66,8 +66,9 @@ impl App {
         self.tasks.spawn(TopicSampler(Arc::clone(&status)).run().map(Ok));
         let (files, is_observe_mode) =
             (Arc::clone(&shared.handoff_files), settings.adoption.mode == Mode::Observe);
+        let names = Arc::clone(self.requests.names());
         let importer = Arc::new(Importer::new(
-            Arc::clone(&timers),
+            Arc::clone(&names),
             files,
             context.cluster.clone(),
             Arc::clone(&shared.overrides),
@@ -82,7 +83,6 @@ impl App {
         let (evacuation, task) = evacuator.start(guard.clone());
         self.tasks.spawn(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
-        let names = Arc::clone(self.requests.names());
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&names).catch_up(guard.clone()).map(Ok));
             self.tasks.spawn(

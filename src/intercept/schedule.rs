@@ -1,9 +1,8 @@
 //! Parses the properties of named and expiring messages. Does no I/O.
 
-use std::borrow::Cow;
-
 use super::delay::{Excerpt, Kind, RequestedDelay};
 use super::java_number::{self, ParsedLong};
+use super::transaction_marks::without_marks;
 use crate::clock::EpochMs;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::scan::may_have_schedule;
@@ -105,14 +104,17 @@ impl Schedule {
     }
 }
 
-/// The words by which a request can select the message: its keys, and the mark of its name.
-pub(crate) fn keys_with_name(properties: Properties<'_>) -> Cow<'_, [u8]> {
+/// The words by which a request can select the message: its keys, and the marks of its name.
+pub(crate) fn keys_with_name(topic: &[u8], properties: Properties<'_>) -> Vec<u8> {
     let [keys, given_name] = properties.find([name::KEYS, name::SCHEDULE_NAME]);
-    let keys = keys.unwrap_or_default();
-    match given_name.and_then(|it| check_name(it).ok()) {
-        Some(name) => [keys, b" ", Mark::Name(name).to_string().as_bytes()].concat().into(),
-        None => keys.into(),
-    }
+    let keys = without_marks(keys.unwrap_or_default());
+    let Some(name) = given_name.and_then(|it| check_name(it).ok()) else { return keys.into() };
+    [&keys, Mark::Name(name).to_string().as_bytes(), &name_in_topic(name, topic)].join(&b' ')
+}
+
+/// The word by which a named send finds the pending commits of its name. No key or name equals it.
+pub(crate) fn name_in_topic(name: &str, topic: &[u8]) -> Vec<u8> {
+    [format!("{}{}", Mark::Name(name), Mark::PREFIX).as_bytes(), topic].concat()
 }
 
 /// The error completes a sentence about the name.

@@ -81,7 +81,7 @@ pub(crate) fn is_transaction_mark(word: &[u8]) -> bool {
 
 /// Sanitizes a producer's key for indexing: replaces the byte that starts a mark, so that a key
 /// cannot forge one. The delivered message keeps the original.
-pub(super) fn without_marks(key: &[u8]) -> Bytes {
+pub(crate) fn without_marks(key: &[u8]) -> Bytes {
     key.iter().map(|&byte| if char::from(byte) == Mark::PREFIX { b'?' } else { byte }).collect()
 }
 

@@ -11,6 +11,7 @@ use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
     TopicAndName,
 };
+use crate::intercept::schedule::name_in_topic;
 use crate::remoting::message_id;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
@@ -21,6 +22,8 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(900);
 const MAX_KEY_HASHES: usize = 16;
 /// A round is over by then.
 const TRANSFER_MARGIN_MS: i64 = 5_000;
+const UNANSWERED_ATTEMPT: &str =
+    "a message of this name was recently withdrawn after a delivery attempt without a response";
 
 /// The word by which lookups find the messages of a name.
 pub(super) fn mark_of(of: &TopicAndName) -> String {
@@ -66,8 +69,8 @@ impl NameService {
             pending: records.len(),
             highest: newest.map(|it| it.held.hold.stamp()).max(open).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
-            undecided: self.check_complete(of).err().map(|cause| cause.to_string()),
-            ..NameResult::default()
+            undecided: self.check_complete(of).err(),
+            ..self.without_messages()
         };
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
             result.survivor = Box::pin(self.as_survivor(newest)).await;
@@ -78,11 +81,8 @@ impl NameService {
     /// Waits briefly for the name's commits that have a lower number. Returns whether they are over.
     pub(super) async fn await_commits(&self, of: &TopicAndName, number: u64) -> bool {
         let commits = &self.timers.commits;
-        commits.is_empty()
-            || commits
-                .wait_before(&[unique_key_hash(mark_of(of).as_bytes())], number)
-                .await
-                .is_empty()
+        let hash = || unique_key_hash(&name_in_topic(&of.name, of.topic.as_bytes()));
+        commits.is_empty() || commits.wait_before(&[hash()], number).await.is_empty()
     }
 
     /// Those of the messages that are pending, or that another request has withdrawn for now.
@@ -97,7 +97,19 @@ impl NameService {
     }
 
     /// Fails if the name may have a message that no lookup finds.
-    fn check_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {
+    fn check_complete(&self, of: &TopicAndName) -> Result<(), String> {
+        self.check_store_complete(of).map_err(|cause| cause.to_string())?;
+        let owners = self.timers.owners_of_named.lock();
+        let is_peer = |store: &Option<u64>| store.is_some_and(|it| self.peers.has_store(it));
+        match owners.iter().find(|(store, _)| !is_peer(store)) {
+            None => Ok(()),
+            Some((_, owner)) => Err(format!(
+                "named messages were evacuated to {owner}, which is not a peer; send there instead"
+            )),
+        }
+    }
+
+    fn check_store_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {
         let store = &self.timers.store;
         store.check_none_set_aside(&Filter::default().due_ms)?;
         if store.unconfirmed_cancels() == 0 {
@@ -219,6 +231,10 @@ impl NameService {
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
         }
+        if is_cancel && self.timers.store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of))
+        {
+            result.late.get_or_insert_with(|| UNANSWERED_ATTEMPT.to_owned());
+        }
         // The others have a history entry, because another request or a delivery came first.
         let is_own = |it: &&Timer| {
             matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
@@ -227,7 +243,7 @@ impl NameService {
         let counter = if is_cancel { &self.metrics.cancelled } else { &self.metrics.replaced };
         counter.inc_by(timers.iter().filter(is_own).count() as u64);
         self.timers.store.forget_completed(&query_of(of), &completed);
-        let incomplete = || self.check_complete(of).err().map(|cause| cause.to_string());
+        let incomplete = || self.check_complete(of).err();
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
     }
 

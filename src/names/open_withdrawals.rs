@@ -17,12 +17,13 @@ use crate::clock::since_boot;
 use crate::dispatch::startup_gate::StartupGuard;
 use crate::store::Lsn;
 use crate::sync::Mutex;
+use crate::util::backoff::Backoff;
 
 /// About 30 MiB. Further ones are not repeated.
 const MAX_OPEN: usize = 100_000;
 const MAX_AGE: Duration = Duration::from_hours(24);
 const PAGE_SIZE: usize = 1_000;
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the first delivery waits for the peers' withdrawals to be applied.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,12 +121,17 @@ impl NameService {
     /// Never returns.
     pub(super) async fn retry_withdrawals(self: Arc<Self>) {
         let mut last = None;
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let page = self.open.page_after(last.as_ref());
             last = page.last().filter(|_| page.len() == PAGE_SIZE).map(|(of, _)| of.clone());
+            let is_idle = page.is_empty();
             let has_finished_any = self.retry_page(page).await;
+            if is_idle || has_finished_any {
+                backoff = RETRY_BACKOFF;
+            }
             if last.is_none() || !has_finished_any {
-                sleep(RETRY_INTERVAL).await;
+                sleep(backoff.next()).await;
             }
         }
     }
@@ -148,7 +154,7 @@ impl NameService {
                 steps.push(step);
             }
         }
-        let results = self.withdraw_everywhere(&self.send_rounds, steps.clone()).await;
+        let results = self.run_everywhere(&self.send_rounds, steps.clone()).await;
         let finished = steps.iter().zip(results).filter(|(_, result)| result.undecided.is_none());
         finished.map(|(step, _)| self.open.remove(step)).count() > 0
     }

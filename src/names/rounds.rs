@@ -17,7 +17,7 @@ use crate::store::KeyRequest;
 /// One slow message must not delay all sends, and a peer must not get a connection for each.
 const MAX_CONCURRENT_ROUNDS: usize = 8;
 /// A round takes no further send once it has this many steps.
-const ROUND_STEPS: usize = 1_024;
+pub(super) const ROUND_STEPS: usize = 1_024;
 const MAX_QUEUED_SENDS: usize = 4_096;
 
 const _: () = assert!(ROUND_STEPS + crate::intercept::batch::MAX_NAMES <= MAX_STEPS);
@@ -77,12 +77,7 @@ impl RoundRunner {
 }
 
 impl NameService {
-    /// Returns one result for each step.
-    pub(super) async fn run_everywhere(
-        &self,
-        queue: &RoundQueue,
-        steps: Vec<NameStep>,
-    ) -> Vec<NameResult> {
+    async fn run_once(&self, queue: &RoundQueue, steps: Vec<NameStep>) -> Vec<NameResult> {
         if steps.is_empty() {
             Vec::new()
         } else if self.is_alone() {
@@ -92,17 +87,19 @@ impl NameService {
         }
     }
 
-    /// A message in transit can be missed by both its owners, so the steps are then repeated once.
-    pub(super) async fn withdraw_everywhere(
+    /// Returns one result for each step. A message in transit can be missed by both its owners, so
+    /// the steps are then repeated once.
+    pub(super) async fn run_everywhere(
         &self,
         queue: &RoundQueue,
         steps: Vec<NameStep>,
     ) -> Vec<NameResult> {
-        let mut results = self.run_everywhere(queue, steps.clone()).await;
+        let repeated = self.peers.is_enabled().then(|| steps.clone());
+        let mut results = self.run_once(queue, steps).await;
         let may_have_missed = |it: &NameResult| it.is_transferring || it.has_moved;
-        if self.peers.is_enabled() && results.iter().any(may_have_missed) {
-            for (first, second) in results.iter_mut().zip(self.run_everywhere(queue, steps).await) {
-                *first = NameResult { late: first.late.take().or(second.late.clone()), ..second };
+        if let Some(steps) = repeated.filter(|_| results.iter().any(may_have_missed)) {
+            for (first, second) in results.iter_mut().zip(self.run_once(queue, steps).await) {
+                *first = std::mem::take(first).followed_by(second);
             }
         }
         results.into_iter().map(NameResult::into_final).collect()

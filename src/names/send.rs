@@ -18,10 +18,10 @@ use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
 
 /// A later send is rejected: its producer may have given up, and sent a newer message.
-const SUBMIT_TIMEOUT: Duration = Duration::from_millis(2_000);
+pub(super) const SUBMIT_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_600);
-const TIMED_OUT: &str = "the disk or a peer has not responded in time";
+pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
 
 /// One message of a request.
 pub(crate) enum Member {
@@ -181,9 +181,7 @@ impl NamePlan {
             true => Outcome::Held(id),
             false => Outcome::Unreplicated { id, code: SLAVE_NOT_AVAILABLE },
         };
-        // The send of the survivor has not finished.
-        let has_older = found.pending > 1 && survivor.is_protected;
-        let replaces_below = has_older.then_some(survivor.stamp);
+        let replaces_below = found.unfinished_replace();
         Self { current: Some(Source::Known(outcome)), cancels_below: None, replaces_below }
     }
 }
@@ -248,11 +246,8 @@ impl NameService {
         self.metrics.kept.inc_by(plan.kept as u64);
         let records = records.filter(|_| plan.is_search_current);
         let steps = send.withdrawals(&plan, &found);
-        // An incomplete search may have missed a message with a higher stamp.
-        let searched = found.iter().zip(&plan.names).filter(|(_, it)| {
-            it.cancels_below.is_some() || matches!(it.current, Some(Source::Submitted(_)))
-        });
-        applied.undecided = searched.filter_map(|(found, _)| found.undecided.clone()).next();
+        // An incomplete search may have missed a higher stamp, of a message or of an open cancel.
+        applied.undecided = found.iter().find_map(|it| it.undecided.clone());
         match self.unsafe_record(&send.broker, &stored) {
             Some(record) => Box::pin(self.defer(&send, steps, record, &mut applied)).await,
             None => self.withdraw(&send, steps, records, &mut applied).await,
@@ -389,7 +384,7 @@ impl NameService {
                     }
                     _ => {
                         let queue = self.rounds_of(send.sender);
-                        Box::pin(self.withdraw_everywhere(queue, steps.clone())).await
+                        Box::pin(self.run_everywhere(queue, steps.clone())).await
                     }
                 }
             };
@@ -408,31 +403,5 @@ impl NameService {
                 }
             }
         }
-    }
-
-    /// Withdraws what a replace has left because it was interrupted.
-    pub(crate) async fn finish_replace(&self, of: TopicAndName) {
-        let search = NameSearch { wants_survivor: true, awaits_commits: false };
-        let find = NameStep { of: of.clone(), action: NameAction::Find(search) };
-        for found in self.run_everywhere(&self.commit_rounds, vec![find]).await {
-            if let Some(below) = NamePlan::of(&found).replaces_below {
-                let withdrawal = NameWithdrawal { below, is_cancel: false, key_hashes: Vec::new() };
-                let step = NameStep { of: of.clone(), action: NameAction::Withdraw(withdrawal) };
-                self.open.insert(&step, None);
-            }
-        }
-    }
-
-    /// Whether any proxy has a pending message with one of these names.
-    pub(crate) async fn has_pending(&self, names: Vec<TopicAndName>) -> Result<bool, String> {
-        let search = NameSearch { wants_survivor: false, awaits_commits: true };
-        let steps = names.into_iter().map(|of| NameStep { of, action: NameAction::Find(search) });
-        let find = self.run_everywhere(&self.send_rounds, steps.collect());
-        let found =
-            timeout_at(Instant::now() + SUBMIT_TIMEOUT, find).await.map_err(|_| TIMED_OUT)?;
-        if found.iter().any(|it| it.pending > 0 || it.has_open_commit) {
-            return Ok(true);
-        }
-        found.into_iter().find_map(|it| it.undecided).map_or(Ok(false), Err)
     }
 }

@@ -7,6 +7,7 @@ use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
+use crate::intercept::transaction_marks::without_marks;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
@@ -75,8 +76,9 @@ impl RequestContext {
             let Some(send) = Send::of(&command.header) else { continue };
             let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
             let Some(unique_key @ [_, ..]) = unique_key else { continue };
+            let keys = without_marks(keys.unwrap_or_default());
             // A change takes these two steps in the other order, so one side sees the other.
-            let pending = timers.commits.begin_with_keys(unique_key, keys.unwrap_or_default());
+            let pending = timers.commits.begin_with_keys(unique_key, &keys);
             let is_overtaken =
                 timers.recent_changes.may_include(pending.key_hashes(), time.covered_from);
             announced.push(pending);

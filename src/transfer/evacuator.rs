@@ -368,6 +368,11 @@ impl Evacuator {
                 self.unreported.ids.push([id, new]);
             }
             self.unreported.moved += 1;
+            if message.held().hold.name().is_some() {
+                let store = handoff.intent.target_store.as_ref();
+                let store = store.and_then(|id| u64::from_str_radix(id, 16).ok());
+                self.timers.owners_of_named.lock().insert(store, handoff.to.name.clone());
+            }
             message.transferred_to(&handoff.owner());
         }
         self.close(handoff).await

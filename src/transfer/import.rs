@@ -20,6 +20,7 @@ use super::peer_check::PeerCheck;
 use crate::api::transfer::{ImportOutcome, ImportResult};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
+use crate::names::NameService;
 use crate::remoting::message_id;
 use crate::store::{CancelRecord, Filter, HoldError, LookupError, Origin, Outcome};
 use crate::timers::export_format::{self, ImportedMessage};
@@ -36,6 +37,7 @@ pub(super) const MAX_LINES: usize = 200_000;
 
 pub(crate) struct Importer {
     timers: Arc<TimerService>,
+    names: Arc<NameService>,
     files: Arc<HandoffFiles>,
     cluster: Cluster,
     overrides: Arc<OverrideStore>,
@@ -54,7 +56,7 @@ type ImportLine = (usize, ImportedMessage);
 
 impl Importer {
     pub(crate) fn new(
-        timers: Arc<TimerService>,
+        names: Arc<NameService>,
         files: Arc<HandoffFiles>,
         cluster: Cluster,
         overrides: Arc<OverrideStore>,
@@ -63,7 +65,8 @@ impl Importer {
         observe_mode: bool,
     ) -> Self {
         Self {
-            timers,
+            timers: Arc::clone(names.timers()),
+            names,
             files,
             cluster,
             overrides,
@@ -328,6 +331,11 @@ impl Importer {
             if matches!(known.outcome, None | Some(ImportOutcome::Refused(_))) {
                 known.outcome = outcome.or(known.outcome.take());
             }
+        }
+        // The withdrawals of this proxy and its peers have reached a peer's messages.
+        if !source.store().is_some_and(|store| self.topic_creation.peers.has_store(store)) {
+            let holds = lines.iter().map(|(_, it)| &it.hold);
+            known_outcome::add_replaced(&self.names, holds, &mut known).await?;
         }
         Ok(known)
     }

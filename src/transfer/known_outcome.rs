@@ -4,9 +4,13 @@ use super::cancelled::{self, CancelEvidence};
 use super::dedup::{self, DuplicateMatch, Duplicates};
 use super::identity::MessageIdentity;
 use super::import_source::ImportSource;
+use crate::api::names::TopicAndName;
 use crate::api::transfer::ImportOutcome;
+use crate::names::NameService;
 use crate::remoting::message_id;
+use crate::store::Hold;
 use crate::store::{HistoryGap, LookupError};
+use crate::timers::text;
 use crate::timers::{TimerService, TimerState};
 
 /// What this proxy knows about one message.
@@ -131,4 +135,25 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
         _ => ImportOutcome::Known(None),
     };
     Some((Rank::Ended, outcome))
+}
+
+/// Counts a named message as known if a later one of its name is pending.
+pub(super) async fn add_replaced(
+    names: &NameService,
+    holds: impl Iterator<Item = &Hold>,
+    known: &mut [Known],
+) -> Result<(), LookupError> {
+    let mut messages = Vec::new();
+    let mut outcomes = Vec::new();
+    for (hold, known) in holds.zip(known).filter(|(_, known)| known.outcome.is_none()) {
+        let Some(name) = hold.name() else { continue };
+        let of = TopicAndName { topic: text(&hold.lane.topic), name: name.to_owned() };
+        messages.push((of, hold.stamp()));
+        outcomes.push(&mut known.outcome);
+    }
+    let replaced = names.find_replaced(&messages).await.ok_or(LookupError::Busy)?;
+    for (outcome, _) in outcomes.into_iter().zip(replaced).filter(|(_, is_replaced)| *is_replaced) {
+        *outcome = Some(ImportOutcome::Known(None));
+    }
+    Ok(())
 }

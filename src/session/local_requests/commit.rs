@@ -188,7 +188,7 @@ impl LocalRequests {
         let Some(send) = Send::of(&send.header) else { return };
         self.commits.open.expect_commits();
         let unique_key = send.properties().get(name::UNIQ_KEY).unwrap_or_default();
-        let keys = keys_with_name(send.properties());
+        let keys = keys_with_name(send.topic(), send.properties());
         self.parts.timers.commits.record_half_message(unique_key, &keys, send.born_ms());
     }
 
@@ -277,9 +277,9 @@ impl LocalRequests {
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
             if commit.identity.replace(marks.identity()).is_none() {
                 let unique_key = half.properties().get(name::UNIQ_KEY).unwrap_or_default();
-                let keys = keys_with_name(half.properties());
+                let keys = keys_with_name(real_topic(&half), half.properties());
                 commit.all_keys =
-                    Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
+                    Some(self.parts.timers.commits.extend(commit.number, unique_key, &keys));
             }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();

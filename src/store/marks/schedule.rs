@@ -1,6 +1,6 @@
 //! The marks of named and expiring messages.
 
-use super::Mark;
+use super::{Mark, words};
 use crate::api::names::Stamp;
 use crate::store::message::Hold;
 
@@ -8,20 +8,25 @@ use crate::store::message::Hold;
 pub(crate) const NEVER_EXPIRES: u64 = u64::MAX;
 
 impl Hold {
+    /// Parses no other mark, because every delivery and replace asks for these.
+    fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {
+        let is_of_kind = |word: &&[u8]| word.starts_with(&[Mark::PREFIX as u8, kind]);
+        words(&self.keys).filter(is_of_kind).find_map(Mark::parse)
+    }
+
     pub(crate) fn name(&self) -> Option<&str> {
-        Mark::all(&self.keys).find_map(|mark| match mark {
-            Mark::Name(name) => Some(name),
+        match self.mark_of_kind(b'n') {
+            Some(Mark::Name(name)) => Some(name),
             _ => None,
-        })
+        }
     }
 
     /// The lowest stamp if it has none.
     pub(crate) fn stamp(&self) -> Stamp {
-        let stamp = Mark::all(&self.keys).find_map(|mark| match mark {
-            Mark::Stamp(stamp) => Some(stamp),
-            _ => None,
-        });
-        stamp.unwrap_or_default()
+        match self.mark_of_kind(b'o') {
+            Some(Mark::Stamp(stamp)) => stamp,
+            _ => Stamp::default(),
+        }
     }
 
     pub(crate) fn set_name(&mut self, name: &str, stamp: Stamp) {
@@ -31,10 +36,10 @@ impl Hold {
 
     /// The greatest lateness that the producer accepts.
     pub(crate) fn expiry_ms(&self) -> Option<u64> {
-        Mark::all(&self.keys).find_map(|mark| match mark {
-            Mark::Expiry(lateness_ms) => Some(lateness_ms),
+        match self.mark_of_kind(b'x') {
+            Some(Mark::Expiry(lateness_ms)) => Some(lateness_ms),
             _ => None,
-        })
+        }
     }
 
     pub(crate) fn set_expiry_ms(&mut self, lateness_ms: u64) {

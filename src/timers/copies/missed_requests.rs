@@ -40,7 +40,7 @@ pub(super) fn are_retained(since_ms: EpochMs, complete_from_ms: EpochMs) -> bool
 
 pub(super) fn requests_selecting(send: Send<'_>) -> Vec<KeyRequest> {
     let [unique_key, tag] = send.properties().find([name::UNIQ_KEY, name::TAGS]);
-    let keys = keys_with_name(send.properties());
+    let keys = keys_with_name(send.topic(), send.properties());
     KeyRequest::selecting(send.topic(), unique_key.unwrap_or_default(), &keys, tag)
 }
 

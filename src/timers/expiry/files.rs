@@ -70,6 +70,10 @@ impl ExpiredFiles {
             drop(if *len == 0 { self.disk.unlink(path) } else { file.set_len(*len) });
             return Err(err);
         }
+        if !path.try_exists()? {
+            // `send --from` may have read it to its end already.
+            return Err(io::Error::other(format!("{} was moved meanwhile", path.display())));
+        }
         current.len += lines.len() as u64;
         self.current = Some(current);
         Ok(())

@@ -20,7 +20,7 @@ use crate::timers::PendingCommit;
 /// After a restart, a cancel by any further key of the message does not wait for its commit.
 const MAX_KEY_HASHES: usize = 16;
 /// An upper bound for the field names, the numbers and the layout of one commit in the file.
-const OVERHEAD_BYTES: usize = 256;
+const OVERHEAD_BYTES: usize = 296;
 const BYTES_PER_KEY_HASH: usize = 32;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -35,6 +35,9 @@ pub(super) struct SavedCommit {
     header: String,
     body: String,
     key_hashes: Vec<u64>,
+    /// Orders the commits of a name.
+    #[serde(default)]
+    pub(super) number: u64,
     pub(super) progress: Progress,
 }
 
@@ -63,6 +66,7 @@ impl SavedCommit {
             body: STANDARD.encode(&commit.request.body),
             // From the end, where the unique key is.
             key_hashes: pending.key_hashes().iter().rev().take(MAX_KEY_HASHES).copied().collect(),
+            number: commit.number,
             progress: commit.progress(),
         }
     }
