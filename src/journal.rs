@@ -36,6 +36,7 @@ mod orphans;
 mod outbox;
 mod owner_state;
 mod peer_adapter;
+mod peer_responses;
 mod presence;
 mod queue;
 mod readiness;

@@ -104,7 +104,7 @@ pub(crate) struct JournalQueue {
     /// The queue may have messages that this proxy has not recovered and sees no owner of.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) unrecovered: bool,
-    /// With `incomplete`: the proxy has set messages aside, which may be the missing ones.
+    /// The broker has lost entries, and the proxy has kept or set aside copies of their messages.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) set_aside: bool,
     pub(crate) problems: Vec<String>,

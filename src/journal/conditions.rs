@@ -120,9 +120,9 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
              retired, remove it from --standby-for or --group"
         )),
         CopiesWait::Backfill => Some(format!(
-            "the owner has not written all of its earlier messages yet. Keep its data directory. \
-             This new proxy is not ready until then, unless you run `journal --force-takeover \
-             {journal}`"
+            "the owner has not written all of its earlier messages and cancels yet; its status \
+             says if --journal-max-disk has paused that. Keep its data directory. This new proxy \
+             is not ready until then, unless you run `journal --force-takeover {journal}`"
         )),
         CopiesWait::SetAside => Some(format!(
             "the broker has lost entries, and a peer has the messages in journal/set-aside/. Keep \
@@ -132,13 +132,15 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
         CopiesWait::NoMaster => Some(format!(
             "a peer may have messages that this new proxy cannot copy while the broker has no \
              master. Keep that peer's data directory. This proxy is not ready until the broker \
-             returns, unless you run `journal --force-takeover {journal}`"
+             returns, unless you run `journal --force-takeover {journal}`. That, or `journal \
+             --drop`, lets a rolling update go on, so pause it until you have saved the peer's \
+             journal/set-aside/"
         )),
         CopiesWait::SilentPeer(peer) => Some(format!(
-            "no broker has this journal, and the peer {peer} does not respond, so it may have the \
-             only copy of its messages. Keep that peer's data directory. This new proxy is not \
-             ready until the peer responds; if {journal} has never run, or its disk is gone, run \
-             `journal --force-takeover {journal}`"
+            "the brokers have lost this journal or never had it, and the peer {peer} does not \
+             respond, so it may have the only copy of its messages. Keep that peer's data \
+             directory. This new proxy is not ready until the peer responds; if {journal} has \
+             never run, or its disk is gone, run `journal --force-takeover {journal}`"
         )),
     }
 }

@@ -123,6 +123,8 @@ pub(super) struct Report {
     pub(super) lacks_copies: bool,
     /// The last entry says that its writer has older messages still to append.
     pub(super) lacks_backfill: bool,
+    /// That was so when this process took the queue from another proxy.
+    pub(super) was_claimed_before_backfill: bool,
     /// This process has set copies aside that the broker had lost.
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.

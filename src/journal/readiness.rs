@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::outbox::Mode;
+use super::peer_responses::PeerResponses;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalQueue, Role};
@@ -27,20 +28,16 @@ pub(super) enum CopiesWait {
     MissingEntries,
     /// The owner has messages from before its claim that it has not written yet.
     Backfill,
-    /// The broker has lost the queue, and a peer has set its copies aside.
+    /// The broker has lost the queue, and a peer has set its copies aside, or is about to.
     SetAside,
     /// The broker has no master, and a peer may have the messages.
     NoMaster,
-    /// No trace of the journal has been found, but this peer may have its messages.
+    /// The brokers have lost the journal or never had it, and this peer may have its messages.
     SilentPeer(String),
 }
 
-/// What a directory that has never been ready knows about its peers.
-#[derive(Debug)]
-pub(super) struct PeerResponses {
-    queues: Vec<JournalQueue>,
-    /// A peer that may have messages, and has not told of them.
-    silent: Option<String>,
+fn has_messages(row: &JournalQueue) -> bool {
+    row.messages > 0 || row.copies > 0
 }
 
 impl Journal {
@@ -86,16 +83,18 @@ impl Journal {
                 let stopped = survey.stopped.first();
                 let stopped = stopped.filter(|_| self.context.settings.waits_for_peers);
                 let silent = survey.silent.first().or(stopped).cloned();
-                let has_messages = |row: &&JournalQueue| {
-                    row.messages > 0
+                let is_followed = |row: &&JournalQueue| {
+                    has_messages(row)
                         && self.is_configured(&row.journal)
                         && LaneKey::split_broker(&row.broker).1.is_none()
                 };
-                for row in survey.queues.iter().filter(has_messages) {
+                for row in survey.queues.iter().filter(is_followed) {
                     self.queues.get(&row.journal, &row.broker);
                 }
-                let responses = PeerResponses { queues: survey.queues, silent };
-                *self.peer_responses.lock() = Some(responses);
+                let is_complete = survey.silent.is_empty() && survey.stopped.is_empty();
+                let mut responses = self.peer_responses.lock();
+                let earlier = responses.take().filter(|_| !is_complete);
+                *responses = Some(PeerResponses::new(survey.queues, silent, earlier));
             }
             sleep(SURVEY_INTERVAL).await;
         }
@@ -107,10 +106,13 @@ impl Journal {
         let is_overruled = queue.skips_readiness_wait.load(Ordering::Acquire);
         if !self.is_new() || is_overruled {
             return None;
-        } else if self.is_at_peer(queue, |row| row.set_aside) {
+        } else if self.has_lost_copies_at_peer(queue) {
             return Some(CopiesWait::SetAside);
+        } else if self.has_claimed_without_backfill(queue) {
+            return Some(CopiesWait::Backfill);
         } else if queue.mode() != Mode::Local {
-            return None;
+            let silent = self.silent_peer().filter(|_| self.explain_loss(queue).is_some());
+            return silent.map(CopiesWait::SilentPeer);
         }
         let is_reachable = self.context.parts.cluster.master(&queue.broker).is_some()
             || self.context.possible_location(queue).is_some();
@@ -132,8 +134,27 @@ impl Journal {
             None
         } else {
             // The broker may have lost its store.
-            self.peer_responses.lock().as_ref()?.silent.clone().map(CopiesWait::SilentPeer)
+            self.silent_peer().map(CopiesWait::SilentPeer)
         }
+    }
+
+    /// A peer sets its copies aside only after it has read this proxy's claim of the emptied queue.
+    fn has_lost_copies_at_peer(&self, queue: &Queue) -> bool {
+        let has_loss = self.explain_loss(queue).is_some();
+        self.is_at_peer(queue, |row| {
+            row.set_aside || (has_loss && row.unrecovered && row.copies > 0)
+        })
+    }
+
+    fn silent_peer(&self) -> Option<String> {
+        self.peer_responses.lock().as_ref()?.silent.clone()
+    }
+
+    /// Whether the former owner may still have messages that it had not written at the takeover.
+    fn has_claimed_without_backfill(&self, queue: &Queue) -> bool {
+        let was_claimed_early = queue.report.lock().was_claimed_before_backfill;
+        was_claimed_early
+            && (self.silent_peer().is_some() || self.is_at_peer(queue, |row| row.unprotected > 0))
     }
 
     fn has_trace_of(&self, journal: &str) -> bool {
@@ -171,13 +192,12 @@ impl Journal {
             Some(responses) => responses.silent.is_some(),
             None => owner != self.context.settings.name,
         };
-        is_unknown
-            || self.is_at_peer(queue, |row| row.messages > 0 || row.copies > 0 || has_claimed(row))
+        is_unknown || self.is_at_peer(queue, |row| has_messages(row) || has_claimed(row))
     }
 
-    /// Whether a peer has told this new directory that it has messages of the queue.
+    /// Whether a peer has told this new directory that it has messages or copies of the queue.
     pub(super) fn is_counted_by_peer(&self, queue: &Queue) -> bool {
-        self.is_new() && self.is_at_peer(queue, |row| row.messages > 0)
+        self.is_new() && self.is_at_peer(queue, has_messages)
     }
 
     /// Whether a peer's row for the queue meets the condition.

@@ -14,8 +14,8 @@ use super::copies::Copies;
 use super::key_request_budget::KeyRequestBudgets;
 use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
+use super::peer_responses::PeerResponses;
 use super::queue::{Queue, Queues};
-use super::readiness::PeerResponses;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
@@ -104,9 +104,9 @@ impl Journal {
         confirmation.is_some_and(|it| it != Confirmation::Missing)
     }
 
-    /// Whether a forced redirect keeps the changes of these lanes from their queue.
-    pub(crate) fn is_bypassed(&self, lane_broker: &str) -> bool {
-        self.queues.of_lane(lane_broker).mode() == Mode::Forced
+    /// Whether a forced redirect keeps the changes of some lanes from their queue.
+    pub(crate) fn has_bypassed_queue(&self) -> bool {
+        self.queues.all().iter().any(|queue| queue.mode() == Mode::Forced)
     }
 
     /// Like [`Self::confirm`], but a message that has completed needs no copy.

@@ -45,6 +45,8 @@ impl Journal {
     }
 
     fn describe_queue(&self, queue: &Queue) -> JournalQueue {
+        // First, because they are dropped after their loss is recorded.
+        let has_old_copies = queue.old_copies.lock().upgrade().is_some_and(|it| it.len() > 0);
         let report = queue.report.lock().clone();
         let lag = lag_of(queue, &report);
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
@@ -74,7 +76,7 @@ impl Journal {
             compacting: report.is_compacting && report.role.is_owner(),
             incomplete: has_loss || !former_names.is_empty(),
             unrecovered: self.is_unrecovered(queue),
-            set_aside: has_loss && has_set_aside,
+            set_aside: has_old_copies || (has_loss && has_set_aside),
             problems: problems.into_iter().map(|it| it.detail).collect(),
             proxy: None,
         }

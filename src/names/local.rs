@@ -22,6 +22,8 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(900);
 const MAX_KEY_HASHES: usize = 16;
 /// A round is over by then.
 const TRANSFER_MARGIN_MS: i64 = 5_000;
+const BYPASSED: &str =
+    "a forced redirect bypasses the journal, so a takeover can undo the withdrawal";
 const UNANSWERED_ATTEMPT: &str =
     "a message of this name was recently withdrawn after a delivery attempt without a response";
 
@@ -99,11 +101,11 @@ impl NameService {
     /// Fails if the name may have a message that no lookup finds.
     fn check_complete(&self, of: &TopicAndName) -> Result<(), String> {
         self.check_store_complete(of).map_err(|cause| cause.to_string())?;
-        let owners = self.timers.owners_of_named.lock();
-        let is_peer = |store: &Option<u64>| store.is_some_and(|it| self.peers.has_store(it));
-        match owners.iter().find(|(store, _)| !is_peer(store)) {
+        let mut owners = self.timers.owners_of_named.lock();
+        owners.retain(|store, _| !store.is_some_and(|it| self.peers.has_store(it)));
+        match owners.values().next() {
             None => Ok(()),
-            Some((_, owner)) => Err(format!(
+            Some(owner) => Err(format!(
                 "named messages were evacuated to {owner}, which is not a peer; send there instead"
             )),
         }
@@ -219,10 +221,7 @@ impl NameService {
             match &timer.state {
                 TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
                 TimerState::Delivered => result.late = Some(format!("{} has been delivered", id())),
-                TimerState::MaybeDelivered | TimerState::Ended => {
-                    result.late = Some(explain());
-                    result.undecided = result.undecided.or(self.bypassed_journal(timer));
-                }
+                TimerState::MaybeDelivered | TimerState::Ended => result.late = Some(explain()),
                 TimerState::Transferred(_) => result.has_moved = true,
                 TimerState::Held
                 | TimerState::Rescheduled
@@ -231,9 +230,12 @@ impl NameService {
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
         }
-        if is_cancel && self.timers.store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of))
-        {
+        // A withdrawal that bypasses the journal completes like an unanswered attempt.
+        if self.timers.store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of)) {
             result.late.get_or_insert_with(|| UNANSWERED_ATTEMPT.to_owned());
+            if self.journal.as_ref().is_some_and(|journal| journal.has_bypassed_queue()) {
+                result.undecided.get_or_insert_with(|| BYPASSED.to_owned());
+            }
         }
         // The others have a history entry, because another request or a delivery came first.
         let is_own = |it: &&Timer| {
@@ -245,13 +247,6 @@ impl NameService {
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.check_complete(of).err();
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
-    }
-
-    fn bypassed_journal(&self, timer: &Timer) -> Option<String> {
-        let broker = &timer.record.as_ref()?.held.hold.lane.broker;
-        self.journal.as_ref()?.is_bypassed(broker).then(|| {
-            "a forced redirect bypasses the journal, so a takeover can undo the withdrawal".into()
-        })
     }
 
     fn without_messages(&self) -> NameResult {

@@ -420,6 +420,9 @@ impl Worker {
         self.set_problem(None);
         self.is_verified = true;
         self.is_handback_requested = false;
+        let of_peer = previous.as_ref().filter(|it| it.writer != self.context.settings.name);
+        let lacks_backfill = of_peer.is_some_and(|it| !it.coverage.is_backfilled());
+        self.report(|it| it.was_claimed_before_backfill |= lacks_backfill);
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {

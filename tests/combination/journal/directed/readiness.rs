@@ -143,10 +143,17 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.await_journal(A, B, |it| it["copies"] == 1);
     test.group.lose(B);
     test.lose_store_of_broker();
+    test.group.await_journal(A, B, |it| it["unrecovered"] == true);
     test.group.start(B);
     test.group.await_problem(B, B, "a peer has the messages in journal/set-aside/");
     test.group.await_pair();
     assert!(test.waits_for_journal(B));
+
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    assert!(test.waits_for_journal(B));
+    test.group.start(A);
+    test.group.await_pair();
 
     assert_eq!(test.group.api(A, "POST", "journal/acknowledge?name=b", "").status, 200);
     test.await_journal_readiness(B);
@@ -169,7 +176,13 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.group.await_problem(B, A, "has not written all of its earlier messages");
     assert!(test.waits_for_journal(B));
 
+    test.group.process(A).signal(Signal::STOP);
+    test.group.await_owner(B, A);
+    assert!(test.waits_for_journal(B));
+
+    test.group.process(A).signal(Signal::CONT);
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.await_journal_readiness(B);
-    assert_eq!(test.group.journal(B, A)["copies"], 4);
+    test.group.await_pair();
+    test.group.await_journal(B, A, |it| it["copies"] == 4);
 }
