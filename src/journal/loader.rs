@@ -18,6 +18,7 @@ use super::copies::{
 use super::queue::Queue;
 use super::record::Record;
 use super::running_loads::{LoadRequest, MAX_WAITING_LOOKUPS, RunningLoad};
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
@@ -168,10 +169,10 @@ impl Loader {
         for record in page {
             let Record::Hold(key, hold) = record else { continue };
             let cancel = cancelled.get(&key).filter(|it| !hold.is_restored_since(it.origins));
-            match cancel.and_then(CancelRecord::as_requested_cancel) {
-                Some(completion) => {
+            match cancel.and_then(|it| Some((it.as_requested_cancel()?, it.ended_as))) {
+                Some((completion, ended_as)) => {
                     self.count_as_loaded(&hold);
-                    tombstones.push(self.append_tombstone(key, hold, completion));
+                    tombstones.push(self.append_tombstone(key, hold, completion, ended_as));
                 }
                 None => holds.push(self.localize(key, hold)),
             }
@@ -214,12 +215,21 @@ impl Loader {
     }
 
     /// Completes a message in the queue instead of loading it.
-    fn append_tombstone(&self, key: MessageKey, hold: Hold, completion: Completion) -> Tombstone {
+    fn append_tombstone(
+        &self,
+        key: MessageKey,
+        hold: Hold,
+        completion: Completion,
+        ended_as: Option<EndedAs>,
+    ) -> Tombstone {
         let held = Held { id: key.foreign_id(), hold: self.localize(key, hold) };
         let completion =
             if held.hold.is_maybe_sent() { Completion::MaybeDelivered } else { completion };
-        let (key, record) =
-            Identity::with_tag(&held, stored::tag).completion(completion, self.context.wall_ms());
+        let mut identity = Identity::with_tag(&held, stored::tag);
+        if let Some(ended_as) = ended_as {
+            identity.set_ended_as(ended_as);
+        }
+        let (key, record) = identity.completion(completion, self.context.wall_ms());
         let (sender, appended) = oneshot::channel();
         let then = Box::new(|replicated| drop(sender.send(replicated)));
         self.queue.outbox.lock().add_completion((key, record.clone()), None, then);

@@ -266,7 +266,9 @@ impl Outbox {
     ) {
         match self.mode {
             Mode::Journaled => {
-                self.cancels.push(self.last_number + 1, tombstone.0.id, on_delay, since_boot());
+                // A new owner would make a cancel of a replace, and so cancel the send's retries.
+                let id = tombstone.1.ended_as().is_none().then_some(tombstone.0.id);
+                self.cancels.push(self.last_number + 1, id, on_delay, since_boot());
                 if !self.is_writable() {
                     self.cancels.delay_all();
                 }

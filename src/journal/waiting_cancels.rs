@@ -13,7 +13,8 @@ struct WaitingCancel {
     /// That of its change in the outbox.
     number: u64,
     since: Duration,
-    id: TimerId,
+    /// `None` if it is not passed on to a new owner.
+    id: Option<TimerId>,
     on_delay: Option<DelayCallback>,
 }
 
@@ -29,7 +30,7 @@ impl WaitingCancels {
     pub(super) fn push(
         &mut self,
         number: u64,
-        id: TimerId,
+        id: Option<TimerId>,
         on_delay: DelayCallback,
         now: Duration,
     ) {
@@ -65,6 +66,6 @@ impl WaitingCancels {
 
     /// The ids that the producers got.
     pub(super) fn ids(&self) -> Vec<TimerId> {
-        self.all.iter().map(|cancel| cancel.id).collect()
+        self.all.iter().filter_map(|cancel| cancel.id).collect()
     }
 }

@@ -4,7 +4,8 @@
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
-//! 45 u8 origins │ 46 u16 zero │ 48 u64 hash of the unique key, or zero
+//! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 zero
+//! 48 u64 hash of the unique key, or zero
 //! ```
 
 use std::collections::HashSet;
@@ -19,6 +20,7 @@ use super::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
+use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 56;
@@ -78,6 +80,8 @@ pub(crate) struct CancelRecord {
     pub(crate) cause: CancelCause,
     /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
     pub(crate) unique_key_hash: Option<NonZeroU64>,
+    /// Lets a later process finish an unconfirmed withdrawal as what it was.
+    pub(crate) ended_as: Option<EndedAs>,
 }
 
 impl CancelRecord {
@@ -100,6 +104,7 @@ impl CancelRecord {
             origins: u8::try_from(origins.len()).unwrap_or(u8::MAX),
             cause,
             unique_key_hash: unique_key.map(unique_key_hash).and_then(NonZeroU64::new),
+            ended_as: None,
         };
         let first_id = origins.first().map(|origin| origin.id).filter(|id| *id != record.key.id);
         let alias = first_id.map(|id| Self { key: MessageKey { id, ..record.key }, ..record });
@@ -242,6 +247,7 @@ impl CancelRecord {
             origins: 0,
             cause,
             unique_key_hash: None,
+            ended_as: None,
         }
     }
 
@@ -334,7 +340,12 @@ impl CancelRecord {
             CancelCause::Settled => 11,
             CancelCause::KeyRequest => 12,
         };
-        out.extend([cause, self.origins, 0, 0]);
+        let ended_as = match self.ended_as {
+            None => 0,
+            Some(EndedAs::Replaced) => 1,
+            Some(EndedAs::Expired) => 2,
+        };
+        out.extend([cause, self.origins, ended_as, 0]);
         out.put_u64s([self.unique_key_hash.map_or(0, NonZeroU64::get)]);
     }
 
@@ -359,6 +370,11 @@ impl CancelRecord {
             origins: *bytes.get(45)?,
             cause,
             unique_key_hash: NonZeroU64::new(u64_at(bytes, 48)?),
+            ended_as: match bytes.get(46)? {
+                1 => Some(EndedAs::Replaced),
+                2 => Some(EndedAs::Expired),
+                _ => None,
+            },
         })
     }
 }

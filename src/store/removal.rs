@@ -109,6 +109,7 @@ impl Removal {
         self.identity.set_ended_as(ended_as);
         for record in &mut self.cancels {
             record.unique_key_hash = None;
+            record.ended_as = Some(ended_as);
         }
     }
 
@@ -133,6 +134,9 @@ impl Removal {
     pub(super) fn resume(mut self, reminder: CancelRecord) -> bool {
         if self.withdrawn.is_unconfirmed(self.identity.id()) {
             return false;
+        }
+        if let Some(ended_as) = reminder.ended_as {
+            self.set_ended_as(ended_as);
         }
         let completion = reminder.as_requested_cancel().unwrap_or(Completion::MaybeDelivered);
         self.set_reminder(reminder);

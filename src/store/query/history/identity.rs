@@ -86,7 +86,7 @@ impl Identity {
         (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
     }
 
-    pub(in crate::store) fn set_ended_as(&mut self, ended_as: EndedAs) {
+    pub(crate) fn set_ended_as(&mut self, ended_as: EndedAs) {
         self.details.labels.set_ended_as(ended_as);
     }
 

@@ -111,10 +111,11 @@ impl HistoryRecord {
     pub(crate) fn to_cancel_record(&self, key: MessageKey, broker: &str) -> Option<CancelRecord> {
         let latest_due_ms = self.latest_due_ms()?;
         let record = CancelRecord::from_journal(key, latest_due_ms, broker, self.completion());
-        Some(
-            record
-                .with_unique_key_hash(self.unique_key_hash().filter(|_| self.ended_as().is_none())),
-        )
+        let ended_as = self.ended_as();
+        let mut record =
+            record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
+        record.ended_as = ended_as;
+        Some(record)
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
