@@ -220,6 +220,7 @@ impl<S: Source> BrokerWorker<S> {
         let master = MasterWatch::lookup(&self.cluster, &self.broker);
         let needs_config = self.needs_config();
         let expirer = self.expirer.clone();
+        let permits: Vec<_> = jobs.iter().map(|job| Some(job.permit.as_ref()?.permit())).collect();
         let clock = Arc::clone(&self.clock);
         Box::pin(async move {
             let master = master?;
@@ -236,7 +237,7 @@ impl<S: Source> BrokerWorker<S> {
                 return Err(master.replaced_outcome());
             }
             // Last, because a message that is saved and not completed would be saved twice.
-            let expiry = ExpiryCheck::run(expirer.as_deref(), &held, clock.wall_ms()).await;
+            let expiry = ExpiryCheck::run(expirer.as_deref(), &held, &permits, &*clock).await;
             Ok(LoadedJobs { client, config, held, expiry })
         })
     }

@@ -1,12 +1,14 @@
 //! Keeps a message from its broker if it is later than its expiry allows.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::permit::DeliveryPermit;
 use super::send_attempt::SendOutcome;
-use crate::clock::EpochMs;
+use crate::clock::{Clock, EpochMs};
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 
 /// Decides when messages expire, and takes over those that have.
@@ -27,19 +29,27 @@ pub(crate) trait Expirer: Send + Sync {
 pub(super) struct ExpiryCheck(HashMap<Lsn, Result<EpochMs, SendOutcome>>);
 
 impl ExpiryCheck {
-    /// Saves the messages that have expired.
+    /// Saves the messages that have expired. `permits` has one entry for each message.
     pub(super) async fn run(
         expirer: Option<&dyn Expirer>,
         read: &[(Due, Result<Held, ReadError>)],
-        now_ms: EpochMs,
+        permits: &[Option<Arc<DeliveryPermit>>],
+        clock: &dyn Clock,
     ) -> Self {
         let Some(expirer) = expirer else { return Self::default() };
+        let now_ms = clock.wall_ms();
+        // Otherwise a new owner may have delivered or rescheduled the message.
+        let has_lease = |permit: &Option<Arc<DeliveryPermit>>| {
+            permit.as_ref().is_none_or(|it| it.allows(clock.wall_ms()))
+        };
         let mut results = HashMap::new();
         let mut expired = Vec::new();
-        for (due, held) in read {
+        for ((due, held), permit) in read.iter().zip(permits) {
             let Ok(held) = held else { continue };
             match expirer.deadline_ms(&held.hold) {
-                Some(deadline_ms) if deadline_ms < now_ms => expired.push((due.lsn, held)),
+                Some(deadline_ms) if deadline_ms < now_ms && has_lease(permit) => {
+                    expired.push((due.lsn, held, permit))
+                }
                 Some(deadline_ms) => drop(results.insert(due.lsn, Ok(deadline_ms))),
                 None => {}
             }
@@ -47,9 +57,11 @@ impl ExpiryCheck {
         if expired.is_empty() {
             return Self(results);
         }
-        let saved = expirer.save(expired.iter().map(|(_, held)| Held::clone(held)).collect()).await;
-        for (lsn, held) in expired {
+        let saved =
+            expirer.save(expired.iter().map(|(_, held, _)| Held::clone(held)).collect()).await;
+        for (lsn, held, permit) in expired {
             let outcome = match &saved {
+                Ok(()) if !has_lease(permit) => SendOutcome::NotStarted,
                 Ok(()) => {
                     let hold = Hold { body: Bytes::new(), ..held.hold.clone() };
                     SendOutcome::Expired(Box::new(Held { id: held.id, hold }))

@@ -51,8 +51,9 @@ impl<S: Source> IsolatedSend<S> {
     /// Sends the suspect and returns the job with its outcome.
     pub(super) async fn run(mut self, mut job: SendJob) -> Result<IsolatedResult, DispatchError> {
         let mut held = self.source.read(vec![job.attempt.due]).await;
+        let permits = [job.permit.as_ref().map(|guard| guard.permit())];
         let mut expiry =
-            ExpiryCheck::run(self.expirer.as_deref(), &held, self.clock.wall_ms()).await;
+            ExpiryCheck::run(self.expirer.as_deref(), &held, &permits, &*self.clock).await;
         job.deadline_ms = match expiry.take(job.attempt.due.lsn) {
             Ok(deadline_ms) => deadline_ms,
             Err(outcome) => return Ok(IsolatedResult { job, outcome, batch_rejected_by: None }),

@@ -48,6 +48,10 @@ impl DeliveryPermit {
 }
 
 impl PermitGuard {
+    pub(super) fn permit(&self) -> Arc<DeliveryPermit> {
+        Arc::clone(&self.0)
+    }
+
     pub(super) fn allows(&self, wall_ms: EpochMs) -> bool {
         self.0.allows(wall_ms)
     }

@@ -116,8 +116,10 @@ impl ExpiredFiles {
         }
         let text = std::fs::read(path)?;
         let (lines, rest) = text.split_at(memchr::memrchr(b'\n', &text).map_or(0, |at| at + 1));
-        // An editor may have dropped the last line break.
-        if serde_json::from_slice::<IgnoredAny>(rest).is_ok() {
+        // An editor may have changed the encoding, or dropped the last line break.
+        if matches!(text.first(), Some(0xFE | 0xFF))
+            || serde_json::from_slice::<IgnoredAny>(rest).is_ok()
+        {
             return Ok(());
         }
         tracing::warn!(file = %path.display(), "removing a line that a crash has left unfinished");
