@@ -30,7 +30,7 @@ mod late_sends;
 pub mod listener;
 pub(crate) mod local_requests;
 mod mixed_batch;
-pub(crate) mod named_send;
+mod named_send;
 mod outbound;
 mod producer_clock;
 mod relay;

@@ -125,7 +125,7 @@ pub(crate) struct TimerService {
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
-    /// The proxies that this process has handed named messages to, by their store ids.
+    /// The proxies other than peers that this process has handed named messages to, by store id.
     pub(crate) owners_of_named: Mutex<BTreeMap<Option<u64>, String>>,
     clock: Arc<dyn Clock>,
     started: Instant,

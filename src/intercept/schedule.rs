@@ -8,6 +8,9 @@ use crate::remoting::properties::{Properties, name};
 use crate::remoting::scan::may_have_schedule;
 use crate::store::Mark;
 
+/// The remark of a `keep` that has stored nothing.
+pub(crate) const KEPT_REMARK: &str = "kept the pending message of this name";
+
 const MAX_NAME_BYTES: usize = 128;
 /// The longest `--max-delay`.
 const MAX_EXPIRE_MS: u64 = 3_660 * 86_400_000;

@@ -137,7 +137,7 @@ impl RequestContext {
         let action = match intent {
             Intent::Hold(messages) | Intent::HoldForOrder(messages) => messages.action(request),
             Intent::CheckNames(messages) => {
-                if !Box::pin(self.must_apply_names(request, messages)).await? {
+                if !Box::pin(self.must_apply_names(request, messages.namings().collect())).await? {
                     return Ok(None);
                 }
                 let admitted = self.admission.admit(request, AdmissionAction::Cancel).await?;

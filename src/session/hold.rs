@@ -134,6 +134,11 @@ impl RequestContext {
             }
             held.push(member);
         }
+        // The recalls run last, and could cancel the message that a `keep` has returned.
+        if !cancels.is_empty() && held.iter().any(|it| it.schedule.mode() == Some(NameMode::Keep)) {
+            let remark = "a batch cannot have both SCHEDULE_MODE=keep and TIMER_DEL_UNIQKEY";
+            return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
+        }
         let messages =
             ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels });
         let is_supported =

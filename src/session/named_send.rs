@@ -5,14 +5,13 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::context::RequestContext;
-use super::hold::ValidatedMessages;
 use super::mixed_batch::{CONFIRM_TIMEOUT, StoredBatch};
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::{Rejection, topic_of};
 use crate::api::changes::Recall;
 use crate::api::names::TopicAndName;
 use crate::intercept::hold::PendingResponse;
-use crate::intercept::schedule::NameMode;
+use crate::intercept::schedule::{KEPT_REMARK, NameMode, Naming};
 use crate::metrics::why;
 use crate::names::{Applied, Member, Sender};
 use crate::remoting::code::response::{
@@ -22,9 +21,6 @@ use crate::remoting::command::Command;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{Outcome, producer_keys};
 use crate::timers::{NOTHING_STORED, text};
-
-/// The remark of a `keep` that has stored nothing.
-pub(crate) const KEPT_REMARK: &str = "kept the pending message of this name";
 
 /// The contents of a request that has names.
 pub(super) struct NamedRequest {
@@ -95,15 +91,15 @@ impl RequestContext {
     pub(super) async fn must_apply_names(
         &self,
         request: &Command,
-        messages: &ValidatedMessages,
+        namings: Vec<&Naming>,
     ) -> Result<bool, Rejection> {
         let Some(requests) = &self.shared.requests else { return Ok(false) };
         let topic = text(topic_of(request));
         let of = |name: &String| TopicAndName { topic: topic.clone(), name: name.clone() };
-        let names = messages.namings().map(|it| of(&it.name)).collect();
+        let names = namings.iter().map(|it| of(&it.name)).collect();
         match requests.names().has_pending(names).await {
             Ok(has_pending) => Ok(has_pending),
-            Err(cause) if messages.namings().any(|it| it.mode == NameMode::Cancel) => {
+            Err(cause) if namings.iter().any(|it| it.mode == NameMode::Cancel) => {
                 Err(Rejection::unavailable(format!("undecided: {cause}")))
             }
             Err(_) => Ok(false),
@@ -135,14 +131,17 @@ fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
     let pending = if *kept > 0 { pending.without_recall_handle() } else { pending };
     let mut response = pending.batch_response(outcomes)?;
     let header = &mut response.header;
-    if let Some(cause) = late {
-        let stored = "The other messages of the batch are stored; do not send them again";
-        header.code = ILLEGAL_OPERATION;
-        header.remark = Some(format!("a cancel was too late: {cause}. {stored}").into());
-    } else if let Some(cause) = undecided.as_ref().filter(|_| header.code == SUCCESS) {
+    if header.code != SUCCESS {
+        return Some(response);
+    }
+    if let Some(cause) = undecided {
         let remark = format!("held, but an older message of the name may still arrive: {cause}");
         header.code = FLUSH_DISK_TIMEOUT;
         header.remark = Some(remark.into());
+    } else if let Some(cause) = late {
+        let stored = "The other messages of the batch are stored; do not send them again";
+        header.code = ILLEGAL_OPERATION;
+        header.remark = Some(format!("a cancel was too late: {cause}. {stored}").into());
     } else if *submitted == 0 && *kept > 0 {
         header.remark.get_or_insert(KEPT_REMARK.into());
     }

@@ -371,7 +371,9 @@ impl Evacuator {
             if message.held().hold.name().is_some() {
                 let store = handoff.intent.target_store.as_ref();
                 let store = store.and_then(|id| u64::from_str_radix(id, 16).ok());
-                self.timers.owners_of_named.lock().insert(store, handoff.to.name.clone());
+                if !store.is_some_and(|store| self.peers.has_store(store)) {
+                    self.timers.owners_of_named.lock().insert(store, handoff.to.name.clone());
+                }
             }
             message.transferred_to(&handoff.owner());
         }

@@ -103,10 +103,13 @@ fn the_names_scenario_leaves_one_message_for_each_name() {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let counts = |row: &&Value| {
+    let counts = |row: &Value| {
         ["messages", "missing", "unreplaced"].map(|name| row["figures"][name].as_u64().unwrap())
     };
-    assert_eq!(Vec::from_iter(rows(&report, "names").iter().map(counts)), [[2020, 0, 0], [21, 0, 0]]);
+    assert_eq!(
+        Vec::from_iter(rows(&report, "names").iter().map(counts)),
+        [[2020, 0, 0], [21, 0, 0]]
+    );
 }
 
 #[test]

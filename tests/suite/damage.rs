@@ -118,6 +118,8 @@ async fn check_import(run: &Run, populated: &Populated, case: &Case) -> Option<S
             let backups = populated.latest().join("cancelled");
             (backups.join(&faults::files_in(&backups)[0]), ".tombstones is corrupt")
         }
+        // The start removes its unfinished line.
+        ("expired/*", _) => return None,
         (kind, Fault::Truncate) if BACKUP_KINDS.contains(&kind) => {
             (data.join(&case.path), "refused")
         }

@@ -92,9 +92,8 @@ pub(super) async fn find_local(
     with_bodies: bool,
 ) -> Result<Messages, Problem> {
     let (by, mut timers) = api.timers.find(selector).await?;
-    let mut more = is_truncated(&timers);
     if selector.schedule_name().is_some() {
-        more |= keep_latest_completed(&mut timers);
+        keep_latest_completed(&mut timers);
     }
     let mut messages: Vec<_> = timers.iter().map(|it| it.describe(api.timers.now_ms())).collect();
     api.status.add_delivery_state(&timers, &mut messages).await;
@@ -116,11 +115,10 @@ pub(super) async fn find_local(
             .await?
             .inspect(|held| add_contents(message, &held.hold));
     }
-    Ok(Messages { by: Some(by), messages, more, ..Messages::default() })
+    Ok(Messages { by: Some(by), messages, more: is_truncated(&timers), ..Messages::default() })
 }
 
-/// Returns whether it has removed any message.
-fn keep_latest_completed(timers: &mut Vec<Timer>) -> bool {
+fn keep_latest_completed(timers: &mut Vec<Timer>) {
     timers.sort_by_key(|timer| (timer.accepted_ms, timer.local_id));
     let completed = timers.iter().filter(|timer| !timer.state.may_be_held()).count();
     let mut excess = completed.saturating_sub(MAX_COMPLETED_OF_NAME);
@@ -129,7 +127,6 @@ fn keep_latest_completed(timers: &mut Vec<Timer>) -> bool {
         excess -= usize::from(is_removed);
         !is_removed
     });
-    completed > MAX_COMPLETED_OF_NAME
 }
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {

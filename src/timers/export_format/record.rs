@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::header::{self, as_text};
 use super::json::{Line, TextMap};
+use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 use crate::intercept::validate;
 use crate::remoting::code::request::SEND_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
-use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties};
+use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{Send, SendField};
 use crate::store::{Mark, NEVER_EXPIRES};
 
@@ -115,10 +117,24 @@ impl ExportRecord {
         Self { send: Command::request(SEND_MESSAGE, &ext, body), due_ms: None, source: None }
     }
 
+    fn marks(&self) -> impl Iterator<Item = Mark<'_>> {
+        Mark::all(self.source.as_ref().map_or(&[], |source| source.marks.as_bytes()))
+    }
+
     /// Whether it is a line of a file in `expired/`.
     pub(crate) fn has_expired(&self) -> bool {
-        let marks = self.source.as_ref().map_or("", |source| &source.marks);
-        Mark::all(marks.as_bytes()).any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
+        self.marks().any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
+    }
+
+    /// The hash of its topic and name, and its stamp.
+    pub(crate) fn name_and_stamp(&self) -> Option<(u128, Stamp)> {
+        let send = Send::of(&self.send.header)?;
+        let given = send.properties().get(name::SCHEDULE_NAME)?;
+        let stamp = self.marks().find_map(|mark| match mark {
+            Mark::Stamp(stamp) => Some(stamp),
+            _ => None,
+        });
+        Some((xxh3_128(&[send.topic(), given].join(&b' ')), stamp?))
     }
 
     fn from_line(mut line: Line<'_>, now_ms: EpochMs) -> Result<Self, String> {

@@ -98,12 +98,19 @@ impl Test {
         poll_until(TIMEOUT, || "a final response".into(), send)
     }
 
+    /// Like [`Self::confirm`], but requires code 0.
+    #[track_caller]
+    fn accept(&mut self, at: Side, message: &Record) -> Packet {
+        let response = self.confirm(at, Kind::Single, std::slice::from_ref(message));
+        assert_eq!(response.code, OK, "{response:?}");
+        response
+    }
+
     /// Sends a message of [`NAME`] that is due in an hour, and requires code 0.
     #[track_caller]
     fn apply(&mut self, at: Side, mode: &str) -> Record {
         let message = named(NAME, mode, HOUR);
-        let response = self.confirm(at, Kind::Single, std::slice::from_ref(&message));
-        assert_eq!(response.code, OK, "{response:?}");
+        self.accept(at, &message);
         message
     }
 

@@ -28,6 +28,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("cancelled/*", Derived),
     ("cluster.json", Essential),
     ("endpoints.json", Derived),
+    ("expired/*", Derived),
     ("far.json", Derived),
     ("far/N.cancels", Essential),
     ("far/N.done", Essential),
@@ -80,8 +81,8 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
 pub(super) const OPTIONAL_KINDS: [&str; 2] = ["keys/N.sst", "keys/starts"];
 
 /// Only an operator reads these, with `import` or `send --from`.
-pub(super) const BACKUP_KINDS: [&str; 3] =
-    ["cancelled/*", "journal/set-aside/*", "undecided-commits/*"];
+pub(super) const BACKUP_KINDS: [&str; 4] =
+    ["cancelled/*", "expired/*", "journal/set-aside/*", "undecided-commits/*"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {

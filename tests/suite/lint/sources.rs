@@ -28,7 +28,17 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("names", &["remoting", "store", "intercept", "dispatch", "peers", "timers", "journal"]),
     (
         "transfer",
-        &["remoting", "store", "upstream", "intercept", "dispatch", "peers", "timers", "journal"],
+        &[
+            "remoting",
+            "store",
+            "upstream",
+            "intercept",
+            "dispatch",
+            "peers",
+            "timers",
+            "journal",
+            "names",
+        ],
     ),
     (
         "session",

@@ -76,11 +76,11 @@ pub(crate) struct CommonArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SelectorArgs {
     /// Message id, unique key, recall handle or message key. To change a message by key, add --topic.
-    #[arg(required_unless_present = "name")]
+    #[arg(id = "name", value_name = "ID_OR_KEY", required_unless_present = "schedule_name")]
     id_or_key: Option<String>,
 
     /// Select the messages with this SCHEDULE_NAME. To change them, add --topic.
-    #[arg(long, conflicts_with_all = ["id_or_key", "tag"], value_parser = schedule_name)]
+    #[arg(id = "schedule_name", long = "name", value_name = "NAME", conflicts_with_all = ["name", "tag"], value_parser = schedule_name)]
     name: Option<String>,
 
     /// Select all messages of this topic that have the key or the name.
@@ -136,13 +136,13 @@ pub(crate) enum AdminSubcommand {
     ///
     /// Exit codes: 0 cancelled, 1 undecided, incomplete or failed (safe to retry), 3 a message was
     /// or may have been delivered, 4 not found.
-    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["id_or_key", "name", "from", "to"])))]
+    #[command(group(ArgGroup::new("which").required(true).multiple(true).args(["name", "schedule_name", "from", "to"])))]
     Cancel {
         /// Message id, unique key or recall handle; with --topic, a message key.
-        #[arg(conflicts_with_all = ["from", "to", "confirm"])]
+        #[arg(id = "name", value_name = "ID_OR_KEY")]
         id_or_key: Option<String>,
         /// Cancel the message with this SCHEDULE_NAME.
-        #[arg(long, requires = "topic", conflicts_with_all = ["id_or_key", "tag"], value_parser = schedule_name)]
+        #[arg(id = "schedule_name", long = "name", value_name = "NAME", requires = "topic", conflicts_with_all = ["name", "tag", "from", "to", "confirm"], value_parser = schedule_name)]
         name: Option<String>,
         /// Cancel the messages of this topic that have the key or name, or are due in the time range.
         #[arg(long)]
@@ -172,7 +172,7 @@ pub(crate) enum AdminSubcommand {
     ///
     /// Exit codes: 0 rescheduled, 1 undecided, incomplete or failed (safe to retry), 3 a message
     /// was cancelled or may already have been delivered, 4 not found.
-    #[command(mut_arg("name", |name| name.requires("topic")))]
+    #[command(mut_arg("schedule_name", |name| name.requires("topic")))]
     Reschedule {
         #[command(flatten)]
         selector: SelectorArgs,

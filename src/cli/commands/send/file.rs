@@ -3,6 +3,7 @@
 //! The file is read twice, so that only one line is in memory at a time. It is renamed to
 //! `FILE.sent` before the first send, and the lines that were not sent go to `FILE.rest`.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::SendOutcome;
+use crate::api::names::Stamp;
 use crate::cli::commands::export_trailer::{ExportTrailer, TrailerChecker};
 use crate::cli::utf16_input::to_utf8;
 use crate::clock::EpochMs;
@@ -17,6 +19,28 @@ use crate::timers::export_format::{ExportEntry, ExportRecord};
 use crate::util::line_reader::LineReader;
 
 const SENT_EXTENSION: &str = "sent";
+
+/// The highest stamp of each name. An export during a replace has the older message too.
+#[derive(Debug, Default)]
+struct NewestOfNames(HashMap<u128, Stamp>);
+
+impl NewestOfNames {
+    /// Expired messages are sent without their names.
+    fn name_of(record: &ExportRecord) -> Option<(u128, Stamp)> {
+        record.name_and_stamp().filter(|_| !record.has_expired())
+    }
+
+    fn add(&mut self, record: &ExportRecord) {
+        if let Some((name, stamp)) = Self::name_of(record) {
+            let highest = self.0.entry(name).or_default();
+            *highest = stamp.max(*highest);
+        }
+    }
+
+    fn has_replaced(&self, record: &ExportRecord) -> bool {
+        Self::name_of(record).is_some_and(|(name, stamp)| self.0.get(&name) > Some(&stamp))
+    }
+}
 
 #[derive(Default)]
 struct SendProgress {
@@ -33,7 +57,7 @@ struct SendProgress {
 pub(super) async fn send_all(
     path: &Path,
     now_ms: EpochMs,
-    send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
+    mut send: impl AsyncFnMut(ExportRecord, usize) -> SendOutcome,
 ) -> anyhow::Result<bool> {
     let name = path.display();
     let (done, rest) =
@@ -48,12 +72,19 @@ pub(super) async fn send_all(
     ensure!(metadata.is_file(), "{name} is not a regular file: save the messages to one first");
     ensure!(!rest.exists(), "{} is left from an earlier run: move it away first", rest.display());
     let mut file = File::open(path).with_context(|| name.to_string())?;
-    validate(&file, now_ms).with_context(|| format!("nothing was sent: {name}"))?;
+    let newest = validate(&file, now_ms).with_context(|| format!("nothing was sent: {name}"))?;
     file.rewind().with_context(|| name.to_string())?;
 
     fs::rename(path, &done).with_context(|| format!("nothing was sent: cannot rename {name}"))?;
     note!("renamed {name} to {} to prevent sending it twice", done.display());
     let mut progress = SendProgress::default();
+    let send = async |record: ExportRecord, number| {
+        if newest.has_replaced(&record) {
+            say!("not stored: line {number} is replaced by a later message of its name");
+            return SendOutcome::Sent;
+        }
+        send(record, number).await
+    };
     let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
     let SendProgress { sent, unsent, last_sent, stopped } = progress;
     if sent == 0 && (unsent > 0 || result.is_err()) {
@@ -84,11 +115,16 @@ fn trailer(messages: usize) -> String {
 }
 
 /// Checks every line, and that no export in the file is truncated.
-fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
+fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<NewestOfNames> {
+    let mut newest = NewestOfNames::default();
     let mut lines = LineReader::new(to_utf8(file)?);
     let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {
-        match parse(number, line, now_ms)? {
+        let entry = parse(number, line, now_ms)?;
+        if let ExportEntry::Backup(record) | ExportEntry::Export(record) = &entry {
+            newest.add(record);
+        }
+        match entry {
             ExportEntry::Backup(_) => checker.add_message(|| true),
             ExportEntry::Export(_) => checker.add_message(|| false),
             ExportEntry::Trailer { messages, complete } => {
@@ -109,7 +145,7 @@ fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<()> {
         "the export lacks its last line and may be truncated; to send it anyway, append {}",
         trailer(checker.messages())
     );
-    Ok(())
+    Ok(newest)
 }
 
 async fn send_lines(

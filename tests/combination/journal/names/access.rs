@@ -49,9 +49,12 @@ fn a_proxy_that_cannot_sign_rejects_the_properties() {
         }
         test.start(A);
         let expiring = with_expiry(unnamed(HOUR), HOUR);
-        for message in [named(NAME, "replace", HOUR), named(NAME, "cancel", 0), expiring] {
+        for message in [named(NAME, "replace", HOUR), named(NAME, "keep", HOUR), expiring] {
             assert_response(&test.send(A, &message), ILLEGAL, remedy);
         }
+        // A cancel is not delivered, so it needs only the rules.
+        let cancel = test.send(A, &named(NAME, "cancel", 0));
+        assert_eq!(cancel.code, if has_acl_file { OK } else { ILLEGAL });
         test.finish(&[]);
     }
 }

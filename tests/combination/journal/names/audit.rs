@@ -40,13 +40,27 @@ impl Operation {
         self.message.number(DUE).unwrap_or(self.active_ms.start)
     }
 
+    /// Whether it is a `keep` whose only attempt has found `earlier` waiting.
+    fn must_keep(&self, earlier: &Self) -> bool {
+        self.message.get("SCHEDULE_MODE") == "keep"
+            && (self.code, self.active_ms.start) == (OK, self.last_ms.start)
+            && earlier.precedes(self)
+            && self.last_ms.end < earlier.due_ms()
+    }
+
     fn precedes(&self, later: &Self) -> bool {
         self.active_ms.end < later.last_ms.start
     }
 }
 
-/// `expired` is the text of all files of expired messages.
-pub(super) fn audit(operations: &[Operation], arrivals: &[Record], expired: &str) -> Report {
+/// `expired` is the text of all files of expired messages. A message that is in flight reaches its
+/// broker within `transit_ms`.
+pub(super) fn audit(
+    operations: &[Operation],
+    arrivals: &[Record],
+    expired: &str,
+    transit_ms: i64,
+) -> Report {
     let mut report = Report::default();
     let mut arrived_ms = BTreeMap::new();
     for arrival in arrivals {
@@ -71,7 +85,7 @@ pub(super) fn audit(operations: &[Operation], arrivals: &[Record], expired: &str
         for fate in fates {
             check_timing(fate, &mut report);
             if fate.operation.code == OK {
-                check_withdrawn(fate.operation, fates, &mut report);
+                check_withdrawn(fate.operation, fates, transit_ms, &mut report);
                 check_newest(fate.operation, fates, &mut report);
             }
         }
@@ -95,15 +109,16 @@ fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: 
     }
 }
 
-/// No earlier message arrives after a replace, unless it was due, or after a cancel.
-fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], report: &mut Report) {
+/// No earlier message arrives after a cancel, or after a replace unless it was in flight.
+fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], transit_ms: i64, report: &mut Report) {
     if later.may_have_kept || later.is_commit {
         return;
     }
     let earlier = fates.iter().filter(|it| it.operation.precedes(later));
     for Fate { operation, arrived_ms, .. } in earlier.filter(|it| !it.operation.is_cancel()) {
         let was_waiting = operation.due_ms() > later.last_ms.end;
-        let is_forbidden = |at_ms| was_waiting || (later.is_cancel() && at_ms > later.last_ms.end);
+        let latest_ms = later.last_ms.end + if later.is_cancel() { 0 } else { transit_ms };
+        let is_forbidden = |at_ms| was_waiting || at_ms > latest_ms;
         if arrived_ms.is_some_and(is_forbidden) {
             let keys = [&operation.message, &later.message].map(Record::key);
             report
@@ -119,12 +134,18 @@ fn check_newest(acknowledged: &Operation, fates: &[Fate<'_>], report: &mut Repor
     if acknowledged.is_cancel() {
         return;
     }
+    let is_own = |it: &Operation| it.message.key() == acknowledged.message.key();
+    let others = fates.iter().map(|it| it.operation).filter(|it| !is_own(it));
+    let mut rivals = others.filter(|it| !it.precedes(acknowledged));
+    let has_no_rival = !acknowledged.may_have_kept && rivals.all(|it| it.must_keep(acknowledged));
     let is_successor = |Fate { operation, arrived_ms, has_expired }: &Fate<'_>| {
         if !operation.precedes(acknowledged) {
-            return operation.is_cancel() || arrived_ms.is_some() || *has_expired;
+            let has_ended = operation.is_cancel() || arrived_ms.is_some() || *has_expired;
+            return has_ended && (is_own(operation) || !has_no_rival);
         }
         let was_pending = *has_expired || *arrived_ms >= Some(acknowledged.last_ms.start);
-        acknowledged.may_have_kept && was_pending
+        let is_open_cancel = operation.is_cancel() && operation.code != OK;
+        acknowledged.may_have_kept && (was_pending || is_open_cancel)
     };
     if !fates.iter().any(is_successor) {
         report.add(Violation::Lost, acknowledged.message.key());
@@ -144,20 +165,23 @@ fn the_audit_detects_each_broken_promise() {
         may_have_kept: false,
         is_commit: false,
     };
-    let all = [operation("replace", 0), operation("replace", 10), operation("cancel", 20)];
+    let keep = Operation { may_have_kept: true, ..operation("keep", 10) };
+    let all = [operation("replace", 0), operation("replace", 10), operation("cancel", 20), keep];
     let check = |operations: &[Operation], arrived: &[usize]| {
         let arrival = |at: &usize| {
             let mut record = Record { stored_ms: i64::MAX, ..Record::default() };
             record.set("UNIQ_KEY", all[*at].message.key());
             record
         };
-        let report = audit(operations, &Vec::from_iter(arrived.iter().map(arrival)), "");
+        let report = audit(operations, &Vec::from_iter(arrived.iter().map(arrival)), "", 0);
         report.violations.first().map(|(violation, _)| *violation)
     };
     assert_eq!(check(&all[..2], &[1]), None);
-    assert_eq!(check(&all, &[]), None);
+    assert_eq!(check(&all[..3], &[]), None);
+    let kept = [all[0].clone(), all[3].clone()];
+    assert_eq!([0, 3].map(|arrived| check(&kept, &[arrived])), [None, Some(Violation::Lost)]);
     assert_eq!(check(&all[..2], &[0, 1]), Some(Violation::FalseCancel));
     assert_eq!(check(&all[..2], &[]), Some(Violation::Lost));
-    assert_eq!(check(&all, &[1]), Some(Violation::FalseCancel));
-    assert_eq!(check(&all, &[2]), Some(Violation::ForbiddenEffect));
+    assert_eq!(check(&all[..3], &[1]), Some(Violation::FalseCancel));
+    assert_eq!(check(&all[..3], &[2]), Some(Violation::ForbiddenEffect));
 }

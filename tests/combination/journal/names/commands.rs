@@ -45,7 +45,7 @@ fn a_lookup_has_the_pending_message_and_the_latest_completed_ones() {
     let found = test.group.api(A, "GET", &format!("timers?name={NAME}"), "").json();
     let keys = found["messages"].as_array().unwrap().iter().map(|row| &row["uniqueKey"]);
     assert_eq!(Vec::from_iter(keys), Vec::from_iter(batch[19..].iter().map(|it| it.key())));
-    assert_eq!(found["more"], true);
+    test.by_name("find", &[], 0);
     for query in ["name=a+b", "name=a&key=a", "name="] {
         for method in ["GET", "DELETE"] {
             let response = test.group.api(A, method, &format!("timers?topic={TOPIC}&{query}"), "");
@@ -64,6 +64,20 @@ fn a_restored_export_does_not_replace_a_later_message() {
     let newest = test.apply(A, "replace");
     let output = test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
     assert!(output.contains("not stored"), "{output}");
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn of_two_lines_with_one_name_the_later_send_is_restored() {
+    let mut test = Test::single(&[]);
+    test.apply(A, "replace");
+    let older = test.run(A, &["export"]).stdout;
+    let newest = test.apply(A, "replace");
+    let file = test.group.members[A].dir.path().join("export.jsonl");
+    std::fs::write(&file, [older, test.run(A, &["export"]).stdout].concat()).unwrap();
+    test.group.lose(A);
+    test.start(A);
+    test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
     test.finish(&[&newest]);
 }
 

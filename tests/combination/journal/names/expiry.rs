@@ -27,7 +27,7 @@ impl Test {
     /// A message that is too late when it is sent.
     fn expire(&mut self, at: Side) -> Record {
         let message = with_expiry(named(NAME, "replace", -HOUR), 1_000);
-        assert_eq!(self.confirm(at, Kind::Single, std::slice::from_ref(&message)).code, OK);
+        self.accept(at, &message);
         message
     }
 }
@@ -39,7 +39,7 @@ fn the_property_takes_precedence_over_the_default_of_its_topic() {
     let patient = with_expiry(unnamed(3 * DELAY_MS), HOUR);
     let by_default = unnamed(3 * DELAY_MS);
     for message in [&patient, &by_default] {
-        assert_eq!(test.send(A, message).code, OK);
+        test.accept(A, message);
     }
     await_lateness(&by_default, 1_000);
     test.expect_exit(A, &["resume", TOPIC], 0);
@@ -58,7 +58,7 @@ fn a_message_expires_during_an_outage_and_its_file_delivers_it_without_a_replace
     test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::Reject(BUSY));
     let late = with_expiry(named(NAME, "replace", DELAY_MS), 500);
-    assert_eq!(test.send(A, &late).code, OK);
+    test.accept(A, &late);
     test.await_state(A, &late, "expired");
     test.broker.heal();
     let next = test.apply(A, "keep");
@@ -107,7 +107,7 @@ fn a_standby_knows_the_expiry_of_a_message_and_which_have_expired() {
     test.await_state(A, &earlier, "expired");
     test.expect_exit(A, &["pause", TOPIC], 0);
     let late = with_expiry(named("other", "replace", DELAY_MS), 1);
-    assert_eq!(test.confirm(A, Kind::Single, std::slice::from_ref(&late)).code, OK);
+    test.accept(A, &late);
     test.group.lose(A);
     test.group.await_owner(B, A);
     await_lateness(&late, 1);

@@ -18,7 +18,7 @@ fn a_replace_leaves_only_the_newest_message_of_its_name_and_topic() {
     let elsewhere = Record { topic: "Other".into(), ..named(NAME, "", HOUR) };
     let other_name = named("order-4712", "", HOUR);
     for message in [&elsewhere, &other_name] {
-        assert_eq!(test.send(A, message).code, OK);
+        test.accept(A, message);
     }
     let first = test.apply(A, "");
     test.group.crash(A);
@@ -38,7 +38,7 @@ fn a_replace_without_a_delay_is_delivered_at_once_without_its_properties() {
     let mut test = Test::single(&[]);
     test.apply(A, "replace");
     let now = super::sender::with_expiry(named(NAME, "replace", 0), HOUR);
-    assert_eq!(test.send(A, &now).code, OK);
+    test.accept(A, &now);
     test.await_nothing_pending();
     let [delivered] = &test.broker.read_topic(TOPIC)[..] else { panic!("{:?}", test.delivered()) };
     assert_eq!((delivered.key(), &delivered.body), (now.key(), &now.body));
@@ -49,7 +49,7 @@ fn a_replace_without_a_delay_is_delivered_at_once_without_its_properties() {
 fn a_retried_replace_leaves_one_message() {
     let mut test = Test::single(&[]);
     let message = test.apply(A, "replace");
-    assert_eq!(test.send(A, &message).code, OK);
+    test.accept(A, &message);
     test.finish(&[&message]);
 }
 
@@ -57,8 +57,8 @@ fn a_retried_replace_leaves_one_message() {
 fn keep_returns_the_pending_message_until_that_completes() {
     let mut test = Test::single(&[]);
     let first = named(NAME, "keep", HOUR);
-    let held = test.send(A, &first);
-    let kept = test.send(A, &named(NAME, "keep", 0));
+    let held = test.accept(A, &first);
+    let kept = test.accept(A, &named(NAME, "keep", 0));
     assert_response(&kept, OK, "kept the pending message");
     assert_eq!(kept.get("msgId"), held.get("msgId"));
     assert_eq!(test.metric(A, "names_kept_total"), 1);
@@ -88,7 +88,7 @@ fn a_cancel_is_too_late_while_a_broker_may_store_the_message() {
     let mut test = Test::single(&[]);
     test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::DropRequest);
-    assert_eq!(test.send(A, &named(NAME, "replace", 0)).code, OK);
+    test.accept(A, &named(NAME, "replace", 0));
     let is_in_flight = || (!test.broker.fault_hits().is_empty()).then_some(());
     poll_until(TIMEOUT, || "an attempt".into(), is_in_flight);
     let cancel = [named(NAME, "cancel", 0)];
@@ -143,6 +143,10 @@ fn invalid_properties_are_rejected_with_their_cause_and_change_nothing() {
     let mut without_name = unnamed(0);
     without_name.set("SCHEDULE_MODE", "cancel");
     assert_response(&test.send(A, &without_name), ILLEGAL, "needs a SCHEDULE_NAME");
+    let mut recall = unnamed(0);
+    recall.set("TIMER_DEL_UNIQKEY", format!("{TOPIC}+{}", pending.key()));
+    let batch = [recall, named(NAME, "keep", HOUR)];
+    assert_response(&test.sender.send(A, Kind::Batch, &batch), ILLEGAL, "cannot have both");
     test.finish(&[&pending]);
 }
 
@@ -151,7 +155,7 @@ fn a_key_cannot_pass_for_a_name() {
     let mut test = Test::single(&[]);
     let mut keyed = unnamed(HOUR);
     keyed.set("KEYS", format!("{NAME} \u{1}n{NAME}"));
-    assert_eq!(test.send(A, &keyed).code, OK);
+    test.accept(A, &keyed);
     test.apply(A, "cancel");
     test.finish(&[&keyed]);
 }

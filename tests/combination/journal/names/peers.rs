@@ -5,7 +5,8 @@ use super::{NAME, Test, assert_response};
 use crate::clock::Clock;
 use crate::cluster::from_env;
 use crate::journal::{A, B, TOPIC};
-use crate::scenario::{HOUR, Kind, Setup};
+use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{BUSY, OK, UNCONFIRMED};
 
 fn peers() -> Test {
@@ -19,7 +20,7 @@ fn each_mode_reaches_the_message_of_a_peer() {
     let mut test = peers();
     let first = test.apply(A, "replace");
     let second = test.apply(B, "replace");
-    assert_response(&test.send(A, &named(NAME, "keep", HOUR)), OK, "kept");
+    assert_response(&test.accept(A, &named(NAME, "keep", HOUR)), OK, "kept");
     assert_eq!([&first, &second].map(|it| test.state(A, it)), ["replaced", "pending"]);
     test.apply(A, "cancel");
     assert_eq!(test.state(B, &second), "cancelled");
@@ -42,7 +43,7 @@ fn a_later_send_wins_although_its_proxy_has_the_slower_clock() {
 fn a_silent_peer_makes_each_mode_unconfirmed_and_catches_up_before_it_delivers() {
     let mut test = peers();
     test.expect_exit(B, &["pause", TOPIC], 0);
-    assert_eq!(test.confirm(B, Kind::Single, &[named(NAME, "replace", 0)]).code, OK);
+    test.accept(B, &named(NAME, "replace", 0));
     test.group.crash(B);
     test.run(A, &["resume", TOPIC]);
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "undecided");
@@ -52,7 +53,7 @@ fn a_silent_peer_makes_each_mode_unconfirmed_and_catches_up_before_it_delivers()
     assert_eq!(test.metric(A, "names_open_withdrawals"), 1);
 
     test.start(B);
-    assert_eq!(test.confirm(A, Kind::Single, &[named(NAME, "keep", HOUR)]).code, OK);
+    test.accept(A, &named(NAME, "keep", HOUR));
     test.finish(&[&newest]);
 }
 
@@ -61,7 +62,7 @@ fn a_peer_without_names_makes_every_result_unconfirmed() {
     let mut test = Test::new(Setup::default());
     test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     test.start_peers();
-    assert_eq!(test.send(B, &named(NAME, "replace", HOUR)).code, OK);
+    test.accept(B, &named(NAME, "replace", HOUR));
     let cause = "runs a release without names";
     assert_response(&test.send(A, &named(NAME, "replace", HOUR)), UNCONFIRMED, cause);
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, cause);
@@ -74,18 +75,42 @@ fn a_standby_applies_names_to_the_messages_of_a_lost_proxy() {
     let mut test = Test::journal_pair();
     test.apply(A, "replace");
     let old = test.apply(A, "replace");
-    assert_eq!(test.confirm(A, Kind::Single, &[named("paid", "", HOUR)]).code, OK);
+    test.accept(A, &named("paid", "", HOUR));
     test.group.lose(A);
     let kept = test.confirm(B, Kind::Single, &[named(NAME, "keep", HOUR)]);
     assert_eq!(kept.code, OK);
     let newest = test.apply(B, "replace");
     assert_eq!(test.state(B, &old), "replaced");
-    assert_eq!(test.confirm(B, Kind::Single, &[named("paid", "cancel", 0)]).code, OK);
+    test.accept(B, &named("paid", "cancel", 0));
 
     test.start(A);
     test.group.await_pair();
     test.group.lose(B);
     test.group.await_owner(A, B);
+    test.finish(&[&newest]);
+}
+
+#[test]
+fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
+    let mut test = Test::with_journals(Setup::default());
+    // Both attempts must fit into the lease.
+    for side in [A, B] {
+        let flags = test.group.flags(side);
+        flags.retain(|flag| !flag.starts_with("--journal-"));
+        flags.extend(["--journal-wait=200ms", "--journal-lease=6s"].map(String::from));
+    }
+    test.group.start_pair();
+    let old = test.apply(A, "replace");
+    test.broker.inject(ALL_SENDS, Fault::DropRequest);
+    let newest = named(NAME, "replace", HOUR);
+    let is_held = |_: &u8| matches!(test.send(A, &newest).code, 10..=12);
+    assert_eq!((0..2).filter(is_held).count(), 2);
+    test.group.crash(A);
+    test.broker.heal();
+    test.group.await_owner(B, A);
+    test.start(A);
+    test.group.await_pair();
+    test.await_state(A, &old, "replaced");
     test.finish(&[&newest]);
 }
 
@@ -117,11 +142,11 @@ fn an_import_skips_a_message_whose_name_has_a_later_one() {
     test.start(B);
     test.apply(A, "replace");
     let other = named("other", "replace", HOUR);
-    assert_eq!(test.send(A, &other).code, OK);
+    test.accept(A, &other);
     let exported = test.group.members[A].endpoint.export(TOPIC);
     test.group.lose(A);
     let newest = test.apply(B, "replace");
     assert_eq!(test.group.members[B].endpoint.import(&exported), ["known", "held"]);
-    assert_response(&test.send(B, &named("other", "keep", HOUR)), OK, "kept");
+    assert_response(&test.accept(B, &named("other", "keep", HOUR)), OK, "kept");
     test.finish(&[&newest, &other]);
 }

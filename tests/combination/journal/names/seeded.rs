@@ -28,6 +28,8 @@ const OUTAGES: usize = 3;
 const MAX_ATTEMPTS: usize = 4;
 /// All senders use the same few names, which change this often, so that many have a last message.
 const NAME_LIFETIME_MS: i64 = 700;
+/// How long a request may wait in the broker on a busy machine.
+const TRANSIT_MS: i64 = 1_000;
 const NAMES_IN_USE: usize = 6;
 const REQUIRED_COVERAGE: &[&str] = &[
     "names: cancelled",
@@ -148,11 +150,12 @@ impl Workload {
     }
 
     fn send(&mut self, kind: Kind, messages: &[Record]) {
-        let first_ms = now_ms();
+        let mut first_ms = None;
         let mut has_timed_out = false;
         for attempt in 1..=MAX_ATTEMPTS {
             let at = self.rng.random_range(0..self.proxies);
             let start_ms = now_ms();
+            let first_ms = *first_ms.get_or_insert(start_ms);
             let response = self.sender.send(at, kind, messages);
             self.trace(at, messages, start_ms, &response);
             has_timed_out |= response.code == TIMED_OUT;
@@ -255,7 +258,9 @@ fn run(scenario: &Scenario) -> Report {
     settle(&mut test);
     (0..scenario.proxies).for_each(|side| read_expired(&test.group, side, &mut expired));
     let arrivals = test.broker.read_topic(TOPIC);
-    report.merge(audit(&operations, &arrivals, &expired));
+    let suspensions = scenario.steps.iter().filter(|it| matches!(it.outage, Outage::Suspend));
+    let transit_ms = TRANSIT_MS + suspensions.map(|it| it.lasts_ms as i64).sum::<i64>();
+    report.merge(audit(&operations, &arrivals, &expired, transit_ms));
     report.trace.extend(arrivals.iter().map(|it| (it.stored_ms, format!("  stored {}", it.key()))));
     report.proxy_log = test.group.logs();
     report

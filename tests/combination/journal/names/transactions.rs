@@ -39,7 +39,7 @@ fn only_a_commit_replaces() {
     assert_eq!(test.end(&rolled_back, Decision::Rollback), OK);
     assert_eq!(test.state(A, &old), "pending");
     assert_eq!(test.end(&committed, Decision::Commit), OK);
-    assert_eq!(test.state(A, &old), "replaced");
+    test.await_state(A, &old, "replaced");
     test.finish(&[&committed.0]);
 }
 
@@ -80,7 +80,7 @@ fn open_commits_keep_their_order_across_a_restart_and_block_only_their_topic() {
     test.sender.transactions.lock().unwrap().clear();
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "is being committed");
     let elsewhere = Record { topic: "Other".into(), ..named(NAME, "cancel", 0) };
-    assert_eq!(test.send(A, &elsewhere).code, OK);
+    test.accept(A, &elsewhere);
 
     test.group.stop(A);
     test.broker.heal();

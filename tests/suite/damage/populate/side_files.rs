@@ -80,8 +80,9 @@ impl Populated {
     /// These take an earlier release, a day or an operator's action, so the test writes them.
     pub(super) fn write_rare_files(&self) {
         let data = self.latest();
-        // The same function writes the files of both directories.
+        // The same function writes the files of these directories.
         copy_dir(&data.join("cancelled"), &data.join("undecided-commits"));
+        copy_dir(&data.join("cancelled"), &data.join("expired"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
         fs::write(data.join("parked.json"), r#"{"format": 1, "lanes": {}}"#).unwrap();
         // It is about no position of this log.

@@ -1,0 +1,67 @@
+//! The query parameters that select the messages of a change.
+
+use serde::{Deserialize, Serialize};
+use utoipa::IntoParams;
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ChangeByKeyQuery {
+    pub(crate) topic: String,
+    /// One of the message's keys, or its unique key.
+    #[param(pattern = "^[^ ]+$")]
+    pub(crate) key: String,
+    /// With `key`: only messages with this tag.
+    pub(crate) tag: Option<String>,
+    /// With `key`: the expected number of matching held messages. Required for more than 100.
+    #[param(maximum = 10000)]
+    pub(crate) expect: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ChangeByNameQuery {
+    pub(crate) topic: String,
+    /// The message's `SCHEDULE_NAME`.
+    #[param(pattern = "^[^ ]+$", max_length = 128)]
+    pub(crate) name: String,
+    pub(crate) expect: Option<usize>,
+}
+
+/// A name is forwarded as a name, so that a peer that does not know names fails.
+#[derive(Debug, Clone, Serialize)]
+#[serde(untagged)]
+pub(crate) enum ChangeQuery {
+    Key(ChangeByKeyQuery),
+    Name(ChangeByNameQuery),
+}
+
+impl ChangeQuery {
+    pub(crate) fn expected(&self) -> Option<usize> {
+        match self {
+            Self::Key(query) => query.expect,
+            Self::Name(query) => query.expect,
+        }
+    }
+
+    pub(crate) fn expecting(&self, expect: Option<usize>) -> Self {
+        match self.clone() {
+            Self::Key(query) => Self::Key(ChangeByKeyQuery { expect, ..query }),
+            Self::Name(query) => Self::Name(ChangeByNameQuery { expect, ..query }),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct CancelRangeQuery {
+    pub(crate) topic: String,
+    /// The earliest due time: a date with time zone, epoch milliseconds, or a duration from now.
+    pub(crate) from: Option<String>,
+    /// The end of the due time range, exclusive.
+    pub(crate) to: Option<String>,
+    /// The token from the preview, which is this request without `confirm`.
+    pub(crate) confirm: Option<String>,
+}
