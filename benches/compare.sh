@@ -30,7 +30,7 @@ usage() {
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
 		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Holds and
 		cancels are also compared with a stock $ROCKSDB that has its RocksDB timer store, which needs 16 GiB of free disk space. The
-		journal is measured on a stock $OLD SYNC_MASTER with a slave. Takes 40 minutes on 2 cores once everything is built and
+		journal is measured on a stock $OLD SYNC_MASTER with a slave. Takes an hour on 2 cores once everything is built and
 		fetched. Waits up to 10 minutes until nothing else uses the machine; if something always does, or other guests of its
 		host do while it measures, it says so and leaves the report as it is.
 
@@ -66,7 +66,7 @@ main() {
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
         jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
-            "$SCRATCH"/{disk,orders,hold,steady,storm,mixed,relay,cancel,journal}.json >"$OUT"
+            "$SCRATCH"/{disk,orders,names,hold,steady,storm,mixed,relay,cancel,journal}.json >"$OUT"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }
@@ -76,6 +76,7 @@ measure_unreplicated() {
     # Before anything else runs on this machine.
     measure disk disk pending "${PENDING[@]}"
     measure orders orders reclaim "${ORDERS[@]}"
+    measure names names "${NAMES[@]}"
     start_all
     say "Warming the brokers up"
     bench hold storm "${WARM[@]}" --runs 1 --target "$NEW_NAME=$NEW_AT" --target "$OLD_NAME=$OLD_AT" >"$SCRATCH/warm.log" 2>&1
@@ -119,6 +120,7 @@ parse_options() {
     OUT='' QUICK='' ONLY='' BINARY=''
     PENDING=(--runs 3 --pending 1000000)
     ORDERS=(--messages 50000 --pending 1000000)
+    NAMES=(--messages 100000)
     WARM=(--slice 4s --messages 20000)
     HOLD=(--runs 3 --slice 3s)
     STEADY=(--runs 3 --slice 5s)
@@ -135,6 +137,7 @@ parse_options() {
                 QUICK=yes
                 PENDING=(--quick)
                 ORDERS=(--quick)
+                NAMES=(--messages 1000)
                 WARM=(--quick)
                 HOLD=(--quick)
                 STEADY=(--quick)

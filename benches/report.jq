@@ -41,6 +41,13 @@ def other_results:
       "| Measurement | Result |", "|---|---|",
       ($names[] as $name | .[] | select(.what == $name) | "| \(.what) | \(.seen | short) |"), "";
 
+def names:
+    "Replaces by name per second, with 32 in flight, beside the holds without a name:", "",
+    "| Workload | Holds | Replaces | First tenth | Last tenth | Memory, MiB | Disk, MiB | History, MiB |", "|---|---|---|---|---|---|---|---|",
+    (.[] | [.figures | .plain_holds_per_s, .accepted_per_s, .first_tenth_per_s, .last_tenth_per_s, .memory_mib, .after_mib, .history_mib | .median | short] as $cells
+        | "| \(.case) | \($cells | join(" | ")) |"),
+    "";
+
 def relay:
     "Plain sends to a stock 4.9.7, relative to the rate of a direct connection:", "",
     "| In flight | Through the proxy |", "|---|---|",
@@ -90,6 +97,7 @@ def journal:
   "Order timeouts accepted per second, with 32 senders on one connection and mixed sizes:", "",
   ($parts.orders | table("Workload"; "accepted_per_s")),
   ($parts.cancel // empty | cancel),
+  ($parts.names // empty | names),
   ($parts.journal // empty | journal),
   ($parts.relay | relay),
   ($bars | other_results),
@@ -101,6 +109,6 @@ def journal:
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
-  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, names, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")
