@@ -43,8 +43,8 @@ def other_results:
 
 def names:
     "Replaces by name per second, with 32 in flight, beside the holds without a name:", "",
-    "| Workload | Holds | Replaces | First tenth | Last tenth | Memory, MiB | Disk, MiB | History, MiB |", "|---|---|---|---|---|---|---|---|",
-    (.[] | [.figures | .plain_holds_per_s, .accepted_per_s, .first_tenth_per_s, .last_tenth_per_s, .memory_mib, .after_mib, .history_mib | .median | short] as $cells
+    "| Workload | Holds | Replaces | First tenth | Last tenth | Memory, MiB | Disk afterwards, MiB | Plus history and cancel records, MiB |", "|---|---|---|---|---|---|---|---|",
+    (.[] | [.figures | .plain_holds_per_s, .accepted_per_s, .first_tenth_per_s, .last_tenth_per_s, .memory_mib, .after_mib, {median: (.history_mib.median + .cancel_records_mib.median)} | .median | short] as $cells
         | "| \(.case) | \($cells | join(" | ")) |"),
     "";
 

@@ -69,17 +69,21 @@ fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<
     let start_cpu_us = cpu_us(process);
     let mut rates = Vec::new();
     let mut memory = Vec::new();
+    let mut peak_bytes = 0;
     for tenth in 1..=TENTHS {
         let rounds = (0..plan.rounds / TENTHS).map(|_| sender.send(traffic, plan.sends));
         rates.push(harmonic_mean(&rounds.collect::<anyhow::Result<Vec<_>>>()?));
         memory.push(memory_mib(process));
+        peak_bytes = bytes_in(&data).max(peak_bytes);
         note!("names, {} % of the replaces sent", 100 * tenth / TENTHS);
     }
     let used_us = cpu_us(process).zip(start_cpu_us).map(|(now, then)| now - then);
     let replaces = (plan.rounds * plan.sends) as f64;
+    // The history and the cancel records have their own retention.
     let history = bytes_in(&data.join("history"));
+    let cancels = cancel_file_bytes(&data);
     let formula = capacity_formula(plan.names, bench.options.body);
-    let (_, bytes) = await_size(&data, formula + history);
+    let (_, bytes) = await_size(&data, formula + history + cancels);
     let pending = sender.proxy.metric("store_pending")? as usize;
     Ok(Sample::default()
         .measured("accepted_per_s", harmonic_mean(&rates))
@@ -89,13 +93,21 @@ fn run_slice(bench: &BenchContext, binary: &Path, plan: Plan) -> anyhow::Result<
         .measured_opt("cpu_us_per_message", used_us.map(|used| used / replaces))
         .measured_opt("memory_halfway_mib", memory[TENTHS / 2 - 1])
         .measured_opt("memory_mib", memory[TENTHS - 1])
-        .measured("after_mib", bytes.saturating_sub(history) as f64 / MIB)
+        .measured("after_mib", bytes.saturating_sub(history + cancels) as f64 / MIB)
+        .measured("peak_mib", peak_bytes as f64 / MIB)
+        .measured("cancel_records_mib", cancels as f64 / MIB)
         .measured("history_mib", history as f64 / MIB)
         .measured("formula_mib", formula as f64 / MIB)
         .counted("messages", sender.sent - sender.rejected)
         .counted("missing", plan.names.saturating_sub(pending))
         .counted("unreplaced", pending.saturating_sub(plan.names))
         .counted("refused", sender.rejected))
+}
+
+fn cancel_file_bytes(data: &Path) -> u64 {
+    let entries = std::fs::read_dir(data.join("far")).into_iter().flatten().flatten();
+    let files = entries.filter(|entry| entry.path().extension().is_some_and(|it| it == "cancels"));
+    files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 
 /// The overall rate of rounds that have the same size.

@@ -27,6 +27,8 @@ const SPREAD_MS: u64 = 240_000;
 /// Also the interval while free space is below twice `--min-free`.
 const MIN_STEP_INTERVAL_MS: i64 = 25;
 const MAX_STEP_INTERVAL_MS: i64 = 1_000;
+/// A rewrite copies everything that is appended meanwhile, so it must outrun its source by far.
+const READS_PER_APPENDED_BYTE: u64 = 6;
 const RECORDS_PER_YIELD: usize = 64;
 /// The copy is synced whenever it has grown by this much.
 const SYNC_BYTES: u64 = 2 << 20;
@@ -59,6 +61,7 @@ struct Rewrite {
     source: u32,
     /// The next block of the source.
     offset: u64,
+    growth: SourceGrowth,
     copy: SlotFile,
     state: FileState,
     /// The completed messages to omit, sorted. Some may belong to other files.
@@ -69,6 +72,23 @@ struct Rewrite {
     recorded_from: Lsn,
     /// The records for the omitted ones among them.
     cancels: Vec<CancelRecord>,
+}
+
+/// The reads that a rewrite owes because its source has grown.
+struct SourceGrowth {
+    len: u64,
+    owed_bytes: u64,
+}
+
+impl SourceGrowth {
+    /// Whether the next step must follow at once.
+    fn needs_step(&mut self, len: u64) -> bool {
+        self.owed_bytes += len.saturating_sub(self.len) * READS_PER_APPENDED_BYTE;
+        self.len = len;
+        let rest = self.owed_bytes.checked_sub(STEP_BYTES);
+        self.owed_bytes = rest.unwrap_or(self.owed_bytes);
+        rest.is_some()
+    }
 }
 
 impl SlotCompactor {
@@ -134,12 +154,15 @@ impl Far {
         }
         let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
         let Some(source) = source else { return Ok(Some(MAX_ROUND_DELAY_MS)) };
-        match self.catalog.get(source).copied().filter(|state| self.can_compact(state, now)) {
+        let source = self.catalog.get(source).copied().filter(|state| self.can_compact(state, now));
+        match source {
             Some(source) => self.continue_rewrite(&source)?,
             None => self.abort_compaction(),
         }
-        let is_urgent =
-            self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
+        let rewrite = self.compactor.rewrite.as_mut().zip(source);
+        let is_behind = rewrite.is_some_and(|(it, source)| it.growth.needs_step(source.len));
+        let is_urgent = is_behind
+            || self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
         let interval_ms = step_interval_ms(self.compactor.peak_backlog);
         Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
     }
@@ -208,6 +231,7 @@ impl Far {
         Ok(Some(Rewrite {
             source: source.number,
             offset: HEADER_LEN,
+            growth: SourceGrowth { len: source.len, owed_bytes: 0 },
             copy: SlotFile::create_temporary(dir, number, source.slot, format, disk)?,
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start).collect(),
@@ -355,5 +379,21 @@ mod tests {
     fn a_larger_backlog_is_compacted_faster_up_to_a_limit() {
         let intervals = [0, 100 << 20, 4_000 << 20, 1 << 40].map(step_interval_ms);
         assert_eq!(intervals, [1_000, 1_000, 240, 25]);
+    }
+
+    #[test]
+    fn a_rewrite_outruns_a_source_that_grows_faster_than_its_pace() {
+        const FIRST_LEN: u64 = 200 << 20;
+        const APPENDED_PER_MS: u64 = 15_000;
+        let mut growth = SourceGrowth { len: FIRST_LEN, owed_bytes: 0 };
+        let (mut len, mut offset) = (FIRST_LEN, 0);
+        while offset < len && len < 2 * FIRST_LEN {
+            offset += STEP_BYTES;
+            let is_behind = growth.needs_step(len);
+            let pause_ms =
+                if is_behind { MIN_STEP_INTERVAL_MS } else { step_interval_ms(FIRST_LEN) };
+            len += pause_ms.cast_unsigned() * APPENDED_PER_MS;
+        }
+        assert!(len < FIRST_LEN * 3 / 2, "the source has grown to {len}");
     }
 }
