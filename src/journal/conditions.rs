@@ -120,9 +120,9 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
              retired, remove it from --standby-for or --group"
         )),
         CopiesWait::Backfill => Some(format!(
-            "the owner has not written all of its earlier messages and cancels yet; its status \
-             says if --journal-max-disk has paused that. Keep its data directory. This new proxy \
-             is not ready until then, unless you run `journal --force-takeover {journal}`"
+            "{journal} has not written all of its earlier messages and cancels yet; its status says \
+             if --journal-max-disk has paused that. Keep its data directory. This new proxy is not \
+             ready until then; if that disk is gone, run `journal --force-takeover {journal}`"
         )),
         CopiesWait::SetAside => Some(format!(
             "the broker has lost entries, and a peer has the messages in journal/set-aside/. Keep \

@@ -123,8 +123,8 @@ pub(super) struct Report {
     pub(super) lacks_copies: bool,
     /// The last entry says that its writer has older messages still to append.
     pub(super) lacks_backfill: bool,
-    /// That was so when this process took the queue from another proxy.
-    pub(super) was_claimed_before_backfill: bool,
+    /// This process took the queue from this proxy during its backfill, which has not ended since.
+    pub(super) awaits_backfill_of: Option<String>,
     /// This process has set copies aside that the broker had lost.
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
@@ -145,6 +145,7 @@ impl Report {
         self.replay_bytes = header.replay_bytes();
         self.last_entry_ms = Some(header.wall_ms);
         self.lacks_backfill = !header.coverage.is_backfilled();
+        self.awaits_backfill_of.take_if(|name| !self.lacks_backfill && *name == header.writer);
         if self.owner.as_ref() != Some(&header.writer) {
             self.owner = Some(header.writer.clone());
         }

@@ -108,7 +108,7 @@ impl Journal {
             return None;
         } else if self.has_lost_copies_at_peer(queue) {
             return Some(CopiesWait::SetAside);
-        } else if self.has_claimed_without_backfill(queue) {
+        } else if queue.report.lock().awaits_backfill_of.is_some() {
             return Some(CopiesWait::Backfill);
         } else if queue.mode() != Mode::Local {
             let silent = self.silent_peer().filter(|_| self.explain_loss(queue).is_some());
@@ -148,13 +148,6 @@ impl Journal {
 
     fn silent_peer(&self) -> Option<String> {
         self.peer_responses.lock().as_ref()?.silent.clone()
-    }
-
-    /// Whether the former owner may still have messages that it had not written at the takeover.
-    fn has_claimed_without_backfill(&self, queue: &Queue) -> bool {
-        let was_claimed_early = queue.report.lock().was_claimed_before_backfill;
-        was_claimed_early
-            && (self.silent_peer().is_some() || self.is_at_peer(queue, |row| row.unprotected > 0))
     }
 
     fn has_trace_of(&self, journal: &str) -> bool {

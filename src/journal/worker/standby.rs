@@ -420,9 +420,13 @@ impl Worker {
         self.set_problem(None);
         self.is_verified = true;
         self.is_handback_requested = false;
-        let of_peer = previous.as_ref().filter(|it| it.writer != self.context.settings.name);
-        let lacks_backfill = of_peer.is_some_and(|it| !it.coverage.is_backfilled());
-        self.report(|it| it.was_claimed_before_backfill |= lacks_backfill);
+        // Only the proxy that the journal is named for has messages from before it.
+        if let Some(previous) = previous.as_ref().filter(|_| !self.queue.is_own())
+            && previous.writer == self.queue.journal
+            && !previous.coverage.is_backfilled()
+        {
+            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
+        }
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {
