@@ -55,8 +55,10 @@ pub(crate) struct NameSearch {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NameWithdrawal {
     pub(crate) below: Stamp,
-    /// Otherwise the messages are replaced.
+    /// The sender must learn if a broker may have a message.
     pub(crate) is_cancel: bool,
+    /// A later message takes the name. It may be a retry, so the messages do not end as cancelled.
+    pub(crate) is_replace: bool,
     /// Of the unique keys of the messages that the search has found. Another attempt of such a send
     /// may still be on its way.
     pub(crate) key_hashes: Vec<u64>,

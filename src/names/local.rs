@@ -168,7 +168,7 @@ impl NameService {
             Err(cause) => return failure(&cause),
         };
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, records, withdrawal.is_cancel, deadline).await;
+        let result = self.withdraw_records(of, records, withdrawal, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
@@ -199,19 +199,18 @@ impl NameService {
         records: Vec<Found>,
     ) -> NameResult {
         self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(of, records, withdrawal.is_cancel, Instant::now() + STEP_TIMEOUT)
-            .await
+        self.withdraw_records(of, records, withdrawal, Instant::now() + STEP_TIMEOUT).await
     }
 
     async fn withdraw_records(
         &self,
         of: &TopicAndName,
         records: Vec<Found>,
-        is_cancel: bool,
+        &NameWithdrawal { is_cancel, is_replace, .. }: &NameWithdrawal,
         deadline: Instant,
     ) -> NameResult {
         let mut timers = Timer::join(records, Vec::new());
-        let operation = if is_cancel { Operation::Cancel } else { Operation::Replace };
+        let operation = if is_replace { Operation::Replace } else { Operation::Cancel };
         self.timers.apply(&mut timers, operation, deadline).await;
         let mut result = self.without_messages();
         let mut completed = Vec::new();
@@ -233,7 +232,7 @@ impl NameService {
         // A withdrawal that bypasses the journal completes like an unanswered attempt.
         if self.timers.store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of)) {
             result.late.get_or_insert_with(|| UNANSWERED_ATTEMPT.to_owned());
-            if self.journal.as_ref().is_some_and(|journal| journal.has_bypassed_queue()) {
+            if !is_cancel && self.journal.as_ref().is_some_and(|it| it.has_bypassed_queue()) {
                 result.undecided.get_or_insert_with(|| BYPASSED.to_owned());
             }
         }
@@ -242,7 +241,7 @@ impl NameService {
             matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
                 && it.history.is_none()
         };
-        let counter = if is_cancel { &self.metrics.cancelled } else { &self.metrics.replaced };
+        let counter = if is_replace { &self.metrics.replaced } else { &self.metrics.cancelled };
         counter.inc_by(timers.iter().filter(is_own).count() as u64);
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.check_complete(of).err();

@@ -38,7 +38,7 @@ pub(super) struct UnsafeRecord {
 #[derive(Debug, Clone)]
 struct OpenWithdrawal {
     below: Stamp,
-    is_cancel: bool,
+    is_replace: bool,
     awaits: Option<UnsafeRecord>,
     /// On the [`since_boot`] clock.
     since: Duration,
@@ -51,8 +51,9 @@ pub(super) struct OpenWithdrawals {
 
 impl OpenWithdrawal {
     fn step(&self, of: &TopicAndName) -> NameStep {
-        let Self { below, is_cancel, .. } = *self;
-        let withdrawal = NameWithdrawal { below, is_cancel, key_hashes: Vec::new() };
+        let Self { below, is_replace, .. } = *self;
+        let withdrawal =
+            NameWithdrawal { below, is_cancel: !is_replace, is_replace, key_hashes: Vec::new() };
         NameStep { of: of.clone(), action: NameAction::Withdraw(withdrawal) }
     }
 }
@@ -70,12 +71,12 @@ impl OpenWithdrawals {
 
     /// A higher stamp replaces a lower one.
     pub(super) fn insert(&self, step: &NameStep, awaits: Option<UnsafeRecord>) {
-        let NameAction::Withdraw(NameWithdrawal { below, is_cancel, .. }) = step.action else {
+        let NameAction::Withdraw(NameWithdrawal { below, is_replace, .. }) = step.action else {
             return;
         };
         self.change(|all| {
             if all.get(&step.of).map_or(all.len() < MAX_OPEN, |open| open.below < below) {
-                let open = OpenWithdrawal { below, is_cancel, awaits, since: since_boot() };
+                let open = OpenWithdrawal { below, is_replace, awaits, since: since_boot() };
                 all.insert(step.of.clone(), open);
             }
         });
@@ -187,7 +188,7 @@ mod tests {
 
     fn step(name: usize, time: u64) -> NameStep {
         let below = Stamp { time, store: 1 };
-        let open = OpenWithdrawal { below, is_cancel: false, awaits: None, since: Duration::ZERO };
+        let open = OpenWithdrawal { below, is_replace: true, awaits: None, since: Duration::ZERO };
         open.step(&TopicAndName { topic: "Orders".into(), name: name.to_string() })
     }
 

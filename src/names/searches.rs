@@ -16,7 +16,12 @@ impl NameService {
         let find = NameStep { of: of.clone(), action: FIND_SURVIVOR };
         for found in self.run_everywhere(&self.commit_rounds, vec![find]).await {
             if let Some(below) = found.unfinished_replace() {
-                let withdrawal = NameWithdrawal { below, is_cancel: false, key_hashes: Vec::new() };
+                let withdrawal = NameWithdrawal {
+                    below,
+                    is_cancel: false,
+                    is_replace: true,
+                    key_hashes: Vec::new(),
+                };
                 let step = NameStep { of: of.clone(), action: NameAction::Withdraw(withdrawal) };
                 self.open.insert(&step, None);
             }

@@ -158,7 +158,9 @@ impl NamedSend {
             let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
                 let below = if is_cancel { plan.cancels_below? } else { plan.replaces_below? };
                 let key_hashes = found.key_hashes.clone();
-                let action = NameAction::Withdraw(NameWithdrawal { below, is_cancel, key_hashes });
+                let is_replace = plan.replaces_below.is_some();
+                let withdrawal = NameWithdrawal { below, is_cancel, is_replace, key_hashes };
+                let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })
             };
             self.names.iter().zip(&plan.names).zip(found).filter_map(step).collect()

@@ -17,7 +17,7 @@ use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::changes::Recall;
 use crate::intercept::hold::PendingResponse;
-use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, SYSTEM_BUSY};
+use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
@@ -113,9 +113,9 @@ impl RequestContext {
             join_all(subscriptions.map(DeliverySubscription::wait)).await;
             cancelled.await.ok()
         };
-        let is_success = |it: &&mut Command| {
-            ![FLUSH_DISK_TIMEOUT, SYSTEM_BUSY, ILLEGAL_OPERATION].contains(&it.header.code)
-        };
+        // A late cancel by name is final, and so must not hide what needs a retry.
+        let is_success =
+            |it: &&mut Command| ![FLUSH_DISK_TIMEOUT, SYSTEM_BUSY].contains(&it.header.code);
         if let Some(success) = response.as_mut().filter(is_success)
             && let Some((code, remark)) =
                 failure(timeout_at(deadline, confirmed).await.ok().flatten())

@@ -118,12 +118,12 @@ fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
     let Applied { outcomes, submitted, kept, late, undecided } = applied;
     let has_messages = submitted + kept > 0;
     match (late, undecided) {
-        (Some(cause), _) if !has_messages => {
-            return pending.error_response(ILLEGAL_OPERATION, &format!("too late: {cause}"));
-        }
-        (None, Some(cause)) if !has_messages => {
+        (_, Some(cause)) if !has_messages => {
             return pending
                 .error_response(SYSTEM_BUSY, &format!("undecided: {cause}; retry later"));
+        }
+        (Some(cause), None) if !has_messages => {
+            return pending.error_response(ILLEGAL_OPERATION, &format!("too late: {cause}"));
         }
         _ => {}
     }

@@ -96,7 +96,7 @@ pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
 /// that has expired is sent as an ordinary message, unless a wrong clock made it expire.
 fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
     let properties = record.properties();
-    let restored = if record.has_expired() && record.due_ms.is_none_or(|due_ms| due_ms <= now_ms) {
+    let restored = if record.has_expired(now_ms) {
         properties.without(&name::SCHEDULE)
     } else if properties.get(name::SCHEDULE_NAME).is_some() {
         let others = properties.without(&[name::SCHEDULE_MODE]);

@@ -121,9 +121,10 @@ impl ExportRecord {
         Mark::all(self.source.as_ref().map_or(&[], |source| source.marks.as_bytes()))
     }
 
-    /// Whether it is a line of a file in `expired/`.
-    pub(crate) fn has_expired(&self) -> bool {
-        self.marks().any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
+    /// Whether it is a line of a file in `expired/`, unless a wrong clock has put it there.
+    pub(crate) fn has_expired(&self, now_ms: EpochMs) -> bool {
+        self.due_ms.is_none_or(|due_ms| due_ms <= now_ms)
+            && self.marks().any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
     }
 
     /// The hash of its topic and name, and its stamp.

@@ -26,19 +26,19 @@ struct NewestOfNames(HashMap<u128, Stamp>);
 
 impl NewestOfNames {
     /// Expired messages are sent without their names.
-    fn name_of(record: &ExportRecord) -> Option<(u128, Stamp)> {
-        record.name_and_stamp().filter(|_| !record.has_expired())
+    fn name_of(record: &ExportRecord, now_ms: EpochMs) -> Option<(u128, Stamp)> {
+        record.name_and_stamp().filter(|_| !record.has_expired(now_ms))
     }
 
-    fn add(&mut self, record: &ExportRecord) {
-        if let Some((name, stamp)) = Self::name_of(record) {
+    fn add(&mut self, record: &ExportRecord, now_ms: EpochMs) {
+        if let Some((name, stamp)) = Self::name_of(record, now_ms) {
             let highest = self.0.entry(name).or_default();
             *highest = stamp.max(*highest);
         }
     }
 
-    fn has_replaced(&self, record: &ExportRecord) -> bool {
-        Self::name_of(record).is_some_and(|(name, stamp)| self.0.get(&name) > Some(&stamp))
+    fn has_replaced(&self, record: &ExportRecord, now_ms: EpochMs) -> bool {
+        Self::name_of(record, now_ms).is_some_and(|(name, stamp)| self.0.get(&name) > Some(&stamp))
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn send_all(
     note!("renamed {name} to {} to prevent sending it twice", done.display());
     let mut progress = SendProgress::default();
     let send = async |record: ExportRecord, number| {
-        if newest.has_replaced(&record) {
+        if newest.has_replaced(&record, now_ms) {
             say!("not stored: line {number} is replaced by a later message of its name");
             return SendOutcome::Sent;
         }
@@ -122,7 +122,7 @@ fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<NewestOfNames> {
     while let Some((number, line)) = lines.next_line()? {
         let entry = parse(number, line, now_ms)?;
         if let ExportEntry::Backup(record) | ExportEntry::Export(record) = &entry {
-            newest.add(record);
+            newest.add(record, now_ms);
         }
         match entry {
             ExportEntry::Backup(_) => checker.add_message(|| true),

@@ -117,7 +117,7 @@ fn a_batch_applies_its_members_in_order() {
     let response = test.sender.send(A, Kind::Batch, &batch);
     assert_eq!(response.code, OK, "{response:?}");
     assert_eq!(response.get("msgId").split(',').count(), batch.len());
-    assert_eq!(test.state(A, &old), "cancelled");
+    assert_eq!([&old, &batch[5]].map(|it| test.state(A, it)), ["replaced", "cancelled"]);
     test.finish(&[2, 4, 7, 8].map(|at| &batch[at]));
 }
 
