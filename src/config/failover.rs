@@ -36,6 +36,11 @@ impl FailoverAfter {
         Self { rules: Vec::new(), fallback: Some(FailoverDelay(Some(after))) }
     }
 
+    /// What `off` parses to.
+    pub(crate) fn off() -> Self {
+        Self { rules: Vec::new(), fallback: Some(FailoverDelay(None)) }
+    }
+
     /// Whether any topic fails over.
     pub(crate) fn is_enabled(&self) -> bool {
         self.rules.iter().map(|rule| rule.after).chain(self.fallback).any(|it| it.0.is_some())

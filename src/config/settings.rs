@@ -56,7 +56,7 @@ impl From<Config> for Settings {
             acl: AclSettings::default(),
             adoption: Adoption::default(),
             journal: JournalSettings::default(),
-            expire_after: TopicDurations::default(),
+            expire_after: TopicDurations::off(),
             has_own_levels: false,
         }
     }

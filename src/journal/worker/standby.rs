@@ -420,13 +420,7 @@ impl Worker {
         self.set_problem(None);
         self.is_verified = true;
         self.is_handback_requested = false;
-        // Only the proxy that the journal is named for has messages from before it.
-        if let Some(previous) = previous.as_ref().filter(|_| !self.queue.is_own())
-            && previous.writer == self.queue.journal
-            && !previous.coverage.is_backfilled()
-        {
-            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
-        }
+        self.record_open_backfill(previous.as_ref());
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {
@@ -437,6 +431,16 @@ impl Worker {
         self.log_claim(standby, previous.as_ref(), is_complete);
         claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));
         Ok(Some(Box::new(claim)))
+    }
+
+    /// Only the proxy that the journal is named for has messages from before it.
+    fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
+        if let Some(previous) = previous.filter(|_| !self.queue.is_own())
+            && previous.writer == self.queue.journal
+            && !previous.coverage.is_backfilled()
+        {
+            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
+        }
     }
 
     /// Whether the queue may have had messages, and no rename has taken it to another broker.

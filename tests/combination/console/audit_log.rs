@@ -13,7 +13,8 @@ fn call_every_route(console: &Console) -> usize {
         let path = path.trim_start_matches("/api/v1/").replace("{id}", "%ff");
         for method in methods.as_object().unwrap().keys().filter(|it| *it != "get") {
             console.api(&method.to_uppercase(), &format!("{path}?invalid=1"), "{");
-            count += usize::from(path != "peers/presence");
+            // Peers send these all the time.
+            count += usize::from(!["peers/presence", "names"].contains(&&*path));
         }
     }
     count
