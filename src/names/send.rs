@@ -114,6 +114,23 @@ impl NamedSend {
         self.members.iter().any(|member| matches!(member, Member::Keep(..)))
     }
 
+    /// A `keep` must not replace a message that an incomplete search has missed.
+    fn check_keeps(&self, found: &[NameResult]) -> Result<(), String> {
+        for (name, found) in self.names.iter().zip(found) {
+            let Some(cause) = found.undecided.as_ref().filter(|_| found.current().is_none()) else {
+                continue;
+            };
+            if self
+                .members
+                .iter()
+                .any(|it| matches!(it, Member::Keep(own, _) if *own == name.of.name))
+            {
+                return Err(format!("cannot tell whether the name is pending: {cause}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the members in order. `None` if a name has run out of stamps.
     fn plan(&mut self, found: &[NameResult], stamper: &mut Stamper<'_>) -> Option<Plan> {
         let mut plan = Plan { names: found.iter().map(NamePlan::of).collect(), ..Plan::default() };
@@ -290,6 +307,7 @@ impl NameService {
         } else if let Some(failed) = found.iter().find(|it| it.has_failed) {
             return Err(failed.undecided.clone().unwrap_or_default());
         }
+        send.check_keeps(&found)?;
         Ok((found, records))
     }
 

@@ -72,7 +72,7 @@ export const zhConditions = {
     remedy: "请用 `send --from FILE` 逐个恢复 undecided-commits/ 中的文件，或将其删除。",
   },
   "messages-expired": {
-    title: "有消息已过期，已保存到文件而未投递",
+    title: "有文件保存着已过期而未投递的消息",
     remedy: "请用 `send --from FILE` 逐个投递 expired/ 中的文件，或将其删除。",
   },
   "handoff-in-doubt": {

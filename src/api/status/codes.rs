@@ -168,7 +168,7 @@ condition_codes! {
     }
     MessagesExpired = "messages-expired" {
         severity: Ticket,
-        title: "Messages have expired, and were saved instead of being delivered",
+        title: "Files have expired messages, which were saved instead of being delivered",
         remedy: "Deliver each file in expired/ with `send --from FILE`, or delete it.",
     }
     HandoffInDoubt = "handoff-in-doubt" {

@@ -201,6 +201,9 @@ fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
     if findings.early.is_empty() {
         say!("no message was delivered early");
     }
+    if findings.named.is_empty() {
+        note!("no message has reached a broker with its name");
+    }
     match findings.early.is_empty() && findings.named.is_empty() {
         true => ExitCode::SUCCESS,
         false => ExitCode::from(EXIT_FOUND),

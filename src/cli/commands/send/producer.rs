@@ -203,7 +203,7 @@ fn describe_named(
     } else if response.header.code != response::SUCCESS {
         (SendOutcome::Unconfirmed, format!("unconfirmed  id {id}: {remark}"))
     } else if mode == NameMode::Cancel {
-        (SendOutcome::Sent, "no message of this name is pending".to_owned())
+        (SendOutcome::Sent, "cancelled: no message of this name is pending any more".to_owned())
     } else if remark == KEPT_REMARK {
         (SendOutcome::Sent, format!("not stored  id {id}: {remark}"))
     } else {

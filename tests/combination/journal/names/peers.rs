@@ -47,6 +47,7 @@ fn a_silent_peer_makes_each_mode_unconfirmed_and_catches_up_before_it_delivers()
     test.group.crash(B);
     test.run(A, &["resume", TOPIC]);
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "undecided");
+    assert_response(&test.send(A, &named(NAME, "keep", HOUR)), BUSY, "cannot tell whether");
     let newest = named(NAME, "replace", HOUR);
     assert_response(&test.send(A, &newest), UNCONFIRMED, "an older message of the name may");
     assert_eq!(test.send(A, &named(NAME, "keep", HOUR)).code, UNCONFIRMED);
