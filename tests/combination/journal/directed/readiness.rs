@@ -150,7 +150,8 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     assert!(test.waits_for_journal(B));
 
     test.group.crash(A);
-    test.group.await_owner(B, A);
+    // Either shows that `b` has missed its peer for longer than a survey takes.
+    test.group.await_journal(B, A, |it| it["role"] == "owner" || it["unrecovered"] == true);
     assert!(test.waits_for_journal(B));
     test.group.start(A);
     test.group.await_pair();
