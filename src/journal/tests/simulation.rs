@@ -55,10 +55,21 @@ fn random_faults_keep_the_guarantees() {
 fn seeds_that_have_found_faults_keep_the_guarantees() {
     // A copy of a running directory, an expired queue with a later owner and without one, a queue
     // that expires during a removal, a lost handback, a crash after a removal, a paused load, a
-    // removal without a successor, and three expired queues whose last writer has no claim.
+    // removal without a successor, three expired queues whose last writer has no claim, and an
+    // expired queue that a third proxy starts anew.
     for seed in [
-        101_034, 102_212, 100_442, 102_437, 107_179, 201_722, 202_085, 201_716, 303_764, 307_688,
+        101_034,
+        102_212,
+        100_442,
+        102_437,
+        107_179,
+        201_722,
+        202_085,
+        201_716,
+        303_764,
+        307_688,
         601_430,
+        2_122_097_177,
     ] {
         assert_eq!(run(seed, Losses::of_seed(seed), None).violation, None, "{seed}");
     }

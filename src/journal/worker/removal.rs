@@ -102,10 +102,12 @@ impl Worker {
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
+        // An emptied queue that this process may not refill can have had a later owner.
+        let was_last_owner = self.report(|it| it.has_been_owned) && claim.successor.is_none();
         let knowledge = match latest.coverage_of(state.owner()) {
             // The entries after this directory's have expired, and with them its final coverage.
             _ if tail.last.is_none() && tail.max > state.last.offset + 1 => Knowledge::Forgotten,
-            _ if is_new_lineage && self.report(|it| it.has_been_owned) => Knowledge::Unrelated,
+            _ if is_new_lineage && was_last_owner => Knowledge::Unrelated,
             // The lost entries may have included a takeover while this directory was not in use.
             _ if is_new_lineage => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
