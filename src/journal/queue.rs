@@ -123,7 +123,7 @@ pub(super) struct Report {
     pub(super) lacks_copies: bool,
     /// The last entry says that its writer has older messages still to append.
     pub(super) lacks_backfill: bool,
-    /// This process took the queue from this proxy during its backfill, which has not ended since.
+    /// The former owner, if its backfill was unfinished at the takeover and has not ended since.
     pub(super) awaits_backfill_of: Option<String>,
     /// This process has set copies aside that the broker had lost.
     pub(super) has_set_copies_aside: bool,

@@ -29,8 +29,6 @@ const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 /// What the queue knows about this directory's messages.
 #[derive(Debug, Clone, Copy)]
 enum Knowledge {
-    /// It was started anew while this process had them.
-    Unrelated,
     /// `is_complete`: it or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
     Covers { coverage: Coverage, is_complete: bool, diverged_at: u64 },
@@ -43,7 +41,6 @@ enum Knowledge {
 impl Knowledge {
     fn classify(self, lsn: Lsn, held: &Held) -> Journaled {
         match self {
-            Self::Unrelated => Journaled::No,
             Self::Forgotten => Journaled::Unknown,
             Self::Unreadable { until_ms } if held.hold.accepted_ms < until_ms => Journaled::Unknown,
             Self::Unreadable { .. } => Journaled::No,
@@ -63,7 +60,6 @@ impl Knowledge {
     /// The queue has no message that was accepted from this position on.
     fn unjournaled_from(self) -> u64 {
         match self {
-            Self::Unrelated => 0,
             Self::Covers { coverage, .. } => coverage.end,
             Self::Forgotten | Self::Unreadable { .. } => u64::MAX,
         }
@@ -71,7 +67,7 @@ impl Knowledge {
 
     /// Whether [`Journaled::Unknown`] is more than a rare exception.
     fn needs_bodies(self) -> bool {
-        !matches!(self, Self::Unrelated | Self::Covers { is_complete: true, .. })
+        !matches!(self, Self::Covers { is_complete: true, .. })
     }
 }
 
@@ -102,13 +98,10 @@ impl Worker {
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
-        // An emptied queue that this process may not refill can have had a later owner.
-        let was_last_owner = self.report(|it| it.has_been_owned) && claim.successor.is_none();
         let knowledge = match latest.coverage_of(state.owner()) {
             // The entries after this directory's have expired, and with them its final coverage.
             _ if tail.last.is_none() && tail.max > state.last.offset + 1 => Knowledge::Forgotten,
-            _ if is_new_lineage && was_last_owner => Knowledge::Unrelated,
-            // The lost entries may have included a takeover while this directory was not in use.
+            // The lost entries may have included a takeover.
             _ if is_new_lineage => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),

@@ -162,10 +162,7 @@ impl Worker {
         let Some(known) = self.view.last.take() else { return Ok(false) };
         self.view = QueueView::at(tail.max, Some(known.clone()), since_boot());
         claim.must_wait = true;
-        // A queue that was started anew says nothing about the owners of the lost entries.
-        if tail.last.as_ref().is_none_or(|last| last.header.lineage == known.header.lineage) {
-            claim.successor = Successor::of(&tail, &known);
-        }
+        claim.successor = Successor::of(&tail, &known);
         if let Some(why) = tail.unreadable {
             self.skip_or_fail(claim, &self.explain(why))?;
         }

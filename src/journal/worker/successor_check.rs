@@ -73,8 +73,8 @@ impl Worker {
         claim.successor.is_some() && !self.report(|it| it.has_been_owned) && self.is_older_copy()
     }
 
-    /// Why this proxy must not start a queue without entries anew. Every former owner would then keep
-    /// its messages, however old they are. An unknown queue may be new, so no silent peer blocks it.
+    /// Why this proxy must not start a queue without entries anew. Every former owner would then set
+    /// its messages aside. An unknown queue may be new, so no silent peer blocks it.
     pub(super) async fn explain_listed_owner(&self) -> Option<String> {
         let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
         let peers = &self.context.parts.peers;

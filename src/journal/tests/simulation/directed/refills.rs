@@ -49,3 +49,33 @@ fn a_standby_drops_what_only_an_interrupted_refill_had() {
     world.run_for(30 * LEASE);
     assert_eq!(status(&world, B).copies, 199);
 }
+
+#[test]
+fn an_owner_that_was_cut_off_keeps_nothing_of_a_queue_that_was_started_anew() {
+    const THIRD: usize = 2;
+    let mut world = pair_with(3);
+    world.allows_set_aside = true;
+    world.shared.state.lock().cut_until[A] = Duration::MAX / 2;
+    world.run_for(4 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Owner);
+    world.process(B).enter(|app| {
+        for found in app.store.waiting(|hold| index_of(hold) == 0) {
+            app.cancel(found);
+        }
+    });
+    world.run_for(LEASE);
+
+    world.replace_directory(B, None);
+    let now = world.now();
+    world.shared.state.lock().broker(BROKER).restart(now);
+    world.shared.state.lock().broker(BROKER).lose_last(u64::MAX);
+    world.machines[THIRD].name = "a".to_owned();
+    world.start_process(THIRD);
+    world.run_for(6 * LEASE);
+    assert_eq!(status(&world, THIRD).role, Role::Owner);
+
+    world.shared.state.lock().cut_until[A] = Duration::ZERO;
+    world.run_for(15 * LEASE);
+    assert_eq!(world.process(A).app.store.waiting(|_| true).len(), 0);
+    assert_eq!(world.outcome().set_aside, 3);
+}
