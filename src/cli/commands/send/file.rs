@@ -47,6 +47,8 @@ struct SendProgress {
     sent: usize,
     unsent: usize,
     /// The number of the last line that was sent.
+    /// Of the sent ones.
+    unconfirmed: usize,
     last_sent: usize,
     /// A message was delivered early, and the following ones would be too.
     stopped: bool,
@@ -86,7 +88,7 @@ pub(super) async fn send_all(
         send(record, number).await
     };
     let result = send_lines(file, &rest, now_ms, send, &mut progress).await;
-    let SendProgress { sent, unsent, last_sent, stopped } = progress;
+    let SendProgress { sent, unsent, unconfirmed, last_sent, stopped } = progress;
     if sent == 0 && (unsent > 0 || result.is_err()) {
         fs::rename(&done, path).with_context(|| done.display().to_string())?;
         if rest.exists() {
@@ -103,7 +105,10 @@ pub(super) async fn send_all(
         0 => say!("{sent} sent"),
         _ => note!("{sent} sent, {unsent} not sent; retry with send --from {}", rest.display()),
     }
-    Ok(unsent == 0 && !stopped)
+    if unconfirmed > 0 {
+        note!("{unconfirmed} are held but unconfirmed, so check their names with `find --name`");
+    }
+    Ok(unsent == 0 && unconfirmed == 0 && !stopped)
 }
 
 fn parse(number: usize, line: &[u8], now_ms: EpochMs) -> anyhow::Result<ExportEntry> {
@@ -171,6 +176,7 @@ async fn send_lines(
         let outcome =
             if progress.stopped { SendOutcome::Failed } else { send(record, number).await };
         progress.stopped |= outcome == SendOutcome::Early;
+        progress.unconfirmed += usize::from(outcome == SendOutcome::Unconfirmed);
         if outcome == SendOutcome::Failed {
             progress.unsent += 1;
             needs_trailer |= is_export;
@@ -192,6 +198,15 @@ mod tests {
 
     const NOW: EpochMs = 1_800_000_000_000;
     const EXPORT: &str = include_str!("../../../../tests/suite/compat/89519ed/no-acl.export.jsonl");
+
+    #[tokio::test]
+    async fn an_unconfirmed_line_fails_the_command_but_is_not_offered_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, rest] = ["a", "a.rest"].map(|name| dir.path().join(name));
+        fs::write(&file, EXPORT).unwrap();
+        assert!(!send_all(&file, NOW, async |_, _| SendOutcome::Unconfirmed).await.unwrap());
+        assert!(!file.exists() && !rest.exists());
+    }
 
     #[tokio::test]
     async fn unsent_lines_are_kept_in_a_file_that_can_be_sent() {
