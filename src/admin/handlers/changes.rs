@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::key_requests::record_for_silent_proxies;
-use super::messages::{by_key, by_name, by_schedule_name, find_local};
+use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
 use crate::api::changes::{
@@ -37,7 +37,7 @@ pub(crate) async fn cancel_one(
     call: ApiCall,
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
-    change(&api, &by_name(&api, &name, &call)?, Operation::Cancel, None, call).await
+    change(&api, &by_id(&api, &name, &call)?, Operation::Cancel, None, call).await
 }
 
 pub(crate) async fn reschedule_one(
@@ -48,7 +48,7 @@ pub(crate) async fn reschedule_one(
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
     let operation = new_due_time(&api, &body, &mut call)?;
-    change(&api, &by_name(&api, &name, &call)?, operation, None, call).await
+    change(&api, &by_id(&api, &name, &call)?, operation, None, call).await
 }
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {

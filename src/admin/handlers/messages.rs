@@ -48,11 +48,7 @@ pub(super) fn by_schedule_name(
     by_key(topic, Mark::Name(name).to_string(), None, call)
 }
 
-pub(super) fn by_name(
-    api: &AdminServices,
-    name: &str,
-    call: &ApiCall,
-) -> Result<Selector, Problem> {
+pub(super) fn by_id(api: &AdminServices, name: &str, call: &ApiCall) -> Result<Selector, Problem> {
     if name.trim().is_empty() {
         return Err(Problem::of("id", "is empty"));
     }
@@ -69,7 +65,7 @@ pub(crate) async fn show(
     call: ApiCall,
 ) -> Reply<Messages> {
     let IdQuery { body } = call.query()?;
-    find(&api, &by_name(&api, &name, &call)?, body, call).await
+    find(&api, &by_id(&api, &name, &call)?, body, call).await
 }
 
 async fn find(
