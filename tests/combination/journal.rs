@@ -31,13 +31,16 @@ use tempfile::TempDir;
 
 use self::producer::Producer;
 use crate::accounts::Account;
+use crate::backend::Backend;
 use crate::child_guard::{free_ports, now_ms, poll_until};
 use crate::endpoint::Endpoint;
+use crate::model::Model;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
 use crate::raw_http::{self, Response};
 use crate::report::Report;
 use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
 
 /// An index into [`Group::members`].
 type Side = usize;
@@ -246,4 +249,14 @@ impl Drop for Group {
             report.publish(&name, self.lease);
         }
     }
+}
+
+/// A model broker with the topic, and two proxies that are not started yet.
+fn group_on_model(setup: Setup) -> (Model, Group) {
+    let broker = Model::start(setup);
+    broker.create_topic(TOPIC);
+    let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
+    // A busy machine must not turn a code 0 into 11.
+    (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));
+    (broker, group)
 }

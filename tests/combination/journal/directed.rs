@@ -22,7 +22,7 @@ mod upgrade;
 use serde_json::Value;
 
 use super::producer::{Index, Producer};
-use super::{A, Group, SHORT_LEASE, Side, TOPIC};
+use super::{A, Group, Side, TOPIC, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
@@ -41,11 +41,7 @@ struct Test {
 
 impl Test {
     fn new(setup: Setup) -> Self {
-        let broker = Model::start(setup);
-        broker.create_topic(TOPIC);
-        let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
-        // A busy machine must not turn a code 0 into 11.
-        (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));
+        let (broker, group) = group_on_model(setup);
         Self { producer: group.producer(), group, broker }
     }
 

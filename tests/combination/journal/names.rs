@@ -16,7 +16,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use self::sender::{NamedSender, named};
-use super::{A, B, Group, SHORT_LEASE, Side, TOPIC};
+use super::{A, B, Group, Side, TOPIC, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
@@ -38,11 +38,7 @@ struct Test {
 impl Test {
     /// Two proxies with journals, not started yet.
     fn with_journals(setup: Setup) -> Self {
-        let broker = Model::start(setup);
-        broker.create_topic(TOPIC);
-        let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
-        // A busy machine must not turn a code 0 into 11.
-        (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));
+        let (broker, group) = group_on_model(setup);
         Self { sender: NamedSender::new(&group), group, broker }
     }
 
