@@ -27,6 +27,7 @@ mod known_outcome;
 mod lines;
 mod peer_check;
 mod reassigner;
+mod saved_files;
 mod target;
 
 use std::io;
@@ -41,6 +42,7 @@ pub(crate) use self::import::Importer;
 pub(crate) use self::import_source::ImportSource;
 pub(crate) use self::peer_check::{PeerCheck, check as check_import};
 pub(crate) use self::reassigner::Reassigner;
+pub(crate) use self::saved_files::SavedFiles;
 pub(crate) use self::target::EvacuationTarget;
 use crate::store::{HoldError, LookupError};
 
@@ -52,6 +54,8 @@ pub(crate) enum TransferError {
     Store(#[from] HoldError),
     #[error("cannot update handoffs/ in the data directory: {0}")]
     Disk(#[from] io::Error),
+    #[error("cannot save the file in the data directory: {0}")]
+    FileNotSaved(io::Error),
     /// The request conflicts with this proxy's state and has had no effect.
     #[error("{0}")]
     Conflict(&'static str),

@@ -29,7 +29,7 @@ use crate::api::problem::Problem;
 use crate::names::NameService;
 use crate::peers::Peers;
 use crate::timers::TimerService;
-use crate::transfer::{EvacuatorHandle, Importer};
+use crate::transfer::{EvacuatorHandle, Importer, SavedFiles};
 
 type Api = State<Arc<AdminServices>>;
 type Reply<T> = Result<Json<Merged<T>>, Problem>;
@@ -39,6 +39,7 @@ pub(crate) struct AdminServices {
     pub(crate) names: Arc<NameService>,
     pub(crate) importer: Arc<Importer>,
     pub(crate) evacuation: EvacuatorHandle,
+    pub(crate) saved_files: Arc<SavedFiles>,
     pub(crate) status: Arc<StatusService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) audit: AuditLogger,

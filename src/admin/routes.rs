@@ -39,7 +39,7 @@ use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations,
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery,
+    ImportChecked, ImportQuery, ResolveQuery, SavedFileQuery,
 };
 use crate::dispatch::overrides::Overrides;
 
@@ -167,6 +167,12 @@ fn transfer_routes() -> Vec<Route> {
         Route::new(Post, path::IMPORT_CANCELS, transfer::cancels)
             .named("importCancels", "take an evacuation's cancels")
             .text_body(TEXT)
+            .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES),
+        Route::new(Post, path::IMPORT_FILE, transfer::saved_file)
+            .named("importFile", "take a stopping peer's file of saved messages")
+            .query::<SavedFileQuery>()
+            .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::EVACUATE, transfer::evacuate)

@@ -36,6 +36,25 @@ pub(crate) struct ImportQuery {
     pub(crate) ignore_peers: Option<bool>,
 }
 
+/// Why messages were saved to a file instead of being delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum SavedKind {
+    Expired,
+    SetAside,
+    UndecidedCommits,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SavedFileQuery {
+    #[param(inline)]
+    pub(crate) kind: SavedKind,
+    /// The file's name at the stopping proxy.
+    pub(crate) name: String,
+}
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

@@ -19,7 +19,7 @@ use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
-use crate::transfer::{Evacuator, Importer, Reassigner, TopicCreation};
+use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation};
 
 impl App {
     fn spawn_services(
@@ -93,7 +93,9 @@ impl App {
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
-        Ok(AdminServices { timers, names, importer, evacuation, status, peers, audit })
+        let saved_files = Arc::new(SavedFiles::new(&settings.config.data_dir, self.store.clone()));
+        self.final_steps.saved_files = Some(Arc::clone(&saved_files));
+        Ok(AdminServices { timers, names, importer, evacuation, saved_files, status, peers, audit })
     }
 
     fn spawn_reassigner(&mut self, context: &AppContext) {

@@ -12,10 +12,12 @@ use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::shutdown::{Stage, Stop};
 use crate::timers::TimerService;
-use crate::transfer::{EvacuatorHandle, send_cancels_to_peer};
+use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
 /// The time for passing the cancel records on, if clients have used up the grace period.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
+/// The same for moving the files of saved messages.
+const MIN_MOVE_TIME: Duration = Duration::from_secs(5);
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
@@ -27,6 +29,7 @@ pub(super) struct FinalSteps {
     pub(super) evacuation: Option<EvacuatorHandle>,
     pub(super) peers: Option<(Arc<Peers>, Arc<TimerService>)>,
     pub(super) journal: Option<Arc<Journal>>,
+    pub(super) saved_files: Option<Arc<SavedFiles>>,
 }
 
 impl App {
@@ -54,10 +57,29 @@ impl App {
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
+        if self.final_steps.journal.is_some() {
+            self.move_saved_files(deadline).await;
+        }
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         let may_leave = is_intact && self.store.is_known_empty() && has_passed_cancels;
         if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
             peers.leave().await;
+        }
+    }
+
+    async fn move_saved_files(&self, deadline: Instant) {
+        let FinalSteps { peers: Some((peers, _)), saved_files: Some(files), .. } =
+            &self.final_steps
+        else {
+            return;
+        };
+        let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
+        let moved = timeout_at(deadline, Arc::clone(files).move_to_peers(peers)).await;
+        if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
+            tracing::error!(
+                "no peer has taken the files in expired/, journal/set-aside/ or \
+                 undecided-commits/, so keep this data directory: {err:#}"
+            );
         }
     }
 

@@ -132,9 +132,8 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
         CopiesWait::NoMaster => Some(format!(
             "a peer may have messages that this new proxy cannot copy while the broker has no \
              master. Keep that peer's data directory. This proxy is not ready until the broker \
-             returns, unless you run `journal --force-takeover {journal}`. That, or `journal \
-             --drop`, lets a rolling update go on, so pause it until you have saved the peer's \
-             journal/set-aside/"
+             returns, unless you run `journal --drop`, which makes the peer set its copies \
+             aside, or `journal --force-takeover {journal}`, after which a rolling update loses them"
         )),
         CopiesWait::SilentPeer(peer) => Some(format!(
             "the brokers have lost this journal or never had it, and the peer {peer} does not \

@@ -38,6 +38,7 @@ impl Journal {
 
     fn is_relevant(&self, queue: &Queue, brokers: &Brokers) -> bool {
         let has_messages = queue.report.lock().totals.messages > 0;
+        let has_copies = queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0);
         if has_messages
             || self.context.possible_location(queue).is_some()
             || self.is_counted_by_peer(queue)
@@ -57,11 +58,11 @@ impl Journal {
                 let used = &brokers.used_clusters;
                 used.is_empty() || used.contains(cluster) || !self.is_absent(queue)
             }
-            (None, Some(Listing::Ended | Listing::Dropped)) => false,
+            // A peer on a new directory waits until they are set aside.
+            (None, Some(Listing::Dropped)) => has_copies,
+            (None, Some(Listing::Ended)) => false,
             (None, listing) => {
-                queue.mode() != Mode::Local
-                    || (listing.is_some() && !is_unused)
-                    || queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0)
+                queue.mode() != Mode::Local || (listing.is_some() && !is_unused) || has_copies
             }
         }
     }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Live, Topics};
-use crate::api::transfer::ImportResult;
+use crate::api::transfer::{ImportResult, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::Overrides;
@@ -121,6 +121,17 @@ impl TargetClient {
             Err(problem) if problem.status() == StatusCode::NOT_FOUND => Ok(false),
             Err(problem) => Err(problem.into()),
         }
+    }
+
+    pub(super) async fn import_file(
+        &self,
+        file: &SavedFileQuery,
+        contents: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let request = Request::new(Method::POST, path::IMPORT_FILE).query(file);
+        let request = request.token(self.token.as_deref()).forwarded().body(contents);
+        self.client.send(&request, REQUEST_TIMEOUT).await?.bytes()?;
+        Ok(())
     }
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.

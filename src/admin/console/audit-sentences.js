@@ -46,6 +46,7 @@ const ACTIONS = {
   "POST import": "import messages",
   "POST import/check": "check an import",
   "POST import/cancels": "import the cancels of an evacuation",
+  "POST import/file": "take a stopping peer's file of saved messages",
   "POST evacuate": "transfer messages to proxy {to}",
   "POST handoff/resolve": ({ owner }) =>
     owner === "target" ? "leave the messages in doubt to the target proxy" : "keep the messages in doubt",

@@ -331,6 +331,7 @@ export const zh = {
   "import messages": "导入消息",
   "check an import": "检查待导入的消息",
   "import the cancels of an evacuation": "导入迁移中的取消记录",
+  "take a stopping peer's file of saved messages": "接收正在停止的对等代理所保存的消息文件",
   "transfer messages to proxy {to}": "将消息迁移到代理 {to}",
   "leave the messages in doubt to the target proxy": "将归属待定的消息交给目标代理",
   "keep the messages in doubt": "保留归属待定的消息",

@@ -52,7 +52,9 @@ impl From<TransferError> for Problem {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
             TransferError::ExpiredCursor => StatusCode::GONE,
-            TransferError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
+            TransferError::Disk(_) | TransferError::FileNotSaved(_) => {
+                StatusCode::INSUFFICIENT_STORAGE
+            }
             TransferError::Conflict(_) | TransferError::JournalUnavailable(_) => {
                 StatusCode::CONFLICT
             }

@@ -112,6 +112,15 @@ pub(crate) async fn cancels(State(api): Api, body: Bytes) -> Result<String, Prob
     Ok(String::new())
 }
 
+pub(crate) async fn saved_file(
+    State(api): Api,
+    call: ApiCall,
+    body: Bytes,
+) -> Result<String, Problem> {
+    Arc::clone(&api.saved_files).receive(call.query()?, body).await?;
+    Ok(String::new())
+}
+
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {
     let EvacuateQuery { to, after, limit } = call.query()?;
     if !is_address(&to) {

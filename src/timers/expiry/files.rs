@@ -20,7 +20,7 @@ pub(super) struct ExpiredFiles {
     disk: Disk,
     dir: PathBuf,
     current: Option<CurrentFile>,
-    /// Whether the last file of the previous process has been checked.
+    /// Whether the files of the previous process have been checked.
     is_repaired: bool,
 }
 
@@ -97,9 +97,11 @@ impl ExpiredFiles {
         if std::mem::replace(&mut self.is_repaired, true) {
             return;
         }
-        let newest = self.list().map(|paths| paths.into_iter().max());
-        if let Err(err) = newest.and_then(|it| it.map_or(Ok(()), |it| self.remove_torn_line(&it))) {
-            tracing::warn!(%err, "cannot check the last file in expired/");
+        // The last file that this proxy has written may have an earlier name than one from a peer.
+        for path in self.list().unwrap_or_default() {
+            if let Err(err) = self.remove_torn_line(&path) {
+                tracing::warn!(file = %path.display(), %err, "cannot check the file's last line");
+            }
         }
     }
 

@@ -184,3 +184,19 @@ fn a_drop_does_not_hide_the_successor_of_a_frozen_owner() {
     assert!(set_aside(&test, A).contains(test.producer.messages[pending].record.key()));
     poll_until(TIMEOUT, || test.pending(A).to_string(), || (test.pending(A) == 0).then_some(()));
 }
+
+#[test]
+fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
+    let mut test = Test::quick();
+    test.group.start_pair();
+    let message = test.hold();
+    test.group.await_journal(B, A, |it| it["copies"] == 1);
+    test.remove_first_broker();
+    test.group.lose(A);
+    test.group.start(A);
+    test.drop_first_queue(A);
+    test.await_journal_readiness(A);
+    test.group.stop(B);
+    assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
+    test.await_status(A, "import --again");
+}

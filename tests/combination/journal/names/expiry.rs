@@ -1,6 +1,7 @@
 //! Messages that are too late are saved to a file.
 
 use std::fs;
+use std::path::PathBuf;
 
 use super::sender::{DUE, named, unnamed, with_expiry};
 use super::{NAME, Test};
@@ -116,4 +117,40 @@ fn a_standby_knows_the_expiry_of_a_message_and_which_have_expired() {
     assert_eq!(test.state(B, &earlier), "expired");
     assert!(test.saved(B).contains(late.key()) && !test.saved(B).contains(earlier.key()));
     test.finish(&[]);
+}
+
+#[test]
+fn expired_files_survive_a_rolling_update_on_empty_disks() {
+    let mut test = Test::journal_pair();
+    let late = [A, B].map(|side| {
+        let message = test.expire(side);
+        test.await_state(side, &message, "expired");
+        message
+    });
+    for side in [A, B] {
+        test.group.stop(side);
+        assert_eq!(test.expired_files(side), Vec::<PathBuf>::new());
+        test.group.lose(side);
+        test.start(side);
+        test.group.await_pair();
+    }
+    for file in test.expired_files(A) {
+        test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
+    }
+    test.finish(&[&late[0], &late[1]]);
+}
+
+#[test]
+fn an_expired_file_stays_if_no_peer_takes_it() {
+    let mut test = Test::journal_pair();
+    let late = test.expire(A);
+    test.await_state(A, &late, "expired");
+    for query in ["kind=expired&name=../FORMAT.jsonl", "kind=timerlog&name=a.jsonl"] {
+        let response = test.group.api(B, "POST", &format!("import/file?{query}"), "{}\n");
+        assert!(matches!(response.status, 400 | 409), "{response:?}");
+    }
+    test.group.crash(B);
+    test.group.stop(A);
+    assert!(test.saved(A).contains(late.key()));
+    assert!(test.group.logs().contains("keep this data directory"));
 }
