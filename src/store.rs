@@ -55,6 +55,7 @@ mod startup;
 mod thread;
 mod topic_counts;
 mod transfer;
+mod unanswered_names;
 mod unconfirmed_cancels;
 mod withdrawn;
 mod writer;

@@ -22,7 +22,7 @@ mod topic_scope;
 mod transactions;
 mod unstored;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -116,6 +116,14 @@ pub(crate) struct InDoubtHandoff {
     pub(crate) cause: String,
 }
 
+/// The target of an evacuation that has included named messages.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub(crate) struct NameTarget {
+    /// Unknown for release 89519ed.
+    pub(crate) store: Option<u64>,
+    pub(crate) address: String,
+}
+
 pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
@@ -125,8 +133,8 @@ pub(crate) struct TimerService {
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
-    /// The proxies other than peers that this process has handed named messages to, by store id.
-    pub(crate) owners_of_named: Mutex<BTreeMap<Option<u64>, String>>,
+    /// The proxies other than peers that named messages have been evacuated to.
+    pub(crate) name_targets: Mutex<BTreeSet<NameTarget>>,
     clock: Arc<dyn Clock>,
     started: Instant,
     previews: Previews,
@@ -142,7 +150,7 @@ impl TimerService {
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
-            owners_of_named: Mutex::default(),
+            name_targets: Mutex::default(),
             clock,
             started: Instant::now(),
             previews: Previews::default(),

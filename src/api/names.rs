@@ -49,19 +49,40 @@ pub(crate) struct NameSearch {
     pub(crate) wants_survivor: bool,
     /// False for a commit, because two commits would wait for each other.
     pub(crate) awaits_commits: bool,
+    /// True for an import, which may bring the evacuated messages back.
+    pub(crate) ignores_evacuated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NameWithdrawal {
     pub(crate) below: Stamp,
-    /// The sender must learn if a broker may have a message.
-    pub(crate) is_cancel: bool,
-    /// A later message takes the name. It may be a retry, so the messages do not end as cancelled.
-    pub(crate) is_replace: bool,
+    pub(crate) cause: WithdrawalCause,
     /// Of the unique keys of the messages that the search has found. Another attempt of such a send
     /// may still be on its way.
     pub(crate) key_hashes: Vec<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum WithdrawalCause {
+    Cancel,
+    Replace,
+    /// A cancel in a batch whose later member takes the name.
+    CancelBeforeReplace,
+}
+
+impl WithdrawalCause {
+    /// Whether the sender must learn if a broker may have a message.
+    pub(crate) fn is_cancel(self) -> bool {
+        self != Self::Replace
+    }
+
+    /// Whether a later message takes the name. It may be a retry, so the withdrawn messages do not
+    /// end as cancelled.
+    pub(crate) fn has_replacement(self) -> bool {
+        self != Self::Cancel
+    }
 }
 
 /// The newest pending message of a name, if a `keep` can rely on it.

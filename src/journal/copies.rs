@@ -342,9 +342,10 @@ fn put_cancel(
     tombstone: &HistoryRecord,
     encoded: &[u8],
 ) {
-    let due_ms = tombstone.latest_due_ms().unwrap_or_default();
+    let record = tombstone.to_cancel_record(key, "");
+    let due_ms = record.map(|it| it.latest_due_ms).unwrap_or_default();
     batch.put(&[cancels_from(due_ms), key_bytes(key)].concat(), encoded);
-    if tombstone.to_cancel_record(key, "").is_some_and(|record| record.is_transaction()) {
+    if record.is_some_and(|record| record.is_transaction()) {
         batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }
 }

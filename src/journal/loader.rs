@@ -88,8 +88,13 @@ impl Loader {
         }
         let cancelled = self.cancelled_here().await?;
         let messages = self.load_messages(&cancelled, requests);
-        try_join3(messages, self.load_history(), self.load.count_copies()).await?;
-        self.load_cancels().await?;
+        let completions = async {
+            self.load_history().await?;
+            self.load_cancels().await?;
+            self.load.has_cancels.store(true, Ordering::Release);
+            Ok(())
+        };
+        try_join3(messages, completions, self.load.count_copies()).await?;
         self.context.store().sync().await?;
         let Queue { journal, broker, .. } = &*self.queue;
         let messages = self.copies().len();
@@ -168,7 +173,12 @@ impl Loader {
         let mut tombstones = Vec::new();
         for record in page {
             let Record::Hold(key, hold) = record else { continue };
-            let cancel = cancelled.get(&key).filter(|it| !hold.is_restored_since(it.origins));
+            // A `keep` may have returned the message since a takeover has undone its cancel.
+            let is_undone = |it: &CancelRecord| {
+                it.is_unconfirmed() && it.ended_as.is_none() && hold.name().is_some()
+            };
+            let cancel = cancelled.get(&key);
+            let cancel = cancel.filter(|it| !hold.is_restored_since(it.origins) && !is_undone(it));
             match cancel.and_then(|it| Some((it.as_requested_cancel()?, it.ended_as))) {
                 Some((completion, ended_as)) => {
                     self.count_as_loaded(&hold);
@@ -209,8 +219,9 @@ impl Loader {
             record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
         let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
-        // The latest cancel of a message has the most origins, and replaces the others.
-        records.sort_unstable_by_key(|record| record.origins);
+        // The latest cancel of a message has the most origins, and replaces the others. So does
+        // the result of an unconfirmed one.
+        records.sort_unstable_by_key(|record| (record.origins, !record.is_unconfirmed()));
         Ok(records.into_iter().map(|record| (record.key, record)).collect())
     }
 

@@ -266,8 +266,7 @@ impl Outbox {
     ) {
         match self.mode {
             Mode::Journaled => {
-                // A new owner would make a cancel of a replace, and so cancel the send's retries.
-                let id = tombstone.1.ended_as().is_none().then_some(tombstone.0.id);
+                let id = tombstone.1.may_cancel_at_new_owner().then_some(tombstone.0.id);
                 self.cancels.push(self.last_number + 1, id, on_delay, since_boot());
                 if !self.is_writable() {
                     self.cancels.delay_all();

@@ -51,6 +51,19 @@ impl Journal {
         Some(RecentAbsence { since_ms, ended_ms: end.wall_ms, ended_at: end.since_boot })
     }
 
+    /// The latest time at which this proxy was absent from any queue, on the [`since_boot`] clock.
+    /// `None` if that was more than two minutes ago.
+    pub(crate) fn last_absent_at(&self) -> Option<Duration> {
+        self.context.host.peer_cancels.as_ref()?;
+        let last_absent_at = |queue: &Arc<Queue>| {
+            let outbox = queue.outbox.lock();
+            let now = since_boot();
+            let returned_at = outbox.unchecked().recent_return(now).map(|end| end.since_boot);
+            outbox.absent_since_ms().map(|_| now).or(returned_at)
+        };
+        self.queues.of_journal(&self.context.settings.name).iter().filter_map(last_absent_at).max()
+    }
+
     /// Returns only if the proxy has no peers.
     pub(super) async fn maintain_presence(self: Arc<Self>) {
         let interval = (self.context.settings.lease / RENEWALS_PER_LEASE).min(MAX_RENEWAL_INTERVAL);

@@ -77,6 +77,8 @@ pub(super) struct RunningLoad {
     pub(super) progress: Mutex<LoadProgress>,
     /// Set once the store has the queue's overrides and history.
     pub(super) is_searchable: AtomicBool,
+    /// The store has the cancel records of the queue.
+    pub(super) has_cancels: AtomicBool,
     /// Set once the store has every copy.
     pub(super) is_stored: AtomicBool,
     /// The copies that the store has not got yet.
@@ -101,6 +103,7 @@ impl RunningLoad {
             lane_broker,
             copies,
             progress: Mutex::default(),
+            has_cancels: false.into(),
             is_searchable: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
             unloaded: TopicCounter::default(),
@@ -293,6 +296,10 @@ impl RunningLoads {
         let mut loads = Vec::clone(&self.0.load());
         loads.retain(|load| !load.is_stored.load(Ordering::Acquire));
         Some(loads).filter(|loads| !loads.is_empty())
+    }
+
+    pub(super) fn lacks_cancels(&self) -> bool {
+        self.0.load().iter().any(|load| !load.has_cancels.load(Ordering::Acquire))
     }
 
     pub(super) fn searchable(&self, extent: Extent) -> Vec<SearchableLoad> {

@@ -109,6 +109,11 @@ impl Journal {
         self.queues.all().iter().any(|queue| queue.mode() == Mode::Forced)
     }
 
+    /// Whether a takeover has not given the store all cancel records of its queue yet.
+    pub(crate) fn is_loading_cancels(&self) -> bool {
+        self.queues.loads.lacks_cancels()
+    }
+
     /// Like [`Self::confirm`], but a message that has completed needs no copy.
     pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), String> {
         let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {

@@ -1,20 +1,22 @@
 //! Finds and withdraws the messages of a name in this proxy's store.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NameService;
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
-    TopicAndName,
+    TopicAndName, WithdrawalCause,
 };
 use crate::intercept::schedule::name_in_topic;
 use crate::remoting::message_id;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
+use crate::util::backoff::Backoff;
 
 /// Less than a peer waits for the response.
 const STEP_TIMEOUT: Duration = Duration::from_millis(900);
@@ -24,8 +26,11 @@ const MAX_KEY_HASHES: usize = 16;
 const TRANSFER_MARGIN_MS: i64 = 5_000;
 const BYPASSED: &str =
     "a forced redirect bypasses the journal, so a takeover can undo the withdrawal";
-const UNANSWERED_ATTEMPT: &str =
-    "a message of this name was recently withdrawn after a delivery attempt without a response";
+const UNANSWERED_ATTEMPT: &str = "a message of this name may still arrive: it was withdrawn after \
+    a delivery attempt without a response, or under a forced redirect";
+const DAMAGED: &str =
+    "a cancel file is damaged, so a withdrawn message of this name may still arrive";
+const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The word by which lookups find the messages of a name.
 pub(super) fn mark_of(of: &TopicAndName) -> String {
@@ -71,8 +76,8 @@ impl NameService {
             pending: records.len(),
             highest: newest.map(|it| it.held.hold.stamp()).max(open).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
-            undecided: self.check_complete(of).err(),
-            ..self.without_messages()
+            undecided: self.explain_incomplete(of, search.ignores_evacuated),
+            ..self.empty_result()
         };
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
             result.survivor = Box::pin(self.as_survivor(newest)).await;
@@ -98,17 +103,21 @@ impl NameService {
         timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy))
     }
 
-    /// Fails if the name may have a message that no lookup finds.
-    fn check_complete(&self, of: &TopicAndName) -> Result<(), String> {
-        self.check_store_complete(of).map_err(|cause| cause.to_string())?;
-        let mut owners = self.timers.owners_of_named.lock();
-        owners.retain(|store, _| !store.is_some_and(|it| self.peers.has_store(it)));
-        match owners.values().next() {
-            None => Ok(()),
-            Some(owner) => Err(format!(
-                "named messages were evacuated to {owner}, which is not a peer; send there instead"
-            )),
+    /// Why the name may have a message that no lookup finds.
+    fn explain_incomplete(&self, of: &TopicAndName, ignores_evacuated: bool) -> Option<String> {
+        if let Err(cause) = self.check_store_complete(of) {
+            return Some(cause.to_string());
+        } else if ignores_evacuated {
+            return None;
         }
+        let targets = self.timers.name_targets.lock();
+        let target =
+            targets.iter().find(|it| !it.store.is_some_and(|it| self.peers.has_store(it)))?;
+        Some(format!(
+            "named messages were evacuated to {}, which is not a peer; send there instead. Once it \
+             has none of them, stop this proxy and delete handoffs/name-targets.json*",
+            target.address
+        ))
     }
 
     fn check_store_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {
@@ -153,7 +162,7 @@ impl NameService {
         name.observe(withdrawal.below);
         self.timers.record_changes(&withdrawal.key_hashes);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
-        let is_shared = !withdrawal.is_cancel && only_broker.is_none();
+        let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
         let number = is_shared.then(|| name.request_replace(withdrawal.below));
         let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
             return NameResult::undecided("an earlier withdrawal of the name has not finished");
@@ -161,14 +170,14 @@ impl NameService {
         let (below, count) = match number.map(|number| name.unserved_replaces(number)) {
             None => (withdrawal.below, 0),
             Some(Some(requested)) => requested,
-            Some(None) => return self.without_messages(),
+            Some(None) => return self.empty_result(),
         };
         let mut records = match self.records_below(of, below, deadline).await {
             Ok(records) => records,
             Err(cause) => return failure(&cause),
         };
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, records, withdrawal, deadline).await;
+        let result = self.withdraw_records(of, records, withdrawal.cause, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
@@ -199,20 +208,21 @@ impl NameService {
         records: Vec<Found>,
     ) -> NameResult {
         self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(of, records, withdrawal, Instant::now() + STEP_TIMEOUT).await
+        self.withdraw_records(of, records, withdrawal.cause, Instant::now() + STEP_TIMEOUT).await
     }
 
     async fn withdraw_records(
         &self,
         of: &TopicAndName,
         records: Vec<Found>,
-        &NameWithdrawal { is_cancel, is_replace, .. }: &NameWithdrawal,
+        cause: WithdrawalCause,
         deadline: Instant,
     ) -> NameResult {
+        let is_replace = cause.has_replacement();
         let mut timers = Timer::join(records, Vec::new());
         let operation = if is_replace { Operation::Replace } else { Operation::Cancel };
         self.timers.apply(&mut timers, operation, deadline).await;
-        let mut result = self.without_messages();
+        let mut result = self.empty_result();
         let mut completed = Vec::new();
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
@@ -229,13 +239,7 @@ impl NameService {
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
         }
-        // A withdrawal that bypasses the journal completes like an unanswered attempt.
-        if self.timers.store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of)) {
-            result.late.get_or_insert_with(|| UNANSWERED_ATTEMPT.to_owned());
-            if !is_cancel && self.journal.as_ref().is_some_and(|it| it.has_bypassed_queue()) {
-                result.undecided.get_or_insert_with(|| BYPASSED.to_owned());
-            }
-        }
+        result.include(self.check_earlier_withdrawals(of, cause.is_cancel(), deadline).await);
         // The others have a history entry, because another request or a delivery came first.
         let is_own = |it: &&Timer| {
             matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
@@ -244,11 +248,50 @@ impl NameService {
         let counter = if is_replace { &self.metrics.replaced } else { &self.metrics.cancelled };
         counter.inc_by(timers.iter().filter(is_own).count() as u64);
         self.timers.store.forget_completed(&query_of(of), &completed);
-        let incomplete = || self.check_complete(of).err();
+        let incomplete = || self.explain_incomplete(of, false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
     }
 
-    fn without_messages(&self) -> NameResult {
+    /// A withdrawal that bypasses the journal completes like an unanswered attempt. That matters to
+    /// a replace too, because a takeover makes the message pending again.
+    async fn check_earlier_withdrawals(
+        &self,
+        of: &TopicAndName,
+        is_cancel: bool,
+        deadline: Instant,
+    ) -> NameResult {
+        let journal = self.journal.as_ref();
+        let is_bypassed = journal.is_some_and(|it| it.has_bypassed_queue());
+        if !is_cancel && !is_bypassed {
+            return NameResult::default();
+        }
+        let is_loaded = timeout_at(deadline, self.has_unanswered_names.wait()).await.is_ok();
+        if !is_loaded || journal.is_some_and(|it| it.is_loading_cancels()) {
+            return NameResult::undecided("the cancel records are still being read");
+        }
+        let store = &self.timers.store;
+        let cause = if store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of)) {
+            Some(if is_cancel { UNANSWERED_ATTEMPT } else { BYPASSED })
+        } else {
+            store.may_lack_unanswered_names(is_bypassed).then_some(DAMAGED)
+        };
+        match cause.map(str::to_owned) {
+            late if is_cancel => NameResult { late, ..NameResult::default() },
+            undecided => NameResult { undecided, ..NameResult::default() },
+        }
+    }
+
+    /// Retries until it succeeds.
+    pub(super) async fn load_unanswered_names(self: Arc<Self>) {
+        self.timers.store.wait_recovered().await;
+        let mut backoff = LOAD_BACKOFF;
+        while self.timers.store.load_unanswered_names().await.is_err() {
+            sleep(backoff.next()).await;
+        }
+        let _was_set = self.has_unanswered_names.set(());
+    }
+
+    fn empty_result(&self) -> NameResult {
         let transfers_until_ms = self.timers.transfers_until_ms.load(Ordering::Acquire);
         let is_transferring = transfers_until_ms >= self.timers.now_ms() - TRANSFER_MARGIN_MS;
         NameResult { is_transferring, ..NameResult::default() }

@@ -11,7 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::NameService;
 use crate::api::client::Request;
-use crate::api::names::{NameAction, NameStep, NameSteps, NameWithdrawal, Stamp, TopicAndName};
+use crate::api::names::{
+    NameAction, NameStep, NameSteps, NameWithdrawal, Stamp, TopicAndName, WithdrawalCause,
+};
 use crate::api::path;
 use crate::clock::since_boot;
 use crate::dispatch::startup_gate::StartupGuard;
@@ -38,7 +40,7 @@ pub(super) struct UnsafeRecord {
 #[derive(Debug, Clone)]
 struct OpenWithdrawal {
     below: Stamp,
-    is_replace: bool,
+    cause: WithdrawalCause,
     awaits: Option<UnsafeRecord>,
     /// On the [`since_boot`] clock.
     since: Duration,
@@ -51,9 +53,8 @@ pub(super) struct OpenWithdrawals {
 
 impl OpenWithdrawal {
     fn step(&self, of: &TopicAndName) -> NameStep {
-        let Self { below, is_replace, .. } = *self;
-        let withdrawal =
-            NameWithdrawal { below, is_cancel: !is_replace, is_replace, key_hashes: Vec::new() };
+        let Self { below, cause, .. } = *self;
+        let withdrawal = NameWithdrawal { below, cause, key_hashes: Vec::new() };
         NameStep { of: of.clone(), action: NameAction::Withdraw(withdrawal) }
     }
 }
@@ -69,14 +70,15 @@ impl OpenWithdrawals {
         self.count.set(all.len().try_into().unwrap_or(i64::MAX));
     }
 
-    /// A higher stamp replaces a lower one.
-    pub(super) fn insert(&self, step: &NameStep, awaits: Option<UnsafeRecord>) {
-        let NameAction::Withdraw(NameWithdrawal { below, is_replace, .. }) = step.action else {
+    /// A higher stamp replaces a lower one. `since` is when its send began, on the [`since_boot`]
+    /// clock.
+    pub(super) fn insert(&self, step: &NameStep, awaits: Option<UnsafeRecord>, since: Duration) {
+        let NameAction::Withdraw(NameWithdrawal { below, cause, .. }) = step.action else {
             return;
         };
         self.change(|all| {
             if all.get(&step.of).map_or(all.len() < MAX_OPEN, |open| open.below < below) {
-                let open = OpenWithdrawal { below, is_replace, awaits, since: since_boot() };
+                let open = OpenWithdrawal { below, cause, awaits, since };
                 all.insert(step.of.clone(), open);
             }
         });
@@ -92,6 +94,11 @@ impl OpenWithdrawals {
                 }
             });
         }
+    }
+
+    /// `at` is on the [`since_boot`] clock.
+    fn remove_cancels_before(&self, at: Duration) {
+        self.change(|all| all.retain(|_, open| open.cause.has_replacement() || open.since > at));
     }
 
     pub(super) fn stamp_of(&self, of: &TopicAndName) -> Option<Stamp> {
@@ -112,8 +119,17 @@ impl NameService {
         self.journal.as_ref().is_none_or(|it| it.has_record(&record.broker, record.lsn))
     }
 
+    /// A standby does not know the open cancels of the proxy that it responds for. It may have
+    /// returned one of their messages to a `keep`.
+    fn drop_cancels_after_absence(&self) {
+        if let Some(at) = self.journal.as_ref().and_then(|journal| journal.last_absent_at()) {
+            self.open.remove_cancels_before(at);
+        }
+    }
+
     /// The withdrawals that a starting peer applies before its first delivery.
     pub(crate) fn open_steps(&self) -> NameSteps {
+        self.drop_cancels_after_absence();
         let all = self.open.by_name.lock();
         let safe = all.iter().filter(|(_, open)| open.awaits.is_none());
         NameSteps { steps: safe.map(|(of, open)| open.step(of)).collect() }
@@ -141,10 +157,11 @@ impl NameService {
     async fn retry_page(&self, page: Vec<(TopicAndName, OpenWithdrawal)>) -> bool {
         let is_synced = page.iter().any(|(_, open)| open.awaits.is_some())
             && self.timers.store.sync().await.is_ok();
+        self.drop_cancels_after_absence();
         let mut steps = Vec::new();
         for (of, open) in page {
             let step = open.step(&of);
-            if since_boot() >= open.since + MAX_AGE {
+            if since_boot() >= open.since + MAX_AGE || self.open.stamp_of(&of).is_none() {
                 self.open.remove(&step);
             } else if open.awaits.as_ref().is_none_or(|it| is_synced && self.is_journaled(it)) {
                 self.open.change(|all| {
@@ -188,7 +205,12 @@ mod tests {
 
     fn step(name: usize, time: u64) -> NameStep {
         let below = Stamp { time, store: 1 };
-        let open = OpenWithdrawal { below, is_replace: true, awaits: None, since: Duration::ZERO };
+        let open = OpenWithdrawal {
+            below,
+            cause: WithdrawalCause::Replace,
+            awaits: None,
+            since: Duration::ZERO,
+        };
         open.step(&TopicAndName { topic: "Orders".into(), name: name.to_string() })
     }
 
@@ -196,8 +218,8 @@ mod tests {
     fn only_a_withdrawal_with_at_least_its_stamp_finishes_an_open_one() {
         let open = OpenWithdrawals::new(Gauge::default());
         let time = || open.stamp_of(&step(1, 0).of).map(|stamp| stamp.time);
-        open.insert(&step(1, 5), None);
-        open.insert(&step(1, 4), None);
+        open.insert(&step(1, 5), None, Duration::ZERO);
+        open.insert(&step(1, 4), None, Duration::ZERO);
         open.remove(&step(1, 4));
         assert_eq!((time(), open.count.get()), (Some(5), 1));
         open.remove(&step(1, 5));
@@ -207,8 +229,8 @@ mod tests {
     #[test]
     fn a_full_queue_takes_only_the_names_that_it_has() {
         let open = OpenWithdrawals::new(Gauge::default());
-        (0..=MAX_OPEN).for_each(|name| open.insert(&step(name, 5), None));
-        open.insert(&step(0, 6), None);
+        (0..=MAX_OPEN).for_each(|name| open.insert(&step(name, 5), None, Duration::ZERO));
+        open.insert(&step(0, 6), None, Duration::ZERO);
         assert_eq!(open.stamp_of(&step(MAX_OPEN, 0).of), None);
         assert_eq!(open.stamp_of(&step(0, 0).of).map(|stamp| stamp.time), Some(6));
     }

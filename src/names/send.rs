@@ -13,7 +13,9 @@ use super::rounds::RoundQueue;
 use super::table::{NameUse, Progress, Stamper};
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
+    WithdrawalCause,
 };
+use crate::clock::since_boot;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
 
@@ -50,6 +52,8 @@ pub(crate) struct NamedSend {
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
     started: Instant,
+    /// The same on the [`since_boot`] clock.
+    since: Duration,
 }
 
 pub(crate) struct Applied {
@@ -171,12 +175,11 @@ impl NamedSend {
 
     /// The cancels, and then the replaces.
     fn withdrawals(&self, plan: &Plan, found: &[NameResult]) -> [Vec<NameStep>; 2] {
-        [true, false].map(|is_cancel| {
+        [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
             let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
-                let below = if is_cancel { plan.cancels_below? } else { plan.replaces_below? };
+                let (below, cause) = withdrawal_of(plan)?;
                 let key_hashes = found.key_hashes.clone();
-                let is_replace = plan.replaces_below.is_some();
-                let withdrawal = NameWithdrawal { below, is_cancel, is_replace, key_hashes };
+                let withdrawal = NameWithdrawal { below, cause, key_hashes };
                 let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })
             };
@@ -203,6 +206,18 @@ impl NamePlan {
         let replaces_below = found.unfinished_replace();
         Self { current: Some(Source::Known(outcome)), cancels_below: None, replaces_below }
     }
+
+    fn cancel(&self) -> Option<(Stamp, WithdrawalCause)> {
+        let cause = match self.replaces_below {
+            Some(_) => WithdrawalCause::CancelBeforeReplace,
+            None => WithdrawalCause::Cancel,
+        };
+        Some((self.cancels_below?, cause))
+    }
+
+    fn replace(&self) -> Option<(Stamp, WithdrawalCause)> {
+        Some((self.replaces_below?, WithdrawalCause::Replace))
+    }
 }
 
 impl NameService {
@@ -224,7 +239,8 @@ impl NameService {
             Sender::Commit { .. } => (names.map(|of| self.table.enter(of)).collect(), Vec::new()),
         };
         let broker = broker.to_owned();
-        NamedSend { sender, broker, members, names, earlier, progress, started: Instant::now() }
+        let (started, since) = (Instant::now(), since_boot());
+        NamedSend { sender, broker, members, names, earlier, progress, started, since }
     }
 
     /// `submit` passes the messages to the store as one group before it returns. Its future gives
@@ -284,6 +300,7 @@ impl NameService {
         let search = NameSearch {
             wants_survivor: send.has_keep(),
             awaits_commits: send.sender == Sender::Producer,
+            ignores_evacuated: false,
         };
         for name in &send.names {
             if let Sender::Commit { number } = send.sender
@@ -370,7 +387,7 @@ impl NameService {
     ) {
         applied.undecided = Some("the new message is not synced or journaled yet".to_owned());
         for step in steps.iter().flatten() {
-            self.open.insert(step, Some(record.clone()));
+            self.open.insert(step, Some(record.clone()), send.since);
         }
         if applied.outcomes.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
             return;
@@ -411,12 +428,12 @@ impl NameService {
             let results = timeout_at(send.started + RESPONSE_TIMEOUT, run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
             for (step, result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
-                if matches!(&step.action, NameAction::Withdraw(it) if it.is_cancel) {
+                if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {
                     applied.late = applied.late.take().or(result.late);
                 }
                 match result.undecided {
                     Some(cause) => {
-                        self.open.insert(step, None);
+                        self.open.insert(step, None, send.since);
                         applied.undecided.get_or_insert(cause);
                     }
                     None => self.open.remove(step),

@@ -5,7 +5,7 @@
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
 //! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 zero
-//! 48 u64 hash of the unique key, or zero
+//! 48 u64 hash of the unique key, or of the name of a message that may still arrive, or zero
 //! ```
 
 use std::collections::HashSet;
@@ -20,6 +20,7 @@ use super::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
+use super::unanswered_names::UNANSWERED_RETENTION_MS;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 
@@ -79,6 +80,7 @@ pub(crate) struct CancelRecord {
     pub(crate) origins: u8,
     pub(crate) cause: CancelCause,
     /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
+    /// See also [`Self::for_unanswered_name`].
     pub(crate) unique_key_hash: Option<NonZeroU64>,
     /// Lets a later process finish an unconfirmed withdrawal as what it was.
     pub(crate) ended_as: Option<EndedAs>,
@@ -271,13 +273,25 @@ impl CancelRecord {
         }
     }
 
-    pub(super) fn is_unconfirmed(&self) -> bool {
+    /// Whether it is a cancel that may have come too late.
+    pub(super) fn may_arrive(&self) -> bool {
+        self.as_requested_cancel() == Some(Completion::MaybeDelivered)
+    }
+
+    pub(crate) fn is_unconfirmed(&self) -> bool {
         matches!(self.cause, CancelCause::Unconfirmed { .. })
     }
 
     /// A copy that is kept until `extra_ms` after `from_ms` or after this one, whichever is later.
     pub(super) fn kept_longer(self, from_ms: EpochMs, extra_ms: i64) -> Self {
         Self { latest_due_ms: self.latest_due_ms.max(from_ms).saturating_add(extra_ms), ..self }
+    }
+
+    /// For a named message that [`Self::may_arrive`]: a copy by which the cancels of its name know
+    /// that. No other record of such a message has a hash, because no retry check needs it.
+    pub(super) fn for_unanswered_name(self, name_hash: u64, completed_ms: EpochMs) -> Self {
+        let record = Self { unique_key_hash: NonZeroU64::new(name_hash), ..self };
+        record.kept_longer(completed_ms, UNANSWERED_RETENTION_MS)
     }
 
     /// Whether a store passes the record on to its journal and to the target of an evacuation.

@@ -108,11 +108,6 @@ impl Store {
         Ok(self.search_key(query, limit, patience).await?.open)
     }
 
-    /// Whether a broker may still store a withdrawn message with this mark of a name.
-    pub(crate) fn has_unanswered_attempt(&self, topic: &[u8], mark: &str) -> bool {
-        self.shared.history.has_unanswered_attempt(topic, mark.as_bytes())
-    }
-
     /// Call it with the records of a search that have completed since.
     pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
         if !completed.is_empty() {

@@ -317,6 +317,7 @@ impl Importer {
         peers: Option<&mut PeerCheck>,
     ) -> Result<Vec<Known>, TransferError> {
         let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
+        let ignores_peers = peers.as_ref().is_some_and(|it| it.ignores_missing);
         // The peers come first: a journal that is taken over meanwhile then only adds to what the
         // local search finds.
         let at_peers = match (source, peers) {
@@ -335,7 +336,7 @@ impl Importer {
         // The withdrawals of this proxy and its peers have reached a peer's messages.
         if !source.store().is_some_and(|store| self.topic_creation.peers.has_store(store)) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
-            known_outcome::add_replaced(&self.names, holds, &mut known).await?;
+            known_outcome::add_replaced(&self.names, holds, &mut known, ignores_peers).await?;
         }
         Ok(known)
     }

@@ -137,11 +137,13 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     Some((Rank::Ended, outcome))
 }
 
-/// Counts a named message as known if a later one of its name is pending.
+/// Counts a named message as known if a later one of its name is pending. Rejects it if that is
+/// unknown, unless the operator `ignores_peers`.
 pub(super) async fn add_replaced(
     names: &NameService,
     holds: impl Iterator<Item = &Hold>,
     known: &mut [Known],
+    ignores_peers: bool,
 ) -> Result<(), LookupError> {
     let mut messages = Vec::new();
     let mut outcomes = Vec::new();
@@ -152,8 +154,14 @@ pub(super) async fn add_replaced(
         outcomes.push(&mut known.outcome);
     }
     let replaced = names.find_replaced(&messages).await.ok_or(LookupError::Busy)?;
-    for (outcome, _) in outcomes.into_iter().zip(replaced).filter(|(_, is_replaced)| *is_replaced) {
-        *outcome = Some(ImportOutcome::Known(None));
+    for (outcome, is_replaced) in outcomes.into_iter().zip(replaced) {
+        *outcome = match is_replaced {
+            Ok(true) => Some(ImportOutcome::Known(None)),
+            Err(cause) if !ignores_peers => Some(ImportOutcome::Refused(format!(
+                "cannot tell whether a later message has replaced it: {cause}"
+            ))),
+            Ok(false) | Err(_) => None,
+        };
     }
     Ok(())
 }

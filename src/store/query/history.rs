@@ -21,7 +21,6 @@ mod files;
 mod identity;
 mod labels;
 mod record;
-mod unanswered_names;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +42,6 @@ pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
 pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
-use self::unanswered_names::UnansweredNames;
 pub(crate) use self::writer::{HistoryWriter, MAX_TOTAL_BYTES};
 use crate::api::messages::EndedAs;
 use crate::clock::{Clock, EpochMs};
@@ -219,7 +217,6 @@ pub(crate) struct History {
     written: Condvar,
     filters: FileFilters,
     tag_reader: OnceLock<TagReader>,
-    unanswered_names: UnansweredNames,
 }
 
 #[derive(Default)]
@@ -263,7 +260,6 @@ impl History {
             wakeup: Condvar::new(),
             written: Condvar::new(),
             tag_reader: OnceLock::new(),
-            unanswered_names: UnansweredNames::default(),
         }
     }
 
@@ -314,17 +310,7 @@ impl History {
         self.now_ms().saturating_sub(self.retention.as_millis().try_into().unwrap_or(i64::MAX))
     }
 
-    /// Whether a broker may still store a withdrawn message with this mark of a name.
-    pub(crate) fn has_unanswered_attempt(&self, topic: &[u8], mark: &[u8]) -> bool {
-        self.unanswered_names.may_contain(key_hash(topic, mark), self.now_ms())
-    }
-
     fn add(&self, ending: Completed, details: &HistoryDetails, keys: &[u64]) {
-        if ending.completion == Completion::MaybeDelivered
-            && details.labels.decode().is_some_and(|labels| labels.name.is_some())
-        {
-            self.unanswered_names.insert(keys, ending.at_ms);
-        }
         let mut buffer = self.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {

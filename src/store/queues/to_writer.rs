@@ -25,6 +25,7 @@ use crate::store::log::segment_index::LogSnapshot;
 use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
+use crate::store::unanswered_names::UnansweredNames;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// How long a completion may wait to share a write with other records.
@@ -156,6 +157,7 @@ pub(crate) struct CommitQueue {
     stall: Duration,
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
+    pub(in crate::store) unanswered_names: UnansweredNames,
 }
 
 impl CommitQueue {
@@ -173,7 +175,9 @@ impl CommitQueue {
         let (work, watchdog) = (Condvar::new(), Condvar::new());
         let failed = watch::Sender::new(false);
         let exports = ExportTracker::new(Arc::clone(&clock));
-        Self { state: Mutex::new(state), work, watchdog, failed, stall, clock, exports }
+        let state = Mutex::new(state);
+        let unanswered_names = UnansweredNames::default();
+        Self { state, work, watchdog, failed, stall, clock, exports, unanswered_names }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -235,6 +239,7 @@ impl CommitQueue {
         cancels: impl IntoIterator<Item = QueuedCancel>,
         on_durable: DurableCallback,
     ) {
+        let cancels = cancels.into_iter().inspect(|it| self.unanswered_names.add(&it.record));
         let mut state = self.lock();
         state.work.cancels.extend(cancels);
         state.work.on_durable.push(on_durable);

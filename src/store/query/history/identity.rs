@@ -69,6 +69,10 @@ impl Identity {
         self.id
     }
 
+    pub(in crate::store) fn name_hash(&self) -> Option<u64> {
+        self.details.name_hash()
+    }
+
     /// Those of its id and keys, and of the empty key in its topic.
     pub(in crate::store) fn hashes(&self) -> Vec<u64> {
         let others = [bloom::hash_id(self.id), key_hash(&self.details.topic, b"")];

@@ -24,6 +24,8 @@ use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
+use crate::store::key_hash::key_hash;
+use crate::store::marks::Mark;
 use crate::store::message::TimerId;
 use crate::store::message_key::MessageKey;
 
@@ -93,6 +95,16 @@ impl HistoryRecord {
         self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
     }
 
+    /// Whether a withdrawal that a takeover has undone can be repeated as a cancel. Of a replace,
+    /// that would cancel the send's retries too. And a `keep` may have returned a named message.
+    pub(crate) fn may_cancel_at_new_owner(&self) -> bool {
+        self.ended_as().is_none() && self.name_hash().is_none()
+    }
+
+    fn name_hash(&self) -> Option<u64> {
+        self.details.as_ref()?.name_hash()
+    }
+
     /// The latest due time that the message has had. `None` for version 1 records.
     pub(crate) fn latest_due_ms(&self) -> Option<EpochMs> {
         match self.keys[..] {
@@ -115,7 +127,15 @@ impl HistoryRecord {
         let mut record =
             record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
         record.ended_as = ended_as;
-        Some(record)
+        // A repeated tombstone has no topic, and only the hash of its cancel record.
+        let is_repeated = self.details.as_ref().is_some_and(|details| details.topic.is_empty());
+        if is_repeated || !record.may_arrive() {
+            return Some(record);
+        }
+        record.unique_key_hash = None;
+        Some(
+            self.name_hash().map_or(record, |it| record.for_unanswered_name(it, self.ending.at_ms)),
+        )
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
@@ -146,6 +166,14 @@ pub(crate) struct HistoryDetails {
     /// How many times a broker rejected the message.
     pub(crate) rejections: u32,
     pub(crate) labels: EncodedLabels,
+}
+
+impl HistoryDetails {
+    /// The key hash of the message's name, if it has one.
+    pub(super) fn name_hash(&self) -> Option<u64> {
+        let name = std::str::from_utf8(self.labels.decode()?.name?).ok()?;
+        Some(key_hash(&self.topic, Mark::Name(name).to_string().as_bytes()))
+    }
 }
 
 /// A block of records under construction.

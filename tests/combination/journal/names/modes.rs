@@ -97,6 +97,13 @@ fn a_cancel_is_too_late_while_a_broker_may_store_the_message() {
     test.broker.close_stalled_connections();
     test.await_nothing_pending();
     assert_response(&test.confirm(A, Kind::Single, &cancel), NOT_CANCELLED, "too late");
+
+    test.broker.heal();
+    test.group.crash(A);
+    test.group.flags(A).push("--history=0".into());
+    test.start(A);
+    assert_response(&test.confirm(A, Kind::Single, &cancel), NOT_CANCELLED, "may still arrive");
+    test.accept(A, &named("other", "cancel", 0));
 }
 
 #[test]

@@ -1,13 +1,17 @@
 //! Names across proxies: peers, takeovers, evacuations and imports.
 
+use rustix::process::Signal;
+
 use super::sender::named;
 use super::{NAME, Test, assert_response};
+use crate::child_guard::poll_until;
 use crate::clock::Clock;
 use crate::cluster::from_env;
 use crate::journal::{A, B, TOPIC};
+use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Setup};
 use crate::wire::request::ALL_SENDS;
-use crate::wire::response::{BUSY, OK, UNCONFIRMED};
+use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
 
 fn peers() -> Test {
     let mut test = Test::new(Setup::default());
@@ -132,9 +136,78 @@ fn no_name_is_confirmed_after_an_evacuation_to_a_proxy_that_is_not_a_peer() {
     test.start(B);
     test.apply(A, "replace");
     test.expect_exit(A, &["evacuate", "--to", &test.group.members[B].endpoint.admin], 0);
-    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "which is not a peer");
-    test.apply(B, "cancel");
+    for _ in 0..2 {
+        assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "which is not a peer");
+        test.group.crash(A);
+        test.start(A);
+    }
+
+    test.expect_exit(B, &["evacuate", "--to", &test.group.members[A].endpoint.admin], 0);
+    test.group.stop(A);
+    for file in ["name-targets.json", "name-targets.json.version"] {
+        std::fs::remove_file(test.group.data_dir(A).join("handoffs").join(file)).unwrap();
+    }
+    test.start(A);
+    test.apply(A, "cancel");
     test.finish(&[]);
+}
+
+#[test]
+fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
+    let mut test = Test::single(&[]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    test.group.flags(B).push(format!("--peers={}", silent.local_addr().unwrap()));
+    test.start(B);
+    let message = test.apply(A, "replace");
+    let evacuate = ["evacuate", "--to", &test.group.members[B].endpoint.admin];
+    let output = test.expect_exit(A, &evacuate, 1);
+    assert!(output.contains("cannot tell whether a later message has replaced it"), "{output}");
+    assert_eq!(test.state(A, &message), "pending");
+    assert_eq!(test.metric(B, "store_pending"), 0);
+}
+
+#[test]
+fn a_cancel_that_was_too_late_stays_so_after_takeovers_and_compactions() {
+    let mut test = Test::journal_pair();
+    test.expect_exit(A, &["pause", TOPIC], 0);
+    test.accept(A, &named(NAME, "replace", 0));
+    // Its successor cannot rule out that it has sent the message.
+    test.group.lose(A);
+    let cancel = [named(NAME, "cancel", 0)];
+    assert_eq!(test.confirm(B, Kind::Single, &cancel).code, NOT_CANCELLED);
+
+    test.start(A);
+    test.group.await_pair();
+    test.group.lose(B);
+    assert_eq!(test.confirm(A, Kind::Single, &cancel).code, NOT_CANCELLED);
+    let compacted = test.group.journal(A, A)["compacted"].clone();
+    assert_eq!(test.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+    test.group.await_journal(A, A, |it| it["compacted"] != compacted);
+    test.group.lose(A);
+    for side in [A, B] {
+        test.start(side);
+    }
+    test.group.await_pair();
+    assert_eq!(test.confirm(A, Kind::Single, &cancel).code, NOT_CANCELLED);
+    test.accept(A, &named("other", "cancel", 0));
+}
+
+#[test]
+fn an_undecided_cancel_does_not_remove_what_a_standby_has_kept() {
+    let mut test = Test::journal_pair();
+    let kept = test.apply(B, "replace");
+    test.group.crash(B);
+    assert_eq!(test.send(A, &named(NAME, "cancel", 0)).code, BUSY);
+    test.group.process(A).signal(Signal::STOP);
+    test.group.start(B);
+    test.group.await_owner(B, A);
+    assert_response(&test.accept(B, &named(NAME, "keep", HOUR)), OK, "kept");
+
+    test.group.process(A).signal(Signal::CONT);
+    test.group.await_pair();
+    let is_closed = || (test.metric(A, "names_open_withdrawals") == 0).then_some(());
+    poll_until(TIMEOUT, || "no open withdrawal".into(), is_closed);
+    test.finish(&[&kept]);
 }
 
 #[test]
@@ -150,4 +223,22 @@ fn an_import_skips_a_message_whose_name_has_a_later_one() {
     assert_eq!(test.group.members[B].endpoint.import(&exported), ["known", "held"]);
     assert_response(&test.accept(B, &named("other", "keep", HOUR)), OK, "kept");
     test.finish(&[&newest, &other]);
+}
+
+#[test]
+fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
+    let mut test = Test::journal_pair();
+    let kept = test.apply(A, "replace");
+    test.broker.inject(ALL_SENDS, Fault::DropRequest);
+    assert_eq!(test.send(A, &named(NAME, "cancel", 0)).code, BUSY);
+    assert_eq!(test.metric(A, "store_pending"), 0);
+    test.group.crash(A);
+    test.broker.heal();
+    test.group.await_owner(B, A);
+    assert_response(&test.accept(B, &named(NAME, "keep", HOUR)), OK, "kept");
+
+    test.start(A);
+    test.group.await_pair();
+    assert_eq!(test.state(A, &kept), "pending");
+    test.finish(&[&kept]);
 }
