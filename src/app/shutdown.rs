@@ -52,14 +52,13 @@ impl App {
         let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
+            self.move_saved_files(deadline).await;
         }
         let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
-        if self.final_steps.journal.is_some() {
-            self.move_saved_files(deadline).await;
-        }
+        self.report_saved_files().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         let may_leave = is_intact && self.store.is_known_empty() && has_passed_cancels;
         if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
@@ -76,9 +75,21 @@ impl App {
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
         let moved = timeout_at(deadline, Arc::clone(files).move_to_peers(peers)).await;
         if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
+            tracing::warn!("cannot move saved files; a peer may have one of them too: {err:#}");
+        }
+    }
+
+    /// A journal's worker can save a file until its task has ended.
+    async fn report_saved_files(&self) {
+        let FinalSteps { journal: Some(_), peers: Some(_), saved_files: Some(files), .. } =
+            &self.final_steps
+        else {
+            return;
+        };
+        if !Arc::clone(files).is_empty().await {
             tracing::error!(
                 "no peer has taken the files in expired/, journal/set-aside/ or \
-                 undecided-commits/, so keep this data directory: {err:#}"
+                 undecided-commits/: keep this data directory"
             );
         }
     }

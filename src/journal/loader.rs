@@ -173,10 +173,7 @@ impl Loader {
         let mut tombstones = Vec::new();
         for record in page {
             let Record::Hold(key, hold) = record else { continue };
-            // A `keep` may have returned the message since a takeover has undone its cancel.
-            let is_undone = |it: &CancelRecord| {
-                it.is_unconfirmed() && it.ended_as.is_none() && hold.name().is_some()
-            };
+            let is_undone = |it: &CancelRecord| it.is_revocable() && hold.name().is_some();
             let cancel = cancelled.get(&key);
             let cancel = cancel.filter(|it| !hold.is_restored_since(it.origins) && !is_undone(it));
             match cancel.and_then(|it| Some((it.as_requested_cancel()?, it.ended_as))) {

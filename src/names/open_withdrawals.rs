@@ -97,8 +97,8 @@ impl OpenWithdrawals {
     }
 
     /// `at` is on the [`since_boot`] clock.
-    fn remove_cancels_before(&self, at: Duration) {
-        self.change(|all| all.retain(|_, open| open.cause.has_replacement() || open.since > at));
+    fn remove_before(&self, at: Duration) {
+        self.change(|all| all.retain(|_, open| open.since > at));
     }
 
     pub(super) fn stamp_of(&self, of: &TopicAndName) -> Option<Stamp> {
@@ -119,17 +119,17 @@ impl NameService {
         self.journal.as_ref().is_none_or(|it| it.has_record(&record.broker, record.lsn))
     }
 
-    /// A standby does not know the open cancels of the proxy that it responds for. It may have
+    /// A standby does not know the open withdrawals of the proxy that it responds for. It may have
     /// returned one of their messages to a `keep`.
-    fn drop_cancels_after_absence(&self) {
+    fn drop_after_absence(&self) {
         if let Some(at) = self.journal.as_ref().and_then(|journal| journal.last_absent_at()) {
-            self.open.remove_cancels_before(at);
+            self.open.remove_before(at);
         }
     }
 
     /// The withdrawals that a starting peer applies before its first delivery.
     pub(crate) fn open_steps(&self) -> NameSteps {
-        self.drop_cancels_after_absence();
+        self.drop_after_absence();
         let all = self.open.by_name.lock();
         let safe = all.iter().filter(|(_, open)| open.awaits.is_none());
         NameSteps { steps: safe.map(|(of, open)| open.step(of)).collect() }
@@ -157,7 +157,7 @@ impl NameService {
     async fn retry_page(&self, page: Vec<(TopicAndName, OpenWithdrawal)>) -> bool {
         let is_synced = page.iter().any(|(_, open)| open.awaits.is_some())
             && self.timers.store.sync().await.is_ok();
-        self.drop_cancels_after_absence();
+        self.drop_after_absence();
         let mut steps = Vec::new();
         for (of, open) in page {
             let step = open.step(&of);

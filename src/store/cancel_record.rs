@@ -273,6 +273,12 @@ impl CancelRecord {
         }
     }
 
+    /// Whether the withdrawal was not reported as final. That of a named message is not applied to
+    /// a copy that another owner has had, because a `keep` may have returned the copy since.
+    pub(crate) fn is_revocable(&self) -> bool {
+        (self.is_unconfirmed() || self.may_arrive()) && self.ended_as != Some(EndedAs::Expired)
+    }
+
     /// Whether it is a cancel that may have come too late.
     pub(super) fn may_arrive(&self) -> bool {
         self.as_requested_cancel() == Some(Completion::MaybeDelivered)

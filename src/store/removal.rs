@@ -87,12 +87,15 @@ impl Store {
 
     pub(super) fn removal_of(
         &self,
-        identity: Identity,
+        mut identity: Identity,
         cancels: Vec<CancelRecord>,
         lane: &LaneKey,
     ) -> Removal {
         let shared = &self.shared;
         let of_name = cancels.iter().filter(|it| it.may_arrive()).find_map(|it| it.unique_key_hash);
+        if let Some(hash) = of_name {
+            identity.set_record_hash(hash.get());
+        }
         Removal {
             identity,
             cancels,

@@ -1,6 +1,7 @@
 //! What the cancel records say about imported messages.
 
 use super::identity::MessageIdentity;
+use super::import_source::ImportSource;
 use crate::store::{
     CancelCause, CancelMatches, CancelRecord, Completion, LookupError, Store, Tombstone,
 };
@@ -23,6 +24,7 @@ pub(super) enum CancelEvidence {
 pub(super) async fn find(
     store: &Store,
     messages: &[MessageIdentity],
+    source: ImportSource,
 ) -> Result<Vec<CancelEvidence>, LookupError> {
     let matches =
         store.find_cancels(messages.iter().flat_map(MessageIdentity::keys).collect()).await?;
@@ -33,6 +35,7 @@ pub(super) async fn find(
         message
             .keys()
             .flat_map(|key| matches.of(key))
+            .filter(|record| !(record.is_revocable() && message.outlives_revocable_cancels(source)))
             .filter_map(|record| evidence_of(record, message))
             .chain(has_tombstone.then_some(CancelEvidence::Ended))
             .max()

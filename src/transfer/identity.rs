@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::import_source::ImportSource;
 use crate::api::transfer::CheckedMessage;
 use crate::clock::EpochMs;
 use crate::store::{MessageKey, Origin, TimerId};
@@ -16,6 +17,8 @@ pub(super) struct MessageIdentity {
     pub(super) origins: Vec<Origin>,
     /// Whether a former owner has brought it back from a backup, despite an earlier cancel.
     pub(super) is_restored: bool,
+    /// False at a peer, which checks only files.
+    is_named: bool,
     key_hash: u64,
 }
 
@@ -28,8 +31,14 @@ impl MessageIdentity {
             due_ms: hold.due_ms,
             origins: origins.clone(),
             is_restored: hold.is_restored() && !hold.is_restored_since(earlier_origins),
+            is_named: hold.name().is_some(),
             key_hash: MessageKey::of(TimerId(0), hold).hash,
         }
+    }
+
+    /// See [`crate::store::CancelRecord::is_revocable`].
+    pub(super) fn outlives_revocable_cancels(&self, source: ImportSource) -> bool {
+        self.is_named && !source.is_file()
     }
 
     /// The keys under which its former owners may have recorded a cancel.
@@ -55,6 +64,7 @@ impl MessageIdentity {
             due_ms: message.due_ms,
             origins: origins.filter(|origins| !origins.is_empty())?,
             is_restored: message.is_restored,
+            is_named: false,
             key_hash: message.key_hash,
         })
     }

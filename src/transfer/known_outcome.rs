@@ -41,7 +41,7 @@ pub(super) async fn find(
     let wanted: Vec<_> = messages.iter().map(|it| (&it.topic[..], &it.origins[..])).collect();
     let matches = dedup::find(timers, &wanted).await?;
     // In this order, because a cancel record is written before its message disappears.
-    let evidence = cancelled::find(&timers.store, messages).await?;
+    let evidence = cancelled::find(&timers.store, messages, source).await?;
     let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
         outcome: known_outcome(message, &found, evidence, source),
         matches: found.matches,
@@ -55,7 +55,11 @@ fn known_outcome(
     evidence: CancelEvidence,
     source: ImportSource,
 ) -> Option<ImportOutcome> {
-    let of_matches = found.matches.iter().filter_map(|it| of_match(it, source));
+    let is_undone = |it: &&DuplicateMatch| {
+        it.timer.state == TimerState::MaybeDelivered && message.outlives_revocable_cancels(source)
+    };
+    let of_matches =
+        found.matches.iter().filter(|it| !is_undone(it)).filter_map(|it| of_match(it, source));
     let ranked =
         of_matches.chain(of_evidence(evidence, source)).chain(of_gap(found.gap.as_ref(), source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;

@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::TransferError;
 use super::target::{EvacuationTarget, TargetClient};
 use crate::api::client::Request;
-use crate::api::path;
 use crate::api::transfer::{SavedFileQuery, SavedKind};
+use crate::api::{header, path};
 use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
@@ -61,7 +61,9 @@ impl SavedFiles {
         contents: Bytes,
     ) -> Result<(), TransferError> {
         // The store needs the rest of the disk to complete messages.
-        if let Some(err) = self.store.rejection() {
+        if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
+            self.store.rejection()
+        {
             return Err(err.into());
         }
         let write = move || {
@@ -94,12 +96,17 @@ impl SavedFiles {
     pub(crate) async fn move_to_peers(self: Arc<Self>, peers: &Arc<Peers>) -> anyhow::Result<()> {
         let this = Arc::clone(&self);
         let mut files = spawn_blocking(move || this.close_and_list()).await??;
-        if !files.is_empty() {
-            // A peer that has just started on a new directory is not a member until it responds.
-            peers.fan_out().send(|_| Request::get(path::LIVE)).await;
+        if files.is_empty() {
+            return Ok(());
         }
+        // This also makes a member of a peer that has just started on a new directory.
+        let responses = peers.fan_out().send(|_| Request::get(path::LIVE)).await;
+        let mut members = peers.members.all();
+        members.retain(|store, _| {
+            responses.iter().any(|(_, it)| it.header(header::STORE).as_ref() == Some(store))
+        });
         let mut cause = anyhow!("no peer responds");
-        for (store, member) in peers.members.all() {
+        for (store, member) in members {
             if files.is_empty() {
                 break;
             }
@@ -113,6 +120,11 @@ impl SavedFiles {
             }
         }
         if files.is_empty() { Ok(()) } else { Err(cause) }
+    }
+
+    /// False if that is unknown.
+    pub(crate) async fn is_empty(self: Arc<Self>) -> bool {
+        matches!(spawn_blocking(move || self.close_and_list()).await, Ok(Ok(files)) if files.is_empty())
     }
 
     /// `send --from` renames the files that it has sent.

@@ -98,7 +98,12 @@ impl HistoryRecord {
     /// Whether a withdrawal that a takeover has undone can be repeated as a cancel. Of a replace,
     /// that would cancel the send's retries too. And a `keep` may have returned a named message.
     pub(crate) fn may_cancel_at_new_owner(&self) -> bool {
-        self.ended_as().is_none() && self.name_hash().is_none()
+        self.ended_as().is_none() && self.has_topic() && self.name_hash().is_none()
+    }
+
+    /// False for a repeated tombstone, and for a message whose record is gone.
+    fn has_topic(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| !details.topic.is_empty())
     }
 
     fn name_hash(&self) -> Option<u64> {
@@ -127,9 +132,8 @@ impl HistoryRecord {
         let mut record =
             record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
         record.ended_as = ended_as;
-        // A repeated tombstone has no topic, and only the hash of its cancel record.
-        let is_repeated = self.details.as_ref().is_some_and(|details| details.topic.is_empty());
-        if is_repeated || !record.may_arrive() {
+        // Without a topic, its only hash is that of its cancel record.
+        if !self.has_topic() || !record.may_arrive() {
             return Some(record);
         }
         record.unique_key_hash = None;

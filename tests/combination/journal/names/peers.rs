@@ -115,7 +115,8 @@ fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
     test.group.await_owner(B, A);
     test.start(A);
     test.group.await_pair();
-    test.await_state(A, &old, "replaced");
+    assert_eq!([&old, &newest].map(|it| test.state(A, it)), ["pending"; 2]);
+    test.accept(A, &newest);
     test.finish(&[&newest]);
 }
 
@@ -240,5 +241,8 @@ fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
     test.start(A);
     test.group.await_pair();
     assert_eq!(test.state(A, &kept), "pending");
+    for (from, to) in [(A, B), (B, A)] {
+        test.expect_exit(from, &["evacuate", "--to", &test.group.members[to].endpoint.admin], 0);
+    }
     test.finish(&[&kept]);
 }
