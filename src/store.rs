@@ -55,7 +55,6 @@ mod startup;
 mod thread;
 mod topic_counts;
 mod transfer;
-mod unanswered_names;
 mod unconfirmed_cancels;
 mod withdrawn;
 mod writer;

@@ -20,7 +20,6 @@ use super::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
-use super::unanswered_names::UNANSWERED_RETENTION_MS;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
 
@@ -30,6 +29,9 @@ pub(super) const CANCEL_RECORD_LEN: usize = 56;
 /// minutes, but one that was down does so until it deletes the half message, by default after 72
 /// hours. The records are in different files, so either may be lost.
 pub(super) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
+
+/// How long a broker is assumed to be able to store an attempt that it has not answered.
+pub(super) const UNANSWERED_RETENTION_MS: i64 = 72 * 3_600_000;
 
 /// The year 2100. A fixed time keeps all such records in one file.
 const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;

@@ -5,7 +5,6 @@ mod handoff;
 mod send;
 
 use std::collections::HashSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ use crate::store::{
     Filter, Held, HoldError, LookupError, LossReport, Lsn, MessagePage, Place, Scan, TimerId,
     WithdrawnMessage,
 };
-use crate::timers::{InDoubtHandoff, MAX_MESSAGES, NameTarget, TimerService};
+use crate::timers::{InDoubtHandoff, MAX_MESSAGES, TimerService};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(50);
@@ -346,33 +345,13 @@ impl Evacuator {
         }
     }
 
-    /// Saves what later requests must know before they can miss the transferred messages.
-    async fn record_transfer(
-        &self,
-        handoff: &Handoff,
-        outcomes: &[ImportOutcome],
-    ) -> io::Result<()> {
-        self.files.record_activity().await?;
-        let has_names = handoff.messages.iter().zip(outcomes).any(|(message, outcome)| {
-            message.held().hold.name().is_some() && !matches!(outcome, ImportOutcome::Refused(_))
-        });
-        let store = handoff.intent.target_store.as_ref();
-        let store = store.and_then(|id| u64::from_str_radix(id, 16).ok());
-        if has_names && !store.is_some_and(|store| self.peers.has_store(store)) {
-            self.files
-                .add_name_target(NameTarget { store, address: handoff.to.name.clone() })
-                .await?;
-        }
-        Ok(())
-    }
-
     /// Completes the messages that the target has, and keeps the others.
     async fn settle(
         &mut self,
         mut handoff: Handoff,
         outcomes: Vec<ImportOutcome>,
     ) -> Result<(), TransferError> {
-        if let Err(err) = self.record_transfer(&handoff, &outcomes).await {
+        if let Err(err) = handoff.record_transfer(&outcomes, &self.files, &self.peers).await {
             handoff.decided = Some(outcomes);
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
+use super::unanswered_names::UnansweredNames;
 use crate::clock::Clock;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
@@ -25,7 +26,6 @@ use crate::store::log::segment_index::LogSnapshot;
 use crate::store::log::timerlog::{Backlogged, CompactionRange};
 use crate::store::message::{Due, Hold, Lsn, TimerId};
 use crate::store::near::order_gate::Withdrawal;
-use crate::store::unanswered_names::UnansweredNames;
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
 /// How long a completion may wait to share a write with other records.
