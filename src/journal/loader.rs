@@ -29,7 +29,7 @@ use crate::store::{
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The copies that this store has cancelled, for example while the journal was not writable.
-type CancelledCopies = HashMap<MessageKey, CancelRecord>;
+type CancelledCopies = HashMap<MessageKey, Vec<CancelRecord>>;
 
 /// For a copy that is not loaded, because the store has cancelled it.
 struct Tombstone {
@@ -174,8 +174,8 @@ impl Loader {
         for record in page {
             let Record::Hold(key, hold) = record else { continue };
             let is_undone = |it: &CancelRecord| it.is_revocable() && hold.name().is_some();
-            let cancel = cancelled.get(&key);
-            let cancel = cancel.filter(|it| !hold.is_restored_since(it.origins) && !is_undone(it));
+            let mut cancels = cancelled.get(&key).into_iter().flatten();
+            let cancel = cancels.rfind(|it| !hold.is_restored_since(it.origins) && !is_undone(it));
             match cancel.and_then(|it| Some((it.as_requested_cancel()?, it.ended_as))) {
                 Some((completion, ended_as)) => {
                     self.count_as_loaded(&hold);
@@ -216,10 +216,13 @@ impl Loader {
             record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
         let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
-        // The latest cancel of a message has the most origins, and replaces the others. So does
-        // the result of an unconfirmed one.
+        // The latest cancel of a message has the most origins, and its result follows it.
         records.sort_unstable_by_key(|record| (record.origins, !record.is_unconfirmed()));
-        Ok(records.into_iter().map(|record| (record.key, record)).collect())
+        let mut cancelled = CancelledCopies::new();
+        for record in records {
+            cancelled.entry(record.key).or_default().push(record);
+        }
+        Ok(cancelled)
     }
 
     /// Completes a message in the queue instead of loading it.

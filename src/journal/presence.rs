@@ -51,8 +51,8 @@ impl Journal {
         Some(RecentAbsence { since_ms, ended_ms: end.wall_ms, ended_at: end.since_boot })
     }
 
-    /// The latest time at which this proxy was absent from any queue, on the [`since_boot`] clock.
-    /// `None` if that was more than two minutes ago.
+    /// The latest time at which a standby may have had all queues of this proxy, on the
+    /// [`since_boot`] clock. `None` if that was more than two minutes ago.
     pub(crate) fn last_absent_at(&self) -> Option<Duration> {
         self.context.host.peer_cancels.as_ref()?;
         let last_absent_at = |queue: &Arc<Queue>| {
@@ -61,7 +61,10 @@ impl Journal {
             let returned_at = outbox.unchecked().recent_return(now).map(|end| end.since_boot);
             outbox.absent_since_ms().map(|_| now).or(returned_at)
         };
-        self.queues.of_journal(&self.context.settings.name).iter().filter_map(last_absent_at).max()
+        let mut queues = self.queues.of_journal(&self.context.settings.name);
+        queues
+            .retain(|it| !matches!(it.mode(), Mode::Retired | Mode::Forced) && !self.is_unused(it));
+        queues.iter().map(last_absent_at).min().flatten()
     }
 
     /// Returns only if the proxy has no peers.

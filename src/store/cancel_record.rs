@@ -275,8 +275,8 @@ impl CancelRecord {
         }
     }
 
-    /// Whether the withdrawal was not reported as final. That of a named message is not applied to
-    /// a copy that another owner has had, because a `keep` may have returned the copy since.
+    /// Whether the withdrawal has not ruled out an arrival. That of a named message is not applied
+    /// to a copy that another owner has had, because a `keep` may have returned the copy since.
     pub(crate) fn is_revocable(&self) -> bool {
         (self.is_unconfirmed() || self.may_arrive()) && self.ended_as != Some(EndedAs::Expired)
     }
