@@ -1,6 +1,6 @@
 //! The requests to one journal queue, on a connection of its own to the master.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,9 @@ use crate::config::journal::parse_name;
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
+use crate::sync::Mutex;
 use crate::timers::export_format::TEMPLATE_TOPIC;
+use crate::upstream::broker_config::property;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
@@ -47,6 +49,28 @@ pub(super) struct Masters {
     pub(super) cluster: Cluster,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) has_account: bool,
+    /// For each broker, the masters that have been listed beside it at other addresses.
+    neighbors: Mutex<BTreeMap<String, BTreeSet<String>>>,
+}
+
+impl Masters {
+    pub(super) fn new(
+        pool: Pool,
+        cluster: Cluster,
+        clock: Arc<dyn Clock>,
+        has_account: bool,
+    ) -> Self {
+        Self { pool, cluster, clock, has_account, neighbors: Mutex::default() }
+    }
+
+    fn update_neighbors(&self, broker: &str, address: &str) -> BTreeSet<String> {
+        let mut masters = self.cluster.masters();
+        masters.retain(|_, other| other != address);
+        let mut all = self.neighbors.lock();
+        let neighbors = all.entry(broker.to_owned()).or_default();
+        neighbors.extend(masters.into_keys());
+        neighbors.clone()
+    }
 }
 
 struct MasterConnection {
@@ -56,6 +80,8 @@ struct MasterConnection {
     broker: String,
     /// The queue's own broker name, if it differs.
     former_name: Option<String>,
+    /// See [`BrokerQueue::unlisted_name`].
+    unlisted_name: Option<String>,
     address: String,
     topic: String,
     facts: BrokerFacts,
@@ -66,24 +92,41 @@ impl Connector for Masters {
         Box::pin(async move {
             let broker = queue.other_broker.unwrap_or(queue.broker);
             let address = self.cluster.master(broker).context("the broker has no master")?;
+            let neighbors = self.update_neighbors(broker, &address);
             let mut connection = MasterConnection {
                 client: self.pool.own(&address).await?,
                 cluster: self.cluster.clone(),
                 clock: Arc::clone(&self.clock),
                 broker: broker.to_owned(),
                 former_name: queue.other_broker.map(|_| queue.broker.to_owned()),
+                unlisted_name: None,
                 address,
                 topic: queue.topic.to_owned(),
                 facts: BrokerFacts::parse(&[]),
             };
             let config = connection.call(request::GET_BROKER_CONFIG, &[], Bytes::new()).await?;
             connection.facts = BrokerFacts::from_response(&config, self.has_account)?;
+            connection.identify(&config.body, &neighbors)?;
             Ok(Arc::new(connection) as Connection)
         })
     }
 }
 
 impl MasterConnection {
+    /// The table of brokers can be outdated. A renamed broker has the same queue, but one of its
+    /// `neighbors` must grant no lease for it.
+    fn identify(&mut self, config: &[u8], neighbors: &BTreeSet<String>) -> anyhow::Result<()> {
+        let name = property(config, "brokerName").map(String::from_utf8_lossy);
+        let Some(name) = name.filter(|name| name != self.broker.trim_ascii()) else {
+            return Ok(());
+        };
+        let Self { address, broker, .. } = &*self;
+        self.cluster.request_refresh();
+        ensure!(!neighbors.contains(&*name), "{address} is now broker {name}, not {broker}");
+        self.unlisted_name = Some(name.into_owned());
+        Ok(())
+    }
+
     fn is_master(&self) -> bool {
         self.cluster.master(&self.broker).as_ref() == Some(&self.address)
             && self.former_name.iter().all(|name| self.cluster.master(name).is_none())
@@ -136,6 +179,10 @@ impl MasterConnection {
 impl BrokerQueue for MasterConnection {
     fn topic(&self) -> &str {
         &self.topic
+    }
+
+    fn unlisted_name(&self) -> Option<&str> {
+        self.unlisted_name.as_deref()
     }
 
     fn facts(&self) -> BrokerFacts {

@@ -200,6 +200,10 @@ pub(super) trait Connector: Send + Sync {
 pub(super) trait BrokerQueue: Send + Sync {
     fn topic(&self) -> &str;
     fn facts(&self) -> BrokerFacts;
+    /// The name that the broker reports, if it has been renamed since the table of brokers was read.
+    fn unlisted_name(&self) -> Option<&str> {
+        None
+    }
     /// Returns the response code (0, 10, 11 or 12) and the offset. After an error the entry may
     /// still be stored. `wait`: whether the broker waits for its slave.
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)>;

@@ -107,7 +107,7 @@ impl JournalSetup {
         pool: Pool,
         clock: Arc<dyn Clock>,
     ) -> anyhow::Result<()> {
-        let masters = Masters { pool, cluster, clock, has_account: self.keys.is_encrypting() };
+        let masters = Masters::new(pool, cluster, clock, self.keys.is_encrypting());
         ensure_unused(&self.settings.name, &masters, nameservers, &self.keys).await
     }
 
@@ -149,7 +149,7 @@ impl JournalSetup {
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),
-            brokers: Box::new(Masters { pool, cluster: parts.cluster.clone(), clock, has_account }),
+            brokers: Box::new(Masters::new(pool, parts.cluster.clone(), clock, has_account)),
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
             first_log_end: first_start.log_end,
             first_start_ms: first_start.started_ms,

@@ -63,7 +63,9 @@ impl Worker {
             if !pulled.bodies.is_empty() || next == pulled.max {
                 let is_last = next + pulled.bodies.len() as u64 >= pulled.max;
                 let open = |(at, body)| match self.codec.open(at, body, &self.context.keys) {
-                    Entry::Invalid if self.is_of_other_queue(at, body) => Entry::Misplaced,
+                    Entry::Invalid if self.is_of_other_queue(connection, at, body) => {
+                        Entry::Misplaced
+                    }
                     entry => entry,
                 };
                 let entries = (next..).zip(&pulled.bodies).map(open).collect();

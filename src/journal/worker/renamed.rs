@@ -175,8 +175,14 @@ impl Worker {
     }
 
     /// Whether the entry belongs to this journal's queue under another known broker name.
-    pub(super) fn is_of_other_queue(&self, offset: u64, body: &Bytes) -> bool {
-        let names = self.other_queue_names();
+    pub(super) fn is_of_other_queue(
+        &self,
+        connection: &Connection,
+        offset: u64,
+        body: &Bytes,
+    ) -> bool {
+        let mut names = self.other_queue_names();
+        names.extend(connection.unlisted_name().map(str::to_owned));
         self.context.name_of_entry(&self.queue.topic(), (offset, body), &names).is_some()
     }
 
@@ -198,7 +204,7 @@ impl Worker {
             return false;
         }
         // Checked again, because a redirect may have arrived during the request.
-        let suggests_redirect = is_new_name && !self.is_of_other_queue(*offset, body);
+        let suggests_redirect = is_new_name && !self.is_of_other_queue(connection, *offset, body);
         self.report(|it| {
             it.former_names.search_again();
             it.former_names.trusts_redirects = suggests_redirect;

@@ -40,6 +40,8 @@ pub(crate) struct BrokerOptions {
     pub(crate) stored_code: i32,
     /// A send is rejected if its body contains this.
     pub(crate) rejected_text: Option<&'static str>,
+    /// The `brokerName` in its configuration.
+    pub(crate) reported_name: Option<&'static str>,
 }
 
 const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
@@ -49,6 +51,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     permission: 6,
     stored_code: OK,
     rejected_text: None,
+    reported_name: None,
 };
 
 pub(super) struct Broker {
@@ -104,10 +107,14 @@ impl Broker {
                 Packet::new(OK, &[])
             }
             request::CONFIG => Packet::new(OK, &[]).with_body(format!(
-                "aclEnable={}\nbrokerRole={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
+                "aclEnable={}\nbrokerRole={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n{}",
                 self.setup.broker_acl,
                 self.options.role,
                 LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
+                self.options
+                    .reported_name
+                    .map(|it| format!("brokerName={it}\n"))
+                    .unwrap_or_default(),
             )),
             ALL_TOPICS => {
                 let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));

@@ -200,3 +200,20 @@ fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
     assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
     test.await_status(A, "import --again");
 }
+
+#[test]
+fn another_broker_at_the_listed_address_grants_no_lease() {
+    let mut test = Test::quick();
+    let _other = test.start_with_two_brokers();
+    let message = test.hold();
+    test.group.stop(A);
+    test.broker.configure(|it| it.reported_name = Some("broker-b"));
+    test.group.start(A);
+    test.await_problem(A, "broker-a", "is now broker broker-b, not broker-a");
+    test.broker.remove_other_broker();
+    test.await_only_queue(A, "broker-a");
+    assert_eq!(test.await_problem(A, "broker-a", "is now broker")["role"], "waiting");
+    test.broker.configure(|it| it.reported_name = None);
+    test.await_messages(A, "broker-a", 1);
+    test.deliver(A, message);
+}
