@@ -23,6 +23,7 @@ use self::open_withdrawals::OpenWithdrawals;
 use self::rounds::RoundQueue;
 pub(crate) use self::send::{Applied, Member, Sender};
 use self::table::NameTable;
+use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
 use crate::peers::Peers;
@@ -31,6 +32,7 @@ use crate::timers::TimerService;
 pub(crate) struct NameService {
     timers: Arc<TimerService>,
     peers: Arc<Peers>,
+    overrides: Arc<OverrideStore>,
     journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     table: Arc<NameTable>,
@@ -47,6 +49,7 @@ impl NameService {
     pub(crate) fn new(
         timers: Arc<TimerService>,
         peers: Arc<Peers>,
+        overrides: Arc<OverrideStore>,
         journal: Option<Arc<Journal>>,
         metrics: NameMetrics,
     ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
@@ -55,6 +58,7 @@ impl NameService {
         let service = Arc::new(Self {
             timers,
             peers,
+            overrides,
             journal,
             open: OpenWithdrawals::new(metrics.open_withdrawals.clone()),
             metrics,
@@ -80,6 +84,8 @@ impl NameService {
 
     /// False only if no proxy can have a message.
     pub(crate) fn may_have_messages(&self) -> bool {
-        !self.is_alone() || !self.timers.store.is_known_empty()
+        !self.is_alone()
+            || !self.overrides.snapshot().name_targets.is_empty()
+            || !self.timers.store.is_known_empty()
     }
 }

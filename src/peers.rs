@@ -125,6 +125,11 @@ impl Peers {
         self.members.count() == 1 && self.suspects.is_empty()
     }
 
+    /// Whether this proxy or a known peer has the store with this hexadecimal id.
+    pub(crate) fn reaches_store(&self, store: &str) -> bool {
+        self.store == store || (self.is_enabled() && self.members.all().contains_key(store))
+    }
+
     /// Whether a known peer has the data directory with this id.
     pub(crate) fn has_store(&self, store: u64) -> bool {
         self.members.all().contains_key(&format!("{store:x}"))

@@ -22,7 +22,7 @@ mod topic_scope;
 mod transactions;
 mod unstored;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -51,7 +51,6 @@ use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
-use crate::sync::Mutex;
 
 /// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
@@ -116,25 +115,15 @@ pub(crate) struct InDoubtHandoff {
     pub(crate) cause: String,
 }
 
-/// The target of an evacuation that has included named messages.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-pub(crate) struct NameTarget {
-    /// Unknown for release 89519ed.
-    pub(crate) store: Option<u64>,
-    pub(crate) address: String,
-}
-
 pub(crate) struct TimerService {
     pub(crate) store: Store,
     pub(crate) settings: TimerSettings,
     pub(crate) commits: Arc<PendingCommits>,
     pub(crate) recent_changes: RecentChanges,
-    /// The transfer service writes this field and the next two.
+    /// The transfer service writes this field and the next.
     pub(crate) in_doubt: ArcSwapOption<InDoubtHandoff>,
     /// No message has been transferred to or from this proxy after this time.
     pub(crate) transfers_until_ms: AtomicI64,
-    /// The proxies other than peers that named messages have been evacuated to.
-    pub(crate) name_targets: Mutex<BTreeSet<NameTarget>>,
     clock: Arc<dyn Clock>,
     started: Instant,
     previews: Previews,
@@ -150,7 +139,6 @@ impl TimerService {
             settings,
             in_doubt: ArcSwapOption::empty(),
             transfers_until_ms: AtomicI64::new(EpochMs::MIN),
-            name_targets: Mutex::default(),
             clock,
             started: Instant::now(),
             previews: Previews::default(),

@@ -46,6 +46,7 @@ impl AppContext {
         let (names, name_task) = NameService::new(
             Arc::clone(&self.services.timers),
             Arc::clone(&self.services.peers),
+            Arc::clone(&self.services.overrides),
             self.journal.clone(),
             self.metrics.names.clone(),
         );

@@ -75,7 +75,7 @@ impl App {
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
         let moved = timeout_at(deadline, Arc::clone(files).move_to_peers(peers)).await;
         if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
-            tracing::warn!("cannot move saved files; a peer may have one of them too: {err:#}");
+            tracing::warn!("cannot move saved files: {err:#}");
         }
     }
 

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::admin_handle::Controls;
 use super::attempt_bound::AttemptBound;
-use super::overrides::Overrides;
+use super::overrides::{Override, Overrides};
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
@@ -127,6 +127,23 @@ impl OverrideStore {
     ) -> io::Result<()> {
         let this = Arc::clone(self);
         tokio::spawn(async move { this.apply(change).await }).await?
+    }
+
+    /// Returns whether any target was selected. `select` gets its store id and its address.
+    pub(crate) async fn remove_name_targets(
+        self: &Arc<Self>,
+        select: impl Fn(&str, &str) -> bool,
+    ) -> io::Result<bool> {
+        let mut targets = self.snapshot().name_targets.clone();
+        targets.retain(|store, address| select(store, address));
+        if targets.is_empty() {
+            return Ok(false);
+        }
+        let now_ms = self.now_ms();
+        let remove = move |all: &mut Overrides| {
+            targets.keys().for_each(|store| all.set(store, Override::NameTarget(None), now_ms));
+        };
+        self.change(remove).await.map(|()| true)
     }
 
     /// Why the latest write has failed.

@@ -60,6 +60,10 @@ pub(crate) struct Overrides {
     /// The proxies of this proxy's group, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) proxies: BTreeMap<String, ProxyEntry>,
+    /// The addresses of the proxies other than peers that named messages were evacuated to, by store
+    /// id. No name is confirmed meanwhile.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) name_targets: BTreeMap<String, String>,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not
@@ -91,6 +95,14 @@ impl Overrides {
         self.forget_old_removals(now_ms);
         self
     }
+}
+
+/// The consequence of an entry in [`Overrides::name_targets`], and its remedy.
+pub(crate) fn explain_name_target(address: &str) -> String {
+    format!(
+        "named messages were evacuated to {address}, which is not a peer, so no name is confirmed \
+         here: send there instead. Once it has none of them, run `peers --remove {address}`"
+    )
 }
 
 /// Whether a topic's messages may be delivered now.

@@ -12,6 +12,7 @@ use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
     TopicAndName, WithdrawalCause,
 };
+use crate::dispatch::overrides::explain_name_target;
 use crate::intercept::schedule::name_in_topic;
 use crate::remoting::message_id;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
@@ -110,14 +111,10 @@ impl NameService {
         } else if ignores_evacuated {
             return None;
         }
-        let targets = self.timers.name_targets.lock();
-        let target =
-            targets.iter().find(|it| !it.store.is_some_and(|it| self.peers.has_store(it)))?;
-        Some(format!(
-            "named messages were evacuated to {}, which is not a peer; send there instead. Once it \
-             has none of them, stop this proxy and delete handoffs/name-targets.json*",
-            target.address
-        ))
+        let overrides = self.overrides.snapshot();
+        let mut targets = overrides.name_targets.iter();
+        let (_, address) = targets.find(|(store, _)| !self.peers.reaches_store(store))?;
+        Some(explain_name_target(address))
     }
 
     fn check_store_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {

@@ -53,14 +53,28 @@ impl Peers {
             if !is_behind {
                 last_push = None;
             } else if last_push.as_ref() != Some(&state) {
-                let push = |_: &str| Request::new(Method::PUT, path::OVERRIDES).json(&state.0);
-                let responses = fan_out.send(push).await;
+                let responses = fan_out.send(|_| push_request(&state.0)).await;
                 let accepted = responses.iter().filter(|(_, it)| it.0.status().is_success());
                 last_push = (accepted.count() >= state.1.len()).then_some(state);
             }
             self.connections.close_expired();
             sleep(SYNC_INTERVAL).await;
         }
+    }
+
+    /// Fails unless every peer has saved them.
+    pub(crate) async fn push_overrides(
+        self: &Arc<Self>,
+        overrides: &Overrides,
+    ) -> Result<(), String> {
+        let mut fan_out = self.fan_out();
+        for (peer, response) in fan_out.send(|_| push_request(overrides)).await {
+            // Release 89519ed has no such route, and no names.
+            if let Some(problem) = response.bytes().err().filter(|it| !it.is_not_found()) {
+                return Err(format!("{peer}: {problem}"));
+            }
+        }
+        fan_out.unanswered().first().map_or(Ok(()), |peer| Err(format!("no response from {peer}")))
     }
 
     pub(crate) async fn fetch_overrides(self: &Arc<Self>) -> Merged<Vec<Overrides>> {
@@ -94,6 +108,10 @@ impl Peers {
             );
         }
     }
+}
+
+fn push_request(overrides: &Overrides) -> Request {
+    Request::new(Method::PUT, path::OVERRIDES).json(overrides)
 }
 
 /// The overrides of the peers that respond, and their errors.

@@ -2,6 +2,7 @@
 
 mod handle;
 mod handoff;
+mod name_target;
 mod send;
 
 use std::collections::HashSet;
@@ -201,19 +202,20 @@ impl Evacuator {
         // An empty import checks the token and the target's state before anything is withdrawn.
         target.import(Vec::new(), None).await.map_err(|err| rejected(err.into()))?;
         target.copy_overrides(&self.overrides.current()).await.map_err(rejected)?;
-        self.unreported.warning = target.journal_warning(&self.peers);
         if after.is_none() {
             self.losses = LossReport::default();
         }
         let page =
             self.timers.store.scan(Scan::for_export(&Filter::default(), after, limit)).await?;
         let next = self.hand_off(page, to, &target).await?;
+        self.unreported.warning = target.warning(to, &self.peers, &self.overrides.snapshot());
         if next.is_none() {
             // Only now, because a cancel may have come before the withdrawal of the last page.
             let copied = cancel_records::send(&self.timers, &target).await;
             let warning =
                 copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
-            self.unreported.warning = self.unreported.warning.take().or(warning);
+            let warnings = self.unreported.warning.take().into_iter().chain(warning);
+            self.unreported.warning = warnings.reduce(|all, next| format!("{all}; {next}"));
             // As rejections, so that the clients of earlier releases fail too.
             let open_commits = (self.open_commits.get() > 0).then(|| OPEN_COMMITS.to_owned());
             let losses = self.losses.lines().into_iter().chain(open_commits);
@@ -235,11 +237,13 @@ impl Evacuator {
             self.losses.extend(failure.iter().map(|err| encoding_failure(held, err)));
             failure.is_none()
         });
-        self.losses.extend(page.losses);
+        self.losses.extend(std::mem::take(&mut page.losses));
         for (_, held) in &page.messages {
             let change = self.timers.store.begin_change(held);
             change.map(drop).map_err(TransferError::JournalUnavailable)?;
         }
+        let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
+        let new_name_target = recorded.map_err(|err| rejection(to, &err))?;
         let Some(handoff) = self.begin(page.messages, to, target).await? else {
             return Ok(page.next);
         };
@@ -251,6 +255,7 @@ impl Evacuator {
         // Rejected messages get new records after the cursor and would be listed forever.
         if sent.outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
             page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
+            name_target::undo(new_name_target, &self.overrides).await;
         }
         self.settle(handoff, sent.outcomes).await?;
         let Some(err) = sent.rejection else { return Ok(page.next) };
@@ -351,7 +356,7 @@ impl Evacuator {
         mut handoff: Handoff,
         outcomes: Vec<ImportOutcome>,
     ) -> Result<(), TransferError> {
-        if let Err(err) = handoff.record_transfer(&outcomes, &self.files, &self.peers).await {
+        if let Err(err) = self.files.record_activity().await {
             handoff.decided = Some(outcomes);
             return Err(self.mark_in_doubt(handoff, &TransferError::Disk(err).into()));
         }

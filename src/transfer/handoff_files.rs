@@ -4,12 +4,11 @@
 //! outgoing.json       the last sequence number, and the intent of an unresolved handoff
 //! from-{store}.json   the receipt of the last handoff from that store
 //! activity.json       a time after the last transfer or import
-//! name-targets.json   the proxies other than peers that have got named messages
 //! ```
 //!
 //! Each file is replaced atomically. A damaged one is never treated as absent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -24,11 +23,10 @@ use tokio::task::spawn_blocking;
 use crate::api::transfer::ImportOutcome;
 use crate::clock::EpochMs;
 use crate::disk::state_file::{self, LoadError, Policy, StateFile};
-use crate::timers::{NameTarget, TimerService};
+use crate::timers::TimerService;
 
 const OUTGOING: &str = "outgoing.json";
 const ACTIVITY: &str = "activity.json";
-const NAME_TARGETS: &str = "name-targets.json";
 /// `activity.json` is dated ahead, so that it is rewritten at most this often.
 const ACTIVITY_STEP_MS: i64 = 3_600_000;
 
@@ -77,11 +75,6 @@ struct Activity {
     until_ms: EpochMs,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct NameTargets {
-    targets: BTreeSet<NameTarget>,
-}
-
 pub(crate) struct HandoffFiles {
     dir: PathBuf,
     timers: Arc<TimerService>,
@@ -106,8 +99,6 @@ impl HandoffFiles {
         if let Some(Activity { until_ms }) = activity {
             files.timers.transfers_until_ms.store(until_ms, Ordering::Release);
         }
-        let NameTargets { targets } = files.file(NAME_TARGETS).load()?.unwrap_or_default();
-        *files.timers.name_targets.lock() = targets;
         Ok(files)
     }
 
@@ -123,16 +114,6 @@ impl HandoffFiles {
             let until_ms = now_ms + 2 * ACTIVITY_STEP_MS;
             self.write(ACTIVITY, Activity { until_ms }).await?;
             self.timers.transfers_until_ms.store(until_ms, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    /// Call before named messages move to a proxy that the sends of their names do not reach.
-    pub(super) async fn add_name_target(&self, target: NameTarget) -> io::Result<()> {
-        let mut targets = self.timers.name_targets.lock().clone();
-        if targets.insert(target) {
-            self.write(NAME_TARGETS, NameTargets { targets: targets.clone() }).await?;
-            *self.timers.name_targets.lock() = targets;
         }
         Ok(())
     }

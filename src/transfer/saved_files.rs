@@ -68,7 +68,7 @@ impl SavedFiles {
         }
         let write = move || {
             let stem = stem_of(&file.name).ok_or(TransferError::Conflict(
-                "the name must have only letters, digits, '-', '_' and '.', and end with .jsonl",
+                "the name must end with .jsonl, and have at most 220 letters, digits, '-', '_' and '.'",
             ))?;
             let is_closed = self.is_closed.lock();
             if *is_closed {
@@ -174,7 +174,7 @@ impl SavedFiles {
     ) -> anyhow::Result<()> {
         let source = path.clone();
         let contents = spawn_blocking(move || access::read(&source)).await??;
-        target.import_file(file, contents).await?;
+        target.import_file(file, contents).await.context("the peer may have it too")?;
         let disk = self.store.disk().clone();
         let remove = move || {
             disk.unlink(&path)?;

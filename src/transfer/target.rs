@@ -14,7 +14,7 @@ use crate::api::status::{Broker, Brokers, Live, Topics};
 use crate::api::transfer::{ImportResult, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
-use crate::dispatch::overrides::Overrides;
+use crate::dispatch::overrides::{Overrides, explain_name_target};
 use crate::peers::Peers;
 use crate::timers::export_format::LineFormat;
 
@@ -84,9 +84,20 @@ impl TargetClient {
         Err(error)
     }
 
-    pub(super) fn journal_warning(&self, peers: &Peers) -> Option<String> {
-        let warning = "the target runs without --journal, so the messages now depend on its disk";
-        (peers.journal_scope().is_some() && !self.has_journal).then(|| warning.to_owned())
+    /// What the operator must know about the messages that are there now.
+    pub(super) fn warning(
+        &self,
+        to: &EvacuationTarget,
+        peers: &Peers,
+        overrides: &Overrides,
+    ) -> Option<String> {
+        let no_journal =
+            "the target runs without --journal, so the messages now depend on its disk";
+        let lacks_journal = peers.journal_scope().is_some() && !self.has_journal;
+        let name_target = overrides.name_targets.get(self.store.as_ref().unwrap_or(&to.name));
+        let mut warnings = Vec::from_iter(lacks_journal.then(|| no_journal.to_owned()));
+        warnings.extend(name_target.map(|address| explain_name_target(address)));
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
     /// [`ClientError::NoEffect`] means that this request has had no effect.

@@ -50,6 +50,8 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
 
 pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
+    // A proxy that leaves by itself may have passed its messages on.
+    let is_by_operator = process.is_none();
     // Remove the peer first, so that the request is not forwarded to it.
     let removed = api.peers.members.remove(&address, process);
     // This proxy may know it only by its journal.
@@ -58,6 +60,10 @@ pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemo
     let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();
     names.extend(is_listed.then(|| address.clone()));
     let local = async {
+        let is_selected =
+            |store: &str, target: &str| is_by_operator && (store == address || target == address);
+        let was_name_target = api.status.overrides.remove_name_targets(is_selected).await;
+        let is_removed = was_name_target.map_err(overrides_error)? || is_removed;
         for name in names {
             set_membership(&api, name, Membership::Removed).await?;
         }
@@ -98,9 +104,14 @@ pub(crate) async fn presence(
 async fn set_membership(api: &AdminServices, name: String, to: Membership) -> Result<(), Problem> {
     let overrides = &api.status.overrides;
     let now_ms = overrides.now_ms();
-    overrides.change(move |all| all.set_membership(&name, to, now_ms)).await.map_err(|err| {
-        Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write steering.json: {err}"))
-    })
+    overrides
+        .change(move |all| all.set_membership(&name, to, now_ms))
+        .await
+        .map_err(overrides_error)
+}
+
+fn overrides_error(err: std::io::Error) -> Problem {
+    Problem::new(StatusCode::INSUFFICIENT_STORAGE, format!("cannot write steering.json: {err}"))
 }
 
 fn save_error(err: std::io::Error) -> Problem {

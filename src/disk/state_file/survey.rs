@@ -32,7 +32,7 @@ impl Consequence {
             "steering.json" | "peers.json" | "outgoing.json" | "broker-levels.json" => {
                 Self::PreventsStart
             }
-            "open-commits.json" | "name-targets.json" => Self::PreventsStart,
+            "open-commits.json" => Self::PreventsStart,
             "cluster.json" => Self::NeedsAdoption,
             name if name.starts_with("from-") => Self::BlocksHandoffs,
             _ => Self::Rebuilt,

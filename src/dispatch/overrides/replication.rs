@@ -23,6 +23,8 @@ pub(crate) struct Versions {
     forced: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     renamed: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    name_targets: BTreeMap<String, i64>,
 }
 
 /// A new value for a topic or broker; `None` removes the override.
@@ -34,15 +36,20 @@ pub(crate) enum Override {
     ForcedRedirect(String),
     /// The current name of a renamed broker.
     Renamed(Option<String>),
+    /// The address of a proxy that has got named messages, for its store id.
+    NameTarget(Option<String>),
 }
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, redirects, forced, renamed, versions, .. } = self;
+        let Self { paused, rates, redirects, forced, renamed, name_targets, versions, .. } = self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
             Override::Renamed(value) => set((renamed, &mut versions.renamed), name, value, now_ms),
+            Override::NameTarget(value) => {
+                set((name_targets, &mut versions.name_targets), name, value, now_ms)
+            }
             Override::Redirect(value) => {
                 if forced.contains_key(name) {
                     set((forced, &mut versions.forced), name, None, now_ms);
@@ -63,6 +70,8 @@ impl Overrides {
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
         merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
+        let name_targets = (&mut self.name_targets, &mut own.name_targets);
+        merge(name_targets, &other.name_targets, &versions.name_targets);
         self.merge_moves(other);
         self.merge_roster(other);
         self.merge_proxies(other);
@@ -92,12 +101,17 @@ impl Overrides {
 
     /// Number of overrides and remembered removals.
     pub(crate) fn entry_count(&self) -> usize {
-        let Versions { paused, rates, redirects, renamed, .. } = &self.versions;
+        let Versions { paused, rates, redirects, renamed, name_targets, .. } = &self.versions;
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
         let of_journals = moves + queues + losses + self.proxies.len();
-        paused.len() + rates.len() + redirects.len() + renamed.len() + of_journals
+        paused.len()
+            + rates.len()
+            + redirects.len()
+            + renamed.len()
+            + name_targets.len()
+            + of_journals
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
@@ -109,6 +123,9 @@ impl Overrides {
             .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
         self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
         self.versions.renamed.retain(|name, at| *at > oldest_ms || self.renamed.contains_key(name));
+        self.versions
+            .name_targets
+            .retain(|name, at| *at > oldest_ms || self.name_targets.contains_key(name));
         self.forget_queues_that_left_before(oldest_ms);
         self.forget_unlisted_proxies(oldest_ms);
     }

@@ -1,18 +1,15 @@
 //! An open handoff at its source.
 
 use std::collections::HashSet;
-use std::io;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use crate::api::changes::Transferred;
 use crate::api::transfer::ImportOutcome;
-use crate::peers::Peers;
 use crate::store::{Store, TimerId, WithdrawnMessage};
-use crate::timers::NameTarget;
 use crate::transfer::TransferError;
-use crate::transfer::handoff_files::{HandoffFiles, Intent};
+use crate::transfer::handoff_files::Intent;
 use crate::transfer::target::EvacuationTarget;
 
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,25 +38,6 @@ impl Handoff {
                 }
                 sleep(COMPLETION_POLL_INTERVAL).await;
             }
-        }
-        Ok(())
-    }
-
-    /// Saves what later requests must know, before they can miss the transferred messages.
-    pub(super) async fn record_transfer(
-        &self,
-        outcomes: &[ImportOutcome],
-        files: &HandoffFiles,
-        peers: &Peers,
-    ) -> io::Result<()> {
-        files.record_activity().await?;
-        let has_names = self.messages.iter().zip(outcomes).any(|(message, outcome)| {
-            message.held().hold.name().is_some() && !matches!(outcome, ImportOutcome::Refused(_))
-        });
-        let store = self.intent.target_store.as_ref();
-        let store = store.and_then(|id| u64::from_str_radix(id, 16).ok());
-        if has_names && !store.is_some_and(|store| peers.has_store(store)) {
-            files.add_name_target(NameTarget { store, address: self.to.name.clone() }).await?;
         }
         Ok(())
     }

@@ -4,12 +4,14 @@ use rustix::process::Signal;
 
 use super::sender::named;
 use super::{NAME, Test, assert_response};
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::clock::Clock;
 use crate::cluster::from_env;
-use crate::journal::{A, B, TOPIC};
+use crate::journal::{A, B, Group, SHORT_LEASE, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::wire::Packet;
 use crate::wire::request::ALL_SENDS;
 use crate::wire::response::{BUSY, NOT_CANCELLED, OK, UNCONFIRMED};
 
@@ -144,11 +146,7 @@ fn no_name_is_confirmed_after_an_evacuation_to_a_proxy_that_is_not_a_peer() {
     }
 
     test.expect_exit(B, &["evacuate", "--to", &test.group.members[A].endpoint.admin], 0);
-    test.group.stop(A);
-    for file in ["name-targets.json", "name-targets.json.version"] {
-        std::fs::remove_file(test.group.data_dir(A).join("handoffs").join(file)).unwrap();
-    }
-    test.start(A);
+    test.expect_exit(A, &["peers", "--remove", &test.group.members[B].endpoint.admin], 0);
     test.apply(A, "cancel");
     test.finish(&[]);
 }
@@ -165,6 +163,7 @@ fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
     assert!(output.contains("cannot tell whether a later message has replaced it"), "{output}");
     assert_eq!(test.state(A, &message), "pending");
     assert_eq!(test.metric(B, "store_pending"), 0);
+    test.apply(A, "cancel");
 }
 
 #[test]
@@ -245,4 +244,42 @@ fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
         test.expect_exit(from, &["evacuate", "--to", &test.group.members[to].endpoint.admin], 0);
     }
     test.finish(&[&kept]);
+}
+
+#[test]
+fn an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts_the_loss_of_its_source() {
+    let mut test = Test::journal_pair();
+    let mut others = Group::new(&test.broker.namesrv(), SHORT_LEASE);
+    others.flags(A).clear();
+    // The target lists the pair, which does not list it in turn.
+    let pair = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
+    others.flags(A).push(format!("--peers={}", pair.join(",")));
+    others.stores = 100;
+    others.start(A);
+    let target = others.members[A].endpoint.admin.clone();
+    test.apply(A, "replace");
+    test.group.process(B).signal(Signal::STOP);
+    assert!(test.expect_exit(A, &["evacuate", "--to", &target], 1).contains("every peer"));
+    test.group.process(B).signal(Signal::CONT);
+    test.group.await_pair();
+    assert!(test.expect_exit(A, &["evacuate", "--to", &target], 0).contains("peers --remove"));
+    let cancel = named(NAME, "cancel", 0);
+    let await_rejection = |test: &mut Test, at| {
+        let is_final = |it: &Packet| it.code == OK || it.remark.contains("which is not a peer");
+        let send = || Some(test.send(at, &cancel)).filter(is_final);
+        let response = poll_until(TIMEOUT, || "a response".into(), send);
+        assert_eq!(response.code, BUSY);
+    };
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    await_rejection(&mut test, B);
+
+    test.group.lose(B);
+    for side in [A, B] {
+        test.start(side);
+    }
+    test.group.await_pair();
+    await_rejection(&mut test, A);
+    test.expect_exit(B, &["peers", "--remove", &target], 0);
+    test.accept(A, &cancel);
 }
