@@ -34,7 +34,12 @@ fn an_older_backup_is_restored() {
             site.await_traffic();
             site.restart_both(disk);
             // The ledger shows if it restores a message that is pending or completed.
-            site.command(A, &["import", file.to_str().unwrap()]);
+            site.await_that("an import that meets no cancel in progress", || {
+                let output = site.run(A, &["import", file.to_str().unwrap()]);
+                let is_busy = output.text.contains("another request is changing");
+                assert!(output.succeeded || is_busy, "{}", output.text);
+                output.succeeded
+            });
         });
     }
     // The copy issues ids again, and a change by such an id asks for the unique key.
