@@ -100,8 +100,9 @@ impl Overrides {
 /// The consequence of an entry in [`Overrides::name_targets`], and its remedy.
 pub(crate) fn explain_name_target(address: &str) -> String {
     format!(
-        "named messages were evacuated to {address}, which is not a peer, so no name is confirmed \
-         here: send there instead. Once it has none of them, run `peers --remove {address}`"
+        "named messages may have been evacuated to {address}, which is not a peer, so no name is \
+         confirmed here. Evacuate all peers before you send names there. Once those messages have \
+         completed or returned, run `peers --remove {address}`"
     )
 }
 

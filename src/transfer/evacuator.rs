@@ -243,7 +243,7 @@ impl Evacuator {
             change.map(drop).map_err(TransferError::JournalUnavailable)?;
         }
         let recorded = name_target::record(&page, (to, target), &self.overrides, &self.peers).await;
-        let new_name_target = recorded.map_err(|err| rejection(to, &err))?;
+        recorded.map_err(|err| rejection(to, &err))?;
         let Some(handoff) = self.begin(page.messages, to, target).await? else {
             return Ok(page.next);
         };
@@ -255,7 +255,6 @@ impl Evacuator {
         // Rejected messages get new records after the cursor and would be listed forever.
         if sent.outcomes.iter().all(|it| matches!(it, ImportOutcome::Refused(_))) {
             page.next = page.next.map(|(due_ms, _)| (due_ms, Lsn(u64::MAX)));
-            name_target::undo(new_name_target, &self.overrides).await;
         }
         self.settle(handoff, sent.outcomes).await?;
         let Some(err) = sent.rejection else { return Ok(page.next) };

@@ -10,48 +10,37 @@ use crate::peers::Peers;
 use crate::store::MessagePage;
 use crate::transfer::target::{EvacuationTarget, TargetClient};
 
-/// An entry that the overrides did not have before the current page.
-pub(super) struct NewNameTarget {
-    store: String,
-}
-
 /// Call it before the page is sent. Fails unless every peer has the entry, because this proxy may
-/// be lost, or leave them, at any time after that.
+/// be lost, or leave them, at any time after that. The entry stays even if the target rejects the
+/// page, because a peer may be evacuating to it too.
 pub(super) async fn record(
     page: &MessagePage,
     (to, target): (&EvacuationTarget, &TargetClient),
     overrides: &Arc<OverrideStore>,
     peers: &Arc<Peers>,
-) -> anyhow::Result<Option<NewNameTarget>> {
+) -> anyhow::Result<()> {
     let store = target.store.clone().unwrap_or_else(|| to.name.clone());
-    if page.messages.iter().all(|(_, held)| held.hold.name().is_none()) {
-        return Ok(None);
+    let has_names = page.messages.iter().any(|(_, held)| held.hold.name().is_some());
+    if !has_names || peers.reaches_store(&store) {
+        return Ok(());
     }
-    if !peers.reaches_store(&store) {
-        // A peer on a new directory is not a member until it responds.
-        peers.fetch_overrides().await;
-    }
+    // A peer on a new directory is not a member until it responds.
+    let responses = peers.fetch_overrides().await;
     if peers.reaches_store(&store) {
-        return Ok(None);
+        return Ok(());
     }
-    let is_new = !overrides.snapshot().name_targets.contains_key(&store);
-    let new = is_new.then(|| NewNameTarget { store: store.clone() });
+    responses.into_complete().map_err(explain_missing_peer)?;
     // Again for each page, so that no earlier removal at a peer wins.
     let entry = Override::NameTarget(Some(to.name.clone()));
     let now_ms = overrides.now_ms();
     let saved = overrides.change(move |all| all.set(&store, entry, now_ms)).await;
     saved.context("cannot write steering.json")?;
-    let Err(cause) = peers.push_overrides(&overrides.current()).await else { return Ok(new) };
-    undo(new, overrides).await;
-    Err(anyhow!(
-        "it is not a peer, so every peer must learn that it has named messages: {cause}. Start \
-         that peer, or remove it with `peers --remove`"
-    ))
+    peers.push_overrides(&overrides.current()).await.map_err(explain_missing_peer)
 }
 
-/// Call it if the target has got no message. After an error, the entry stays for the operator.
-pub(super) async fn undo(new: Option<NewNameTarget>, overrides: &Arc<OverrideStore>) {
-    if let Some(new) = new {
-        drop(overrides.remove_name_targets(|store, _| store == new.store).await);
-    }
+fn explain_missing_peer(cause: String) -> anyhow::Error {
+    anyhow!(
+        "it is not a peer, so every peer must learn that it has named messages: {cause}. Start \
+         that peer, or remove it with `peers --remove`"
+    )
 }

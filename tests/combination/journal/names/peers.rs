@@ -163,7 +163,6 @@ fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
     assert!(output.contains("cannot tell whether a later message has replaced it"), "{output}");
     assert_eq!(test.state(A, &message), "pending");
     assert_eq!(test.metric(B, "store_pending"), 0);
-    test.apply(A, "cancel");
 }
 
 #[test]
