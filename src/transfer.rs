@@ -52,7 +52,7 @@ pub(crate) enum TransferError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Store(#[from] HoldError),
-    #[error("cannot update handoffs/ or steering.json in the data directory: {0}")]
+    #[error("cannot update handoffs/ in the data directory: {0}")]
     Disk(#[from] io::Error),
     #[error("cannot save the file in the data directory: {0}")]
     FileNotSaved(io::Error),

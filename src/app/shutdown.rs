@@ -16,7 +16,7 @@ use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
 /// The time for passing the cancel records on, if clients have used up the grace period.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
-/// The same for moving the files of saved messages.
+/// The time for moving the saved files to a peer, if clients have used up the grace period.
 const MIN_MOVE_TIME: Duration = Duration::from_secs(5);
 
 /// Shutdown steps that run after the last client session has closed.

@@ -52,7 +52,7 @@ pub(crate) struct NamedSend {
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
     started: Instant,
-    /// The same on the [`since_boot`] clock.
+    /// When the request began, on the [`since_boot`] clock.
     since: Duration,
 }
 

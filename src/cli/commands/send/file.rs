@@ -46,9 +46,9 @@ impl NewestOfNames {
 struct SendProgress {
     sent: usize,
     unsent: usize,
-    /// The number of the last line that was sent.
-    /// Of the sent ones.
+    /// How many of the sent lines got code 10, 11 or 12.
     unconfirmed: usize,
+    /// The number of the last line that was sent.
     last_sent: usize,
     /// A message was delivered early, and the following ones would be too.
     stopped: bool,
