@@ -101,8 +101,8 @@ impl Overrides {
 pub(crate) fn explain_name_target(address: &str) -> String {
     format!(
         "named messages may have been evacuated to {address}, which is not a peer, so no name is \
-         confirmed here. Evacuate all peers before you send names there. Once those messages have \
-         completed or returned, run `peers --remove {address}`"
+         confirmed here. Evacuate all peers before you send names there. Once neither it nor a later \
+         target has or gets named messages, run `peers --remove {address}`"
     )
 }
 

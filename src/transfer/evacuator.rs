@@ -260,7 +260,7 @@ impl Evacuator {
         let Some(err) = sent.rejection else { return Ok(page.next) };
         // The error reports them. The next page must not.
         self.unreported.refused.clear();
-        Err(rejection(to, &err))
+        Err(rejection(to, &name_target::mention_entry(err, to, &self.overrides)))
     }
 
     async fn begin(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 
 use crate::dispatch::override_store::OverrideStore;
-use crate::dispatch::overrides::Override;
+use crate::dispatch::overrides::{Override, explain_name_target};
 use crate::peers::Peers;
 use crate::store::MessagePage;
 use crate::transfer::target::{EvacuationTarget, TargetClient};
@@ -35,7 +35,20 @@ pub(super) async fn record(
     let now_ms = overrides.now_ms();
     let saved = overrides.change(move |all| all.set(&store, entry, now_ms)).await;
     saved.context("cannot write steering.json")?;
-    peers.push_overrides(&overrides.current()).await.map_err(explain_missing_peer)
+    let pushed = peers.push_overrides(&overrides.current()).await;
+    pushed.map_err(|cause| mention_entry(explain_missing_peer(cause), to, overrides))
+}
+
+/// The entry outlasts a failed page, so its error must name the remedy.
+pub(super) fn mention_entry(
+    err: anyhow::Error,
+    to: &EvacuationTarget,
+    overrides: &OverrideStore,
+) -> anyhow::Error {
+    if overrides.snapshot().name_targets.values().any(|address| *address == to.name) {
+        return anyhow!("{err:#}; {}", explain_name_target(&to.name));
+    }
+    err
 }
 
 fn explain_missing_peer(cause: String) -> anyhow::Error {

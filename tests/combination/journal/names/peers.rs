@@ -163,6 +163,10 @@ fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
     assert!(output.contains("cannot tell whether a later message has replaced it"), "{output}");
     assert_eq!(test.state(A, &message), "pending");
     assert_eq!(test.metric(B, "store_pending"), 0);
+
+    assert_response(&test.send(A, &named("other", "cancel", 0)), BUSY, "which is not a peer");
+    test.expect_exit(A, &["peers", "--remove", &test.group.members[B].endpoint.admin], 0);
+    test.apply(A, "cancel");
 }
 
 #[test]
