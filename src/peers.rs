@@ -185,7 +185,7 @@ impl Peers {
     pub(crate) fn fan_out_for_retries(self: &Arc<Self>) -> FanOut {
         /// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
         const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
-        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT).for_messages(Extent::AllMessages)
+        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT).for_messages(Extent::Cancels)
     }
 
     /// Tells the peers that this proxy is shutting down empty, so that they stop expecting it.

@@ -36,6 +36,11 @@ impl Journal {
     /// Several standbys may have taken over one queue each, so each retires those that it owns.
     pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
         let mut queues = self.named(name)?;
+        self.queues.loads.load_all();
+        let is_loading = |it: &Queue| it.journal == name && it.role() == Role::Loading;
+        if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
+            return Err(format!("the messages of {name} are being loaded. Repeat the command"));
+        }
         let totals = self.count_messages().await?;
         let mut elsewhere = None;
         if queues.iter().any(|queue| !queue.is_own() && queue.role() == Role::Owner) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -35,7 +36,23 @@ pub(super) struct Host {
     pub(super) first_start_ms: EpochMs,
     /// An earlier process on this directory has recovered the journal, and had complete copies.
     pub(super) has_been_ready: bool,
+    pub(super) deferral: Deferral,
     pub(super) new_rng: Box<dyn Fn() -> StdRng + Send + Sync>,
+}
+
+/// How long the messages of another proxy's queue stay in the copies after a takeover.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Deferral {
+    /// A message is loaded this long before it is due.
+    pub(super) lookahead: Duration,
+    /// If its proxy has not returned after this time, all are loaded.
+    pub(super) limit: Duration,
+}
+
+impl Default for Deferral {
+    fn default() -> Self {
+        Self { lookahead: Duration::from_mins(5), limit: Duration::from_mins(30) }
+    }
 }
 
 pub(super) type StoreFuture<'a, T> = BoxFuture<'a, Result<T, HoldError>>;

@@ -1,5 +1,8 @@
 //! Moves a claimed queue's copies into the store. The earliest go first, so deliveries start at
 //! once, however many messages follow. Those that lookups wait for go between two pages.
+//!
+//! The load of another proxy's queue is deferred: it stays a few minutes ahead of the clock, until
+//! something needs all messages. So a proxy that returns in time finds almost nothing moved.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures_util::future::{join, try_join3};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::{
@@ -23,10 +26,13 @@ use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
 use crate::store::{
-    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, MessageKey, Outcome, Replicated,
+    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupNames, MessageKey,
+    Outcome, Replicated,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a deferred load looks at the clock.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The copies that this store has cancelled, for example while the journal was not writable.
 type CancelledCopies = HashMap<MessageKey, Vec<CancelRecord>>;
@@ -109,10 +115,12 @@ impl Loader {
     ) -> anyhow::Result<()> {
         // The ordered messages that are in the store before some of their predecessors.
         let mut out_of_order = BTreeSet::new();
+        let deferred_until = Instant::now() + self.context.host.deferral.limit;
+        self.apply_cancels(cancelled, &mut out_of_order).await?;
         let (mut page, mut cursor) = self.copies().next_page(vec![MESSAGES]).await?;
         while let Some(last) = page.last().and_then(place_of) {
             let store_page = async {
-                self.serve(&mut requests, cancelled, &mut out_of_order).await?;
+                self.serve(None, &mut requests, cancelled, &mut out_of_order).await?;
                 self.store_missing(page, cancelled).await
             };
             let (stored, next) = join(store_page, self.copies().next_page(cursor)).await;
@@ -120,25 +128,67 @@ impl Loader {
             self.load.progress.lock().advance_to(last);
             out_of_order.extract_if(..=last, |_| true).for_each(drop);
             self.keep_order(&out_of_order);
+            while self.may_wait(&page, deferred_until) {
+                if let Ok(first) = timeout(POLL_INTERVAL, requests.recv()).await {
+                    self.serve(first, &mut requests, cancelled, &mut out_of_order).await?;
+                }
+            }
         }
         self.load.is_stored.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether the next page can stay in the copies for now.
+    fn may_wait(&self, page: &[Record], deferred_until: Instant) -> bool {
+        if self.queue.is_own() || Instant::now() >= deferred_until {
+            self.load.load_all();
+        }
+        let lookahead_ms = self.context.host.deferral.lookahead.as_millis() as i64;
+        let horizon_ms = self.context.wall_ms().saturating_add(lookahead_ms);
+        let first_due_ms = page.first().and_then(place_of).map(|(due_ms, _)| due_ms);
+        let may_wait = first_due_ms > Some(horizon_ms) && !self.load.wants_all();
+        self.load.has_paused.fetch_or(may_wait, Ordering::AcqRel);
+        may_wait
+    }
+
+    /// Completes the copies that this store has cancelled. The next owner would deliver them.
+    async fn apply_cancels(
+        &self,
+        cancelled: &CancelledCopies,
+        out_of_order: &mut BTreeSet<CopyPlace>,
+    ) -> anyhow::Result<()> {
+        let names = LookupNames::new(cancelled.keys().map(|key| key.id), []);
+        let places = self.copies().run(move |copies| copies.find(&names, usize::MAX)).await?;
+        self.store_early(places, cancelled, out_of_order).await?;
+        self.load.has_applied_cancels.store(true, Ordering::Release);
         Ok(())
     }
 
     /// Stores the copies that lookups are waiting for.
     async fn serve(
         &self,
+        first: Option<LoadRequest>,
         requests: &mut mpsc::Receiver<LoadRequest>,
         cancelled: &CancelledCopies,
         out_of_order: &mut BTreeSet<CopyPlace>,
     ) -> anyhow::Result<()> {
-        let waiting = std::iter::from_fn(|| requests.try_recv().ok()).take(MAX_WAITING_LOOKUPS);
-        let waiting: Vec<_> = waiting.collect();
+        let others = std::iter::from_fn(|| requests.try_recv().ok()).take(MAX_WAITING_LOOKUPS);
+        let waiting: Vec<_> = first.into_iter().chain(others).collect();
         let mut places = waiting.iter().flat_map(|request| &request.places).copied().collect();
         self.load.remove_stored(&mut places);
         if !self.load.progress.lock().has_room_for(places.len()) {
+            self.load.load_all();
             return Ok(());
         }
+        self.store_early(places, cancelled, out_of_order).await
+    }
+
+    async fn store_early(
+        &self,
+        places: BTreeSet<CopyPlace>,
+        cancelled: &CancelledCopies,
+        out_of_order: &mut BTreeSet<CopyPlace>,
+    ) -> anyhow::Result<()> {
         let places = Vec::from_iter(places);
         let mut rest = &places[..];
         while !rest.is_empty() {
@@ -178,7 +228,7 @@ impl Loader {
             let cancel = cancels.rfind(|it| !hold.is_restored_since(it.origins) && !is_undone(it));
             match cancel.and_then(|it| Some((it.as_requested_cancel()?, it.ended_as))) {
                 Some((completion, ended_as)) => {
-                    self.count_as_loaded(&hold);
+                    self.load.count_as_loaded(&hold);
                     tombstones.push(self.append_tombstone(key, hold, completion, ended_as));
                 }
                 None => holds.push(self.localize(key, hold)),
@@ -306,7 +356,7 @@ impl Loader {
                         holds.push(hold);
                         rejection = Some(cause);
                     }
-                    Some(_) => self.count_as_loaded(&hold),
+                    Some(_) => self.load.count_as_loaded(&hold),
                     None => bail!("the store has closed"),
                 }
             }
@@ -316,10 +366,6 @@ impl Loader {
         }
         self.queue.report.lock().load_problem = None;
         Ok(())
-    }
-
-    fn count_as_loaded(&self, hold: &Hold) {
-        self.load.unloaded.add(&hold.lane.topic, std::iter::once(hold.due_ms), -1);
     }
 
     async fn wait_after(&self, cause: &str) {

@@ -102,6 +102,8 @@ pub(super) struct Report {
     pub(super) is_empty: bool,
     pub(super) former_names: FormerNames,
     pub(super) load_problem: Option<String>,
+    /// See [`super::running_loads::RunningLoad::is_deferred`].
+    pub(super) is_load_deferred: bool,
     /// Why messages cannot be checked for cancelled retries.
     pub(super) retry_check_problem: Option<String>,
     /// Why the unjournaled messages wait for the queue to be claimed.
@@ -140,6 +142,14 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// A deferred load is a steady state, which nobody has to wait for.
+    pub(super) fn public_role(&self) -> Role {
+        match self.role {
+            Role::Loading if self.is_load_deferred => Role::Owner,
+            role => role,
+        }
+    }
+
     /// Call it with the last valid header.
     pub(super) fn follow(&mut self, header: &EntryHeader) {
         self.replay_bytes = header.replay_bytes();
@@ -358,6 +368,14 @@ impl Replicator for Queues {
 
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>> {
         self.loads.load_page(filter, limit)
+    }
+
+    fn load_all(&self) {
+        self.loads.load_all();
+    }
+
+    fn has_unloaded(&self) -> bool {
+        self.loads.remaining() > 0
     }
 
     fn unloaded_counts(&self) -> Option<DueHistogram> {

@@ -125,7 +125,7 @@ impl Journal {
     fn unlisted_queues(&self, overrides: &Overrides) -> Vec<Arc<Queue>> {
         let mut queues = self.queues.all();
         queues.retain(|queue| {
-            let role = queue.role();
+            let role = queue.report.lock().public_role();
             // After a freeze, the role outlasts the lease.
             let has_lease = role.is_owner() && queue.outbox.lock().is_writable();
             match overrides.listed_owner(&queue.journal, &queue.broker) {

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::copies::{Copies, CopyPlace};
 use crate::clock::EpochMs;
 use crate::peers::Extent;
-use crate::store::{DueHistogram, Filter, LookupNames, PageCheck, TopicCounter};
+use crate::store::{DueHistogram, Filter, Hold, LookupNames, PageCheck, TopicCounter};
 use crate::sync::Mutex;
 
 /// How long a lookup waits for its matches, plus a millisecond per name.
@@ -81,8 +81,16 @@ pub(super) struct RunningLoad {
     pub(super) has_cancels: AtomicBool,
     /// Set once the store has every copy.
     pub(super) is_stored: AtomicBool,
+    /// The queue has a tombstone for each copy that the store has cancelled.
+    pub(super) has_applied_cancels: AtomicBool,
+    /// The load has reached a copy that is not due soon.
+    pub(super) has_paused: AtomicBool,
+    /// No copy is left for later any more.
+    wants_all: AtomicBool,
     /// The copies that the store has not got yet.
-    pub(super) unloaded: TopicCounter,
+    unloaded: TopicCounter,
+    /// Their total, which is known from the start.
+    remaining: AtomicU64,
     requests: mpsc::Sender<LoadRequest>,
     /// Lists scan the index one at a time, so that they cannot starve the load.
     scans: Arc<Semaphore>,
@@ -101,11 +109,15 @@ impl RunningLoad {
         let (requests, receiver) = mpsc::channel(MAX_WAITING_LOOKUPS);
         let load = Self {
             lane_broker,
+            remaining: copies.len().into(),
             copies,
             progress: Mutex::default(),
             has_cancels: false.into(),
             is_searchable: AtomicBool::new(false),
             is_stored: AtomicBool::new(false),
+            has_applied_cancels: AtomicBool::new(false),
+            has_paused: AtomicBool::new(false),
+            wants_all: AtomicBool::new(false),
             unloaded: TopicCounter::default(),
             requests,
             scans: Arc::new(Semaphore::new(1)),
@@ -114,6 +126,29 @@ impl RunningLoad {
             list_misses: AtomicU64::new(0),
         };
         (Arc::new(load), receiver)
+    }
+
+    /// Makes the load store every copy now.
+    pub(super) fn load_all(&self) {
+        self.wants_all.store(true, Ordering::Release);
+    }
+
+    pub(super) fn wants_all(&self) -> bool {
+        self.wants_all.load(Ordering::Acquire)
+    }
+
+    /// Whether the load only follows the clock and the lookups, and has nothing else to do.
+    pub(super) fn is_deferred(&self) -> bool {
+        self.has_paused.load(Ordering::Acquire)
+            && !self.wants_all()
+            && !self.is_stored.load(Ordering::Acquire)
+            && self.misses(Extent::Cancels).is_some()
+            && self.misses(Extent::Overview).is_some()
+    }
+
+    pub(super) fn count_as_loaded(&self, hold: &Hold) {
+        self.unloaded.add(&hold.lane.topic, std::iter::once(hold.due_ms), -1);
+        self.remaining.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// The lookup goes on in any case, because the store may have other matches.
@@ -134,6 +169,8 @@ impl RunningLoad {
 
     /// Returns the due time from which on further matches may not be in the store.
     async fn load_page(self: Arc<Self>, filter: Filter, limit: usize) -> Option<EpochMs> {
+        // Each further page would scan the whole index again.
+        self.load_all();
         let count = limit.saturating_add(SPARE_MESSAGES).min(MAX_MATCHES);
         let load = async {
             let places = timeout(SCAN_WAIT, self.first_unloaded(filter, count)).await??;
@@ -194,7 +231,8 @@ impl RunningLoad {
             return None;
         }
         match extent {
-            Extent::Names => Some(self.lookup_misses.load(Ordering::Acquire)),
+            Extent::Cancels if !self.has_cancels.load(Ordering::Acquire) => None,
+            Extent::Names | Extent::Cancels => Some(self.lookup_misses.load(Ordering::Acquire)),
             Extent::Overview => self.unloaded.read(|_| self.list_misses.load(Ordering::Acquire)),
             Extent::AllMessages => None,
         }
@@ -289,6 +327,23 @@ impl RunningLoads {
             load.unloaded.read(|counts| all.merge(counts));
         }
         Some(all)
+    }
+
+    /// See [`crate::store::Replicator::load_all`].
+    pub(super) fn load_all(&self) {
+        self.0.load().iter().for_each(|load| load.load_all());
+    }
+
+    /// How many messages each deferred load has left in its copies, by lane.
+    pub(super) fn deferred_counts(&self) -> Vec<(String, u64)> {
+        let all = self.0.load();
+        let deferred = all.iter().filter(|load| load.is_deferred());
+        deferred.map(|it| (it.lane_broker.clone(), it.remaining.load(Ordering::Acquire))).collect()
+    }
+
+    /// How many messages all loads have left in their copies.
+    pub(super) fn remaining(&self) -> u64 {
+        self.0.load().iter().map(|load| load.remaining.load(Ordering::Acquire)).sum()
     }
 
     /// The loads that have not stored all their copies. `None` if there is none.

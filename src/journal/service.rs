@@ -1,7 +1,7 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub(crate) struct Journal {
     /// `None` until the peers have been asked.
     pub(super) peer_responses: Mutex<Option<PeerResponses>>,
     pub(super) has_set_aside_files: AtomicBool,
+    /// What this has added to the gauge of pending messages.
+    pub(super) reported_unloaded: AtomicI64,
     pub(super) orphans: Mutex<KnownOrphans>,
     pub(super) key_request_budgets: Mutex<KeyRequestBudgets>,
 }
@@ -52,6 +54,7 @@ impl Journal {
             has_started: false.into(),
             peer_responses: Mutex::default(),
             has_set_aside_files: false.into(),
+            reported_unloaded: AtomicI64::new(0),
             orphans: Mutex::default(),
             key_request_budgets: Mutex::default(),
         }
@@ -191,6 +194,7 @@ impl Journal {
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and
     /// of this proxy's queues on renamed brokers. An import could not recognize them before.
     pub(crate) async fn await_recovery(&self) -> Result<(), String> {
+        self.queues.loads.load_all();
         let deadline = Instant::now() + IMPORT_TIMEOUT;
         let is_missing = |queue: &Queue| {
             queue.is_own() && !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced)

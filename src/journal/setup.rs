@@ -13,7 +13,7 @@ use super::connection::Masters;
 use super::context::{JournalContext, JournalParts};
 use super::directory::JournalDirectory;
 use super::first_start::{EarlierUse, FirstStart};
-use super::host::Host;
+use super::host::{Deferral, Host};
 use super::keys::Keyring;
 use super::owner_state::{self, OwnerState, lock_identity};
 use super::peer_adapter::PeerAdapter;
@@ -154,6 +154,7 @@ impl JournalSetup {
             first_log_end: first_start.log_end,
             first_start_ms: first_start.started_ms,
             has_been_ready: first_start.has_been_ready,
+            deferral: Deferral::default(),
             new_rng: Box::new(new_rng),
         };
         let context = JournalContext::new(parts, settings, host, keys, lock_identity(data_dir));

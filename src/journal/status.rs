@@ -59,7 +59,7 @@ impl Journal {
             journal: queue.journal.clone(),
             broker: queue.broker.clone(),
             name: self.context.settings.name.clone(),
-            role: report.role,
+            role: report.public_role(),
             owner: report
                 .owner
                 .clone()
@@ -106,6 +106,9 @@ impl Journal {
         let metrics = &self.context.parts.metrics.journal;
         let relevant = self.reported_queues();
         let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let unloaded = count(self.queues.loads.remaining());
+        let reported = self.reported_unloaded.swap(unloaded, Ordering::AcqRel);
+        self.context.parts.metrics.store_pending.inc_by(unloaded - reported);
         metrics.set_aside.set(self.has_set_aside_files.load(Ordering::Acquire).into());
         metrics.orphans.set(count(self.describe_orphans().len() as u64));
         for queue in self.queues.all() {

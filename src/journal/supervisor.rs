@@ -172,7 +172,8 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
             let report = queue.report.lock();
             let coverage = if report.has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
-            replay_bytes.push(report.replay_bytes);
+            // A count during a load is too low to be compared with it.
+            replay_bytes.push(if report.role == Role::Owner { report.replay_bytes } else { 0 });
             if report.is_on_other_broker && report.role == Role::Owner {
                 renamed.insert(&queue.lane_broker);
             }
@@ -180,9 +181,14 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
         let is_unprotected = move |broker: &str, lsn: Lsn| {
             protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
         };
+        // First, so that a message that is loaded in between is not missed.
+        let deferred = journal.queues.loads.deferred_counts();
         let totals = journal.context.store().totals_by_broker(Box::new(is_unprotected)).await;
         if let Ok(mut totals) = totals {
             messages = totals.values().map(|it| it.messages).sum();
+            for (lane_broker, count) in deferred {
+                totals.entry(lane_broker).or_default().messages += count;
+            }
             for (queue, replay_bytes) in queues.iter().zip(replay_bytes) {
                 let mut report = queue.report.lock();
                 report.totals = totals.remove(&queue.lane_broker).unwrap_or_default();

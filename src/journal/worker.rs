@@ -9,6 +9,7 @@
 
 mod append;
 mod cancels;
+mod claim;
 mod copy_before_removal;
 mod copy_space;
 mod load;
@@ -74,6 +75,9 @@ pub(super) struct Worker {
     is_verified: bool,
     /// Whether the last owner has been asked to hand the queue back.
     is_handback_requested: bool,
+    /// The owner id of a claim whose response or ownership file is missing. It had no lease, so
+    /// the next claim need not wait.
+    unfinished_claim: Option<u64>,
     backoff: Backoff,
 }
 
@@ -112,6 +116,7 @@ struct Claim {
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
     load: Option<load::Load>,
+    /// Set while the copies are kept for the time after this claim.
     next_standby: Option<copy_before_removal::NextStandby>,
     /// Keeps the copies of an interrupted load until they are set aside.
     dropped_copies: Standby,
@@ -186,6 +191,7 @@ impl Worker {
             view: QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot()),
             is_verified: false,
             is_handback_requested: false,
+            unfinished_claim: None,
             backoff: RECONNECT_BACKOFF,
             location: None,
             may_be_clone: false,

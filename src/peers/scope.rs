@@ -5,8 +5,10 @@ use crate::api::journal::JournalScope;
 /// Which messages a request concerns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Any, or its result depends on cancel records. A journal must be loaded whole.
+    /// Any. A journal must be loaded whole.
     AllMessages,
+    /// Like [`Self::Names`], and its result depends on cancel records.
+    Cancels,
     /// Those with given ids or keys, which its lookups load first.
     Names,
     /// A page of them, which is loaded first, their counts, or only the overrides.

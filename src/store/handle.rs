@@ -367,7 +367,9 @@ impl Store {
     /// Whether recovery is complete and no message is pending or set aside.
     pub(crate) fn is_known_empty(&self) -> bool {
         let checkpoint = self.shared.finder.key_index.latest();
-        checkpoint.is_ok_and(|it| it.set_aside.is_empty()) && self.pending() == 0
+        checkpoint.is_ok_and(|it| it.set_aside.is_empty())
+            && !self.shared.replicator.as_ref().is_some_and(|it| it.has_unloaded())
+            && self.pending() == 0
     }
 
     /// Whether lookups by key fail until the index is rebuilt.

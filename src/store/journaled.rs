@@ -50,6 +50,13 @@ impl Store {
         Some(self.shared.replicator.as_ref()?.load_page(&rest, limit)?.await)
     }
 
+    /// See [`super::Replicator::load_all`]. Each request that needs all messages starts with it.
+    pub(crate) fn load_all(&self) {
+        if let Some(replicator) = &self.shared.replicator {
+            replicator.load_all();
+        }
+    }
+
     /// See [`super::Replicator::unloaded_counts`]. Call it before the store's counts are read, so
     /// that a message that is loaded in between is not missed.
     pub(super) fn unloaded_counts(&self) -> Option<DueHistogram> {

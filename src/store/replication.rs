@@ -85,6 +85,11 @@ pub(crate) trait Replicator: Send + Sync {
     /// Like [`Self::load_matches`], for the first `limit` messages that `filter` selects.
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>>;
 
+    /// Starts to add all messages that a takeover has not loaded yet.
+    fn load_all(&self);
+
+    fn has_unloaded(&self) -> bool;
+
     /// Counts the messages that a takeover has not loaded yet. `None` unless there may be any.
     fn unloaded_counts(&self) -> Option<DueHistogram>;
 }

@@ -155,6 +155,8 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
         path::TIMERS if has_key_or_name(uri) => Extent::Names,
         // `FanOut::check_still_silent` requests /live after a change by key.
         path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
+        path::PRESENCE => Extent::Names,
+        path::CANCELLED_KEYS => Extent::Cancels,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
         path::PAUSES | path::RATES | path::REDIRECTS | path::REDRIVE => Extent::Overview,
@@ -271,7 +273,8 @@ mod tests {
         for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {
             assert_eq!(extent(path), Extent::Overview, "{path}");
         }
-        for path in ["timersets", "import", "copies/cancelled", "transactions", "export?key=a"] {
+        assert_eq!(extent("copies/cancelled"), Extent::Cancels);
+        for path in ["timersets", "import", "transactions", "export?key=a"] {
             assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }
     }

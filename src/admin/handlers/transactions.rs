@@ -22,6 +22,7 @@ pub(crate) async fn find(
         return Err(Problem::of("marks", format!("has more than {MAX_MARKS} entries")));
     }
     let timers = &api.timers;
+    timers.store.load_all();
     // Before the search: a commit that starts later asks the peer, and finds it busy in turn.
     timers.commits.record_check_back(key_hash);
     if timers.commits.is_being_held(&marks) {

@@ -44,6 +44,7 @@ pub(crate) async fn export(State(api): Api, call: ApiCall) -> Result<Response, P
         filter.due_ms = time_range(from.as_deref(), to.as_deref(), api.timers.now_ms())?;
     }
     let limit = page_size(limit)?;
+    api.timers.store.load_all();
     let is_recovering = api.peers.journal_scope().is_some_and(|it| it.unrecovered().is_some());
     let page = transfer::export(&api.timers, &api.status.metrics, filter, cursor, limit).await?;
     let next = page.next.map(|cursor| [(header::NEXT, cursor.to_string())]);
@@ -101,6 +102,7 @@ fn as_utf8(body: Bytes) -> Bytes {
 
 pub(crate) async fn check(State(api): Api, body: Bytes) -> Result<Json<ImportChecked>, Problem> {
     let request: ImportCheck = parse_body(&body, r#"{"again": false, "messages": []}"#)?;
+    api.timers.store.load_all();
     if !request.again {
         api.importer.await_recovery().await?;
     }
@@ -131,6 +133,7 @@ pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evac
         api.status.stopping.stage() > Stage::Running,
     );
     let page = (parse_after(after.as_deref())?, page_size(limit)?);
+    api.timers.store.load_all();
     Ok(Json(api.evacuation.page(to, page, is_stopping).await?))
 }
 

@@ -3,16 +3,28 @@
 
 use anyhow::Context;
 
+use super::replay::Replay;
 use super::{Claim, Standby, Worker};
+use crate::clock::since_boot;
 use crate::journal::copies::Copies;
 use crate::journal::host::Connection;
-use crate::journal::view::QueueView;
+use crate::journal::view::{LastEntry, QueueView};
 
 /// The standby that the worker becomes after the removal, and its position in the queue.
 #[derive(Default)]
 pub(super) struct NextStandby {
     standby: Standby,
     view: QueueView,
+}
+
+impl NextStandby {
+    /// Continues the copies of a claim, which have the effects of the entries up to `last`.
+    pub(super) fn continuing(replay: Replay, last: LastEntry) -> Self {
+        Self {
+            standby: Standby { replay: Some(replay), ..Standby::default() },
+            view: QueueView::at(last.offset + 1, Some(last), since_boot()),
+        }
+    }
 }
 
 impl Worker {

@@ -1,6 +1,7 @@
 //! Starts and ends the load of a claimed queue's copies.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
@@ -10,12 +11,14 @@ use super::{Claim, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::journal::header::EntryHeader;
+use crate::journal::host::Connection;
 use crate::journal::loader::Loader;
 use crate::journal::running_loads::{LoadRegistration, RunningLoad};
 use crate::store::CancelRecord;
 
 pub(super) struct Load {
     stage: Stage,
+    shared: Arc<RunningLoad>,
     registration: LoadRegistration,
 }
 
@@ -32,6 +35,22 @@ impl Load {
 }
 
 impl Claim {
+    /// Whether the queue has every change that this directory knows of.
+    pub(super) fn may_hand_back(&self) -> bool {
+        let is_applied = |it: &Load| it.shared.has_applied_cancels.load(Ordering::Acquire);
+        self.state.is_loaded || self.load.as_ref().is_some_and(is_applied)
+    }
+
+    pub(super) fn load_all(&self) {
+        if let Some(load) = &self.load {
+            load.shared.load_all();
+        }
+    }
+
+    pub(super) fn is_load_busy(&self) -> bool {
+        self.load.as_ref().is_some_and(|load| !load.shared.is_deferred())
+    }
+
     /// On return, the load submits no further message.
     pub(super) async fn stop_load(&mut self) {
         if let Some(Load { stage: Stage::Running(task), .. }) = self.load.take() {
@@ -43,25 +62,51 @@ impl Claim {
 
 impl Worker {
     /// `previous`: the last header of the former owner.
-    pub(super) fn start_load(&self, replay: Replay, previous: Option<&EntryHeader>) -> Load {
-        self.report(|it| it.load_problem = None);
-        let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), replay.copies);
+    pub(super) fn start_load(&self, replay: &Replay, previous: Option<&EntryHeader>) -> Load {
+        self.report(|it| {
+            it.load_problem = None;
+            it.is_load_deferred = false;
+        });
+        let copies = Arc::clone(&replay.copies);
+        let overrides = replay.overrides.clone();
+        let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
             context: Arc::clone(&self.context),
             queue: Arc::clone(&self.queue),
-            load,
+            load: Arc::clone(&load),
             current_name: self.connected_broker().to_owned(),
             delivered_until_ms: previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms),
             base_ms: previous.map(|header| header.base.wall_ms),
         };
         let task = tokio::spawn(async move {
-            let result = loader.run(replay.overrides, requests).await;
+            let result = loader.run(overrides, requests).await;
             loader.queue.wakeup.notify_one();
             result
         });
         let stage = Stage::Running(AbortOnDropHandle::new(task));
-        Load { stage, registration }
+        Load { stage, shared: load, registration }
+    }
+
+    /// Ends a deferral if the owner has work that needs every message in the store.
+    pub(super) fn load_all_if_needed(
+        &self,
+        claim: &Claim,
+        connection: &Connection,
+        header: &EntryHeader,
+    ) {
+        if claim.load.is_none() {
+            return;
+        }
+        let is_needed = claim.state.needs_reset
+            || header.is_refilling
+            || self.location.is_some()
+            || self.queue.wants_compaction.load(Ordering::Acquire)
+            || self.is_base_outdated(connection, header)
+            || self.context.parts.overrides.snapshot().is_forced(&self.queue.broker);
+        if is_needed {
+            claim.load_all();
+        }
     }
 
     /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
@@ -76,9 +121,12 @@ impl Worker {
 
     /// Records the end of the load. After an error, the queue is read again.
     pub(super) async fn poll_load(&mut self, claim: &mut Claim) -> anyhow::Result<()> {
-        let Some(Load { stage, registration }) = claim.load.take() else { return Ok(()) };
+        let Some(Load { stage, shared, registration }) = claim.load.take() else { return Ok(()) };
+        self.report(|it| it.is_load_deferred = shared.is_deferred());
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
+                // The store has their messages, or they may be corrupt.
+                claim.next_standby = None;
                 task.await?.context("cannot load the copies")?;
                 Stage::Stored(self.queue.outbox.lock().stored_end())
             }
@@ -98,7 +146,7 @@ impl Worker {
                 }
             });
         } else {
-            claim.load = Some(Load { stage, registration });
+            claim.load = Some(Load { stage, shared, registration });
         }
         Ok(())
     }

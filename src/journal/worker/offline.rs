@@ -24,6 +24,10 @@ impl Worker {
         }
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
+        if is_forced || self.context.parts.cluster.master(&self.queue.broker).is_none() {
+            // The queue may not return, and a restart would then leave the copies unloaded.
+            claim.load_all();
+        }
         self.save_outdated_flag(claim).await?;
         self.set_outdated_messages_aside(claim, is_forced).await?;
         if is_forced && self.queue.mode() != Mode::Forced {

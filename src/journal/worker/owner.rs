@@ -121,6 +121,7 @@ impl Worker {
         };
         let is_loaded = claim.state.is_loaded;
         let mut header = EntryHeader { kind: EntryKind::Data, is_loaded, ..last.clone() };
+        self.load_all_if_needed(claim, connection, &header);
         let was_interrupted = header.is_refilling && claim.refill_base.is_none();
         if (claim.state.needs_reset || was_interrupted) && is_loaded {
             return self.start_refill(claim, connection, session, header).await;
@@ -155,7 +156,7 @@ impl Worker {
         let due = due.into_iter().flatten().min().filter(|_| !is_urgent).unwrap_or_default();
         if now < due {
             let is_busy =
-                session.rewriter.is_listing() || session.release.is_some() || claim.load.is_some();
+                session.rewriter.is_listing() || session.release.is_some() || claim.is_load_busy();
             let limit = if is_busy { BUSY_POLL_INTERVAL } else { Duration::MAX };
             drop(timeout((due - now).min(limit), self.queue.wakeup.notified()).await);
             return Ok(true);
@@ -348,7 +349,8 @@ impl Worker {
             && !self.is_checking_retries()
         {
             EntryKind::Retire
-        } else if is_loaded && self.is_handback_requested && self.is_replayable(header) {
+        } else if self.is_handback_requested && claim.may_hand_back() && self.is_replayable(header)
+        {
             tracing::info!(
                 journal = self.queue.journal,
                 broker = self.queue.broker,

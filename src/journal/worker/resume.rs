@@ -75,7 +75,7 @@ impl Worker {
                     self.record_loss().await?;
                 }
                 claim.successor = None;
-                if claim.next_standby.take().is_some() {
+                if claim.load.is_none() && claim.next_standby.take().is_some() {
                     self.release_copies();
                 }
                 return self.own(claim, connection).await;

@@ -315,16 +315,22 @@ impl Worker {
         if !claim.state.is_loaded {
             return false;
         }
-        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
         // A tombstone is less than twice as large as its cancel record.
         let cancel_bytes = 2 * self.context.store().cancel_bytes();
-        let is_due = self.report(|it| {
+        let is_too_long = self.report(|it| {
             let needed_bytes = it.totals.bytes + cancel_bytes;
             let max_bytes = MAX_REPLAY_FACTOR * needed_bytes + REPLAY_SLACK_BYTES;
-            it.has_expired_base || it.sampled_replay_bytes.min(header.replay_bytes()) > max_bytes
+            it.sampled_replay_bytes.min(header.replay_bytes()) > max_bytes
         });
         self.queue.wants_compaction.swap(false, Ordering::AcqRel)
-            || is_due
+            || is_too_long
+            || self.is_base_outdated(connection, header)
+    }
+
+    /// Whether the base has expired, is about to, or has a former key.
+    pub(super) fn is_base_outdated(&self, connection: &Connection, header: &EntryHeader) -> bool {
+        let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
+        self.report(|it| it.has_expired_base)
             || age >= connection.facts().compaction_period()
             || header.base.key_id != self.view.last.as_ref().map_or(0, |last| last.key_id)
     }

@@ -4,20 +4,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
 use tokio::time::sleep;
 
 use super::unread_brokers::Wait;
 use super::{Claim, POLL_INTERVAL, Standby, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
-use crate::dispatch::overrides::Listing;
-use crate::journal::coverage::Coverage;
 use crate::journal::entry::PROBE;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
-use crate::journal::owner_state::OwnerState;
 use crate::shutdown::Stage;
 
 /// How long a handback waits for a retry check that is not failing.
@@ -176,7 +172,15 @@ impl Worker {
         self.view.header().is_some_and(|it| it.kind == EntryKind::Data && it.process != process)
     }
 
-    fn has_missed_heartbeat(&self, now: Duration) -> bool {
+    pub(super) fn is_writer(&self, header: &EntryHeader) -> bool {
+        header.writer == self.context.settings.name
+    }
+
+    fn was_restarted_during_load(&self, release: &EntryHeader) -> bool {
+        !release.is_loaded && self.is_writer(release) && release.process != self.context.process.id
+    }
+
+    pub(super) fn has_missed_heartbeat(&self, now: Duration) -> bool {
         self.view.silent_for(now) >= self.context.settings.lease * 2 / 5
     }
 
@@ -215,7 +219,7 @@ impl Worker {
 
     fn name_conflict(&self, standby: &Standby, watch: &OwnerWatch) -> Option<String> {
         let name = &self.context.settings.name;
-        let has_same_name = self.view.header().is_some_and(|it| it.writer == *name);
+        let has_same_name = self.view.header().is_some_and(|it| self.is_writer(it));
         let is_conflict = watch.is_alive && has_same_name && !self.may_claim(standby);
         self.report(|it| it.has_name_conflict = is_conflict);
         is_conflict.then(|| {
@@ -311,13 +315,8 @@ impl Worker {
             Some(header) => match header.kind {
                 EntryKind::Retire => is_own,
                 EntryKind::Release if is_own => true,
-                // The response to this process's last claim was lost. Any later entry of its own is
-                // the last one only because the broker has lost a successor's.
-                EntryKind::Data
-                    if !header.is_loaded && header.process == self.context.process.id =>
-                {
-                    true
-                }
+                EntryKind::Release if self.was_restarted_during_load(header) => true,
+                EntryKind::Data if self.unfinished_claim == Some(header.owner) => true,
                 _ => is_abandoned,
             },
         }
@@ -335,8 +334,7 @@ impl Worker {
     }
 
     fn is_owned_by_standby(&self) -> bool {
-        let is_other = |it: &EntryHeader| it.writer != self.context.settings.name;
-        self.queue.is_own() && self.view.header().is_some_and(is_other)
+        self.queue.is_own() && self.view.header().is_some_and(|it| !self.is_writer(it))
     }
 
     /// The owner's store may be the only complete copy, which a handback would remove.
@@ -355,124 +353,5 @@ impl Worker {
                  compacted it; its status says if that is paused"
             )
         }))
-    }
-
-    /// `None` if another entry came first.
-    async fn claim(
-        &mut self,
-        standby: &mut Standby,
-        connection: &Connection,
-    ) -> anyhow::Result<Option<Box<Claim>>> {
-        self.set_old_copies_aside(standby).await?;
-        let previous = self.view.header().cloned();
-        let has_gap = self.view.unreadable.is_some()
-            || standby.replay.iter().any(|it| it.gap.is_some() || it.is_refilling)
-            || self.missed_move(standby).is_some();
-        let is_complete = !has_gap && standby.is_complete();
-        let owner = self.rng.random();
-        let key = self.owners_key();
-        let coverage = Coverage::starting_at(self.end_absence());
-        let mut header = match &previous {
-            Some(previous) => previous.claimed_by(owner, coverage),
-            None => {
-                EntryHeader { lineage: self.rng.random(), owner, coverage, ..Default::default() }
-            }
-        };
-        header.part = 0;
-        header.is_last_part = true;
-        header.is_refilling = false;
-        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
-        let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
-        if starts_anew {
-            // First, because the new base hides the loss from the next claim.
-            let was_reset = previous.is_none() && self.is_listed_on_this_broker();
-            if has_gap || was_reset || !(is_complete || self.has_ended()) {
-                self.record_loss().await?;
-            }
-            self.start_generation(&mut header, &key);
-        }
-        if !is_complete {
-            // A former owner may have the only copy of a message, and must not just remove it.
-            header.former_owners.clear();
-        }
-        let appended = self.append(connection, (header, &[]), &key, true).await;
-        standby.has_failed_append = appended.is_err();
-        let Some(last) = appended?.and(self.view.last.clone()) else { return Ok(None) };
-        if !is_complete && !starts_anew {
-            self.record_loss().await?;
-        }
-        let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
-        let mut claim = Claim::new(OwnerState {
-            proxy: self.context.settings.name.clone(),
-            journal: self.queue.journal.clone(),
-            broker: self.queue.broker.clone(),
-            processes: vec![self.context.process.clone()],
-            last,
-            is_loaded: false,
-            // Expired entries need only a compaction pass, which keeps the rest protected.
-            needs_reset: has_gap,
-            may_be_outdated: false,
-            has_unchecked_sends: self.is_checking_retries(),
-            absence,
-        });
-        self.save(&mut claim).await?;
-        claim.is_process_saved = true;
-        self.set_problem(None);
-        self.is_verified = true;
-        self.is_handback_requested = false;
-        self.record_open_backfill(previous.as_ref());
-        self.queue.outbox.lock().set_mode(Mode::Journaled);
-        self.queue.skips_unreadable.store(false, Ordering::Release);
-        self.report(|it| {
-            it.is_unused = false;
-            it.has_name_conflict = false;
-            it.skew_ms = None;
-        });
-        self.log_claim(standby, previous.as_ref(), is_complete);
-        claim.load = standby.replay.take().map(|replay| self.start_load(replay, previous.as_ref()));
-        Ok(Some(Box::new(claim)))
-    }
-
-    /// Only the proxy that the journal is named for has messages from before it.
-    fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
-        if let Some(previous) = previous.filter(|_| !self.queue.is_own())
-            && previous.writer == self.queue.journal
-            && !previous.coverage.is_backfilled()
-        {
-            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
-        }
-    }
-
-    /// Whether the queue may have had messages, and no rename has taken it to another broker.
-    fn is_listed_on_this_broker(&self) -> bool {
-        let journal = &self.queue.journal;
-        let broker = &self.queue.broker;
-        let overrides = self.context.parts.overrides.snapshot();
-        overrides.listed_owner(journal, broker).is_some() && self.former_holders().is_empty()
-    }
-
-    /// Whether the queue was empty or retired when it was last used.
-    fn has_ended(&self) -> bool {
-        let overrides = self.context.parts.overrides.snapshot();
-        overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
-    }
-
-    fn log_claim(&self, standby: &Standby, previous: Option<&EntryHeader>, is_complete: bool) {
-        let journal = &self.queue.journal;
-        let broker = &self.queue.broker;
-        let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
-        if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
-            self.metrics.takeovers.inc();
-            tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");
-        }
-        if !is_complete {
-            tracing::error!(
-                journal,
-                broker,
-                messages,
-                "the journal is incomplete, so messages may be missing; if the former owner's data \
-                 directory exists, start a proxy on it"
-            );
-        }
     }
 }

@@ -50,6 +50,12 @@ impl Replicator for BlockedJournal {
         None
     }
 
+    fn load_all(&self) {}
+
+    fn has_unloaded(&self) -> bool {
+        false
+    }
+
     fn unloaded_counts(&self) -> Option<DueHistogram> {
         None
     }

@@ -11,6 +11,7 @@ use super::ledger::Outcome;
 use super::process::JOURNALS;
 use super::world::{BROKERS, Defect, LEASE, MACHINES, Shared, TICK, World};
 use crate::api::journal::Replication;
+use crate::journal::host::Deferral;
 
 const FAULTY_TICKS: u32 = 750;
 const MAX_DELAY_MS: i64 = 9_000;
@@ -81,7 +82,10 @@ impl Losses {
 pub(super) fn run(seed: u64, losses: Losses, defect: Option<Defect>) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let replication = if losses == Losses::Disks { Replication::Sync } else { Replication::None };
-    let mut world = World::start(Shared { defect, ..Shared::new(rng.random(), replication) });
+    let limit = LEASE * [0, 3, 60, 60][usize::try_from(seed / 3 % 4).unwrap()];
+    let deferral = Deferral { lookahead: LEASE / 2, limit };
+    let mut world =
+        World::start(Shared { deferral, defect, ..Shared::new(rng.random(), replication) });
     world.allows_set_aside = losses == Losses::Expiry;
     let mut run = Run {
         world,

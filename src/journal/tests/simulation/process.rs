@@ -163,6 +163,7 @@ fn host(store: &MemoryStore) -> Host {
         first_log_end: None,
         first_start_ms: 0,
         has_been_ready: store.disk.directory.lock().has_been_ready,
+        deferral: shared.deferral,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }

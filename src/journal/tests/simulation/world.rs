@@ -15,6 +15,7 @@ use super::ledger::{Ledger, Outcome, Violation, index_of};
 use super::process::{JOURNALS, Process};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{Clock, EpochMs, ManualClock, simulate_boot};
+use crate::journal::host::Deferral;
 use crate::journal::queue::Queue;
 use crate::journal::tests::NOW_MS;
 use crate::remoting::route::BrokerId;
@@ -47,6 +48,7 @@ pub(super) struct Shared {
     pub(super) replication: Replication,
     /// `--journal-rate`.
     pub(super) rate: u64,
+    pub(super) deferral: Deferral,
     pub(super) defect: Option<Defect>,
 }
 
@@ -98,6 +100,7 @@ impl Shared {
             clock: Arc::new(ManualClock::new(NOW_MS)),
             replication,
             rate: 20_000,
+            deferral: Deferral { lookahead: LEASE, limit: Duration::ZERO },
             defect: None,
         }
     }

@@ -1,0 +1,169 @@
+//! Appends the entry that takes a queue over, and starts the load.
+
+use std::sync::atomic::Ordering;
+
+use rand::Rng;
+
+use super::copy_before_removal::NextStandby;
+use super::{Claim, Standby, Worker};
+use crate::clock::since_boot;
+use crate::dispatch::overrides::Listing;
+use crate::journal::coverage::Coverage;
+use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::host::Connection;
+use crate::journal::outbox::Mode;
+use crate::journal::owner_state::OwnerState;
+use crate::journal::view::LastEntry;
+
+impl Worker {
+    /// `None` if another entry came first.
+    pub(super) async fn claim(
+        &mut self,
+        standby: &mut Standby,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<Box<Claim>>> {
+        self.set_old_copies_aside(standby).await?;
+        let copied_until = self.view.last.clone();
+        let previous = self.view.header().cloned();
+        let has_gap = self.view.unreadable.is_some()
+            || standby.replay.iter().any(|it| it.gap.is_some() || it.is_refilling)
+            || self.missed_move(standby).is_some();
+        let is_complete = !has_gap && standby.is_complete();
+        let owner = self.rng.random();
+        let coverage = Coverage::starting_at(self.end_absence());
+        let mut header = match &previous {
+            Some(previous) => previous.claimed_by(owner, coverage),
+            None => {
+                EntryHeader { lineage: self.rng.random(), owner, coverage, ..Default::default() }
+            }
+        };
+        header.is_refilling = false;
+        let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
+        if starts_anew {
+            // First, because the new base hides the loss from the next claim.
+            let was_reset = previous.is_none() && self.is_listed_on_this_broker();
+            if has_gap || was_reset || !(is_complete || self.has_ended()) {
+                self.record_loss().await?;
+            }
+            self.start_generation(&mut header, &self.owners_key());
+        }
+        if !is_complete {
+            // A former owner may have the only copy of a message, and must not just remove it.
+            header.former_owners.clear();
+        }
+        let appended = self.append_claim(connection, header).await;
+        standby.has_failed_append = appended.is_err();
+        let Some(last) = appended? else { return Ok(None) };
+        if !is_complete && !starts_anew {
+            self.record_loss().await?;
+        }
+        // Expired entries need only a compaction pass, which keeps the rest protected.
+        let mut claim = self.begin_ownership(last, has_gap).await?;
+        self.record_open_backfill(previous.as_ref());
+        let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
+        self.log_claim(messages, previous.as_ref(), is_complete);
+        if let Some(replay) = standby.replay.take() {
+            claim.load = Some(self.start_load(&replay, previous.as_ref()));
+            let copied_until = copied_until.filter(|_| is_complete && !starts_anew);
+            claim.next_standby = copied_until.map(|last| NextStandby::continuing(replay, last));
+        }
+        Ok(Some(Box::new(claim)))
+    }
+
+    /// `None` if another entry came first.
+    pub(super) async fn append_claim(
+        &mut self,
+        connection: &Connection,
+        mut header: EntryHeader,
+    ) -> anyhow::Result<Option<LastEntry>> {
+        header.part = 0;
+        header.is_last_part = true;
+        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
+        self.unfinished_claim = Some(header.owner);
+        let appended = self.append(connection, (header, &[]), &self.owners_key(), true).await?;
+        Ok(appended.and(self.view.last.clone()))
+    }
+
+    /// Saves the ownership file for the claim in `last`.
+    pub(super) async fn begin_ownership(
+        &mut self,
+        last: LastEntry,
+        needs_reset: bool,
+    ) -> anyhow::Result<Claim> {
+        let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
+        let mut claim = Claim::new(OwnerState {
+            proxy: self.context.settings.name.clone(),
+            journal: self.queue.journal.clone(),
+            broker: self.queue.broker.clone(),
+            processes: vec![self.context.process.clone()],
+            last,
+            is_loaded: false,
+            needs_reset,
+            may_be_outdated: false,
+            has_unchecked_sends: self.is_checking_retries(),
+            absence,
+        });
+        self.save(&mut claim).await?;
+        claim.is_process_saved = true;
+        self.set_problem(None);
+        self.is_verified = true;
+        self.is_handback_requested = false;
+        self.unfinished_claim = None;
+        self.queue.outbox.lock().set_mode(Mode::Journaled);
+        self.queue.skips_unreadable.store(false, Ordering::Release);
+        self.report(|it| {
+            it.is_unused = false;
+            it.has_name_conflict = false;
+            it.skew_ms = None;
+            it.caught_up_at = None;
+        });
+        Ok(claim)
+    }
+
+    /// Only the proxy that the journal is named for has messages from before it.
+    fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
+        if let Some(previous) = previous.filter(|_| !self.queue.is_own())
+            && previous.writer == self.queue.journal
+            && !previous.coverage.is_backfilled()
+        {
+            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
+        }
+    }
+
+    /// Whether the queue may have had messages, and no rename has taken it to another broker.
+    fn is_listed_on_this_broker(&self) -> bool {
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listed_owner(journal, broker).is_some() && self.former_holders().is_empty()
+    }
+
+    /// Whether the queue was empty or retired when it was last used.
+    fn has_ended(&self) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
+    }
+
+    pub(super) fn log_claim(
+        &self,
+        messages: u64,
+        previous: Option<&EntryHeader>,
+        is_complete: bool,
+    ) {
+        let journal = &self.queue.journal;
+        let broker = &self.queue.broker;
+        if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
+            self.metrics.takeovers.inc();
+            tracing::info!(journal, broker, from = previous.writer, messages, "journal taken over");
+        }
+        if !is_complete {
+            tracing::error!(
+                journal,
+                broker,
+                messages,
+                "the journal is incomplete, so messages may be missing; if the former owner's data \
+                 directory exists, start a proxy on it"
+            );
+        }
+    }
+}
