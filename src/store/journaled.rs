@@ -29,7 +29,7 @@ impl Store {
     }
 
     /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
-    pub(super) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
+    pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
         let replicator = self.shared.replicator.as_ref();
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
             load.await;

@@ -156,7 +156,7 @@ pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
         // `FanOut::check_still_silent` requests /live after a change by key.
         path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
         path::PRESENCE => Extent::Names,
-        path::CANCELLED_KEYS => Extent::Cancels,
+        path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,
         path::PAUSES | path::RATES | path::REDIRECTS | path::REDRIVE => Extent::Overview,
@@ -273,8 +273,10 @@ mod tests {
         for path in ["timers", "timers?to=1h", "status", "topics", "pauses?topic=a"] {
             assert_eq!(extent(path), Extent::Overview, "{path}");
         }
-        assert_eq!(extent("copies/cancelled"), Extent::Cancels);
-        for path in ["timersets", "import", "transactions", "export?key=a"] {
+        for path in ["copies/cancelled", "transactions"] {
+            assert_eq!(extent(path), Extent::Cancels, "{path}");
+        }
+        for path in ["timersets", "import", "export?key=a"] {
             assert_eq!(extent(path), Extent::AllMessages, "{path}");
         }
     }

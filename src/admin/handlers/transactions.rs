@@ -8,6 +8,7 @@ use super::Api;
 use super::extract::ApiCall;
 use crate::api::problem::Problem;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
+use crate::store::LookupNames;
 use crate::timers::TransactionSearch;
 
 const MAX_MARKS: usize = 8;
@@ -22,7 +23,6 @@ pub(crate) async fn find(
         return Err(Problem::of("marks", format!("has more than {MAX_MARKS} entries")));
     }
     let timers = &api.timers;
-    timers.store.load_all();
     // Before the search: a commit that starts later asks the peer, and finds it busy in turn.
     timers.commits.record_check_back(key_hash);
     if timers.commits.is_being_held(&marks) {
@@ -31,6 +31,7 @@ pub(crate) async fn find(
     if let Some(cause) = timers.store.poisoned() {
         return Err(undecided(&cause));
     }
+    timers.store.load_matches(|| LookupNames::new([], marks.iter().map(String::as_bytes))).await;
     let held = match timers.find_transaction(topic.as_bytes(), &marks).await? {
         TransactionSearch::Held(record) => {
             if let Some((journal, record)) = api.status.journal.as_ref().zip(record) {

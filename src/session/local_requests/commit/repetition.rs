@@ -162,12 +162,11 @@ impl LocalRequests {
         // A cancel record has only the mark that a check-back searches for.
         let marks = TransactionMarks::of(half, broker, true).searched;
         let topic = real_topic(half);
-        self.parts.timers.store.load_all();
         let local = self.parts.timers.has_withdrawn_transaction(topic, &marks, half.born_ms).await;
         if local == Ok(true) {
             return Ok(true);
         }
-        let mut peers = self.parts.peers.fan_out().for_messages(Extent::AllMessages);
+        let mut peers = self.parts.peers.fan_out().for_messages(Extent::Cancels);
         if peers.has_peers() {
             let query = TransactionQuery {
                 topic: text(topic),
