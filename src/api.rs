@@ -161,7 +161,7 @@ impl<T> Merged<T> {
 #[serde(deny_unknown_fields)]
 pub(crate) struct NoQuery {}
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

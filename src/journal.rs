@@ -10,6 +10,7 @@
 //! Each proxy name has one queue on each broker, and each queue has one owner at a time.
 
 mod broker_facts;
+mod changed_copies;
 mod commands;
 mod conditions;
 mod connection;

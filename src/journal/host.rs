@@ -82,6 +82,8 @@ pub(super) trait JournalStore: Send + Sync {
     /// Fails if the store has set any messages aside.
     fn check_none_set_aside(&self) -> Result<(), LookupError>;
     fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>>;
+    /// The latest records of the messages with these local or original ids, pending or not.
+    fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>>;
     /// Whether the record is certain to be neither pending nor withdrawn.
     fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool>;
     fn totals_by_broker(

@@ -54,6 +54,8 @@ pub(super) struct Loader {
     pub(super) delivered_until_ms: EpochMs,
     /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
     pub(super) base_ms: Option<EpochMs>,
+    /// The store may have successors of ordered copies, which must wait for them.
+    pub(super) precedes_stored: bool,
 }
 
 impl Loader {
@@ -134,6 +136,7 @@ impl Loader {
                 }
             }
         }
+        self.queue.outbox.lock().set_load_limit(None);
         self.load.is_stored.store(true, Ordering::Release);
         Ok(())
     }
@@ -206,7 +209,9 @@ impl Loader {
 
     fn keep_order(&self, out_of_order: &BTreeSet<CopyPlace>) {
         let first_due_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
-        self.queue.outbox.lock().set_load_limit(first_due_ms);
+        let unloaded_ms =
+            self.precedes_stored.then(|| self.load.progress.lock().unloaded_from_ms());
+        self.queue.outbox.lock().set_load_limit(unloaded_ms.or(first_due_ms));
     }
 
     /// Stores the messages that the store has not got yet, or completes them in the queue.

@@ -2,6 +2,7 @@
 //! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
 
 mod absence;
+mod completions;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -109,6 +110,8 @@ pub(super) struct Outbox {
     lease: Option<Duration>,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
+    /// See [`Self::track_completions`].
+    completed: Option<Vec<MessageKey>>,
     unchecked: UncheckedSends,
     last_number: u64,
     buffered_bytes: usize,
@@ -243,6 +246,9 @@ impl Outbox {
         transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     ) {
+        if let Some(completed) = &mut self.completed {
+            completed.push(key);
+        }
         let local_id = Some(key.id).filter(|id| *id == record.ending.id);
         if let Some(replicated) = self.completion_without_queue(local_id) {
             return then(replicated);

@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::header::EntryHeader;
 use super::unchecked_sends::PastAbsence;
 use super::view::LastEntry;
+use crate::api::is_default;
 use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
@@ -62,6 +63,10 @@ pub(super) struct OwnerState {
     pub(super) last: LastEntry,
     /// Whether the store has all messages that were in the queue when it was claimed.
     pub(super) is_loaded: bool,
+    /// The store has kept its messages with lower ids from an earlier claim. The queue has them,
+    /// whatever the position of their current records.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) journaled_before: u64,
     /// The queue differs from the store and must be written again.
     pub(super) needs_reset: bool,
     /// Another queue has shown that the directory is an older copy, and this one is unread since.

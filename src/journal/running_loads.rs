@@ -55,6 +55,11 @@ impl LoadProgress {
         Some(*place) <= self.stored_until || self.stored_early.contains(place)
     }
 
+    /// All copies that are due before this time are stored.
+    pub(super) fn unloaded_from_ms(&self) -> EpochMs {
+        self.stored_until.map_or(EpochMs::MIN, |(due_ms, _)| due_ms)
+    }
+
     pub(super) fn advance_to(&mut self, place: CopyPlace) {
         assert!(Some(place) > self.stored_until, "copies are loaded in order");
         self.stored_until = Some(place);

@@ -60,6 +60,14 @@ impl JournalStore for StoreAdapter {
         self.0.find_with_body(id).boxed()
     }
 
+    fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
+        Box::pin(async move {
+            let ids: Vec<_> = ids.iter().copied().map(Some).collect();
+            let records = self.0.find_all_intact(None, &[], &ids, usize::MAX / 2).await?;
+            Ok(records.into_iter().map(|(_, found)| found).collect())
+        })
+    }
+
     fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             self.0.is_pending(record).await == Ok(false) && !self.0.is_withdrawn(record.held.id)

@@ -73,10 +73,17 @@ pub(super) struct PastAbsence {
 pub(super) struct Search {
     /// Tells a search from the one that it has replaced.
     number: u64,
-    /// It is for the ids before this one.
+    /// It is for the ids from `start` up to `end`.
+    pub(super) start: u64,
     pub(super) end: u64,
     pub(super) after: Option<Place>,
     pub(super) is_listed: bool,
+}
+
+impl Search {
+    fn includes(&self, id: TimerId) -> bool {
+        (self.start..self.end).contains(&id.0)
+    }
 }
 
 pub(super) struct UncheckedSends {
@@ -89,6 +96,8 @@ pub(super) struct UncheckedSends {
     sends: BTreeSet<UncheckedSend>,
     search: Option<Search>,
     searches: u64,
+    /// The messages with lower ids have been journaled.
+    first_id: u64,
     /// Notified when there is something to check.
     pub(super) wakeup: Arc<Notify>,
 }
@@ -109,6 +118,7 @@ impl UncheckedSends {
             sends: BTreeSet::new(),
             search: None,
             searches: 0,
+            first_id: 0,
             wakeup: Arc::default(),
         }
     }
@@ -195,6 +205,11 @@ impl UncheckedSends {
 
     // === Messages ===
 
+    /// Later searches skip the ids before this one, which are journaled.
+    pub(super) fn exclude_before(&mut self, id: u64) {
+        self.first_id = id;
+    }
+
     /// Stops deliveries until the sends with ids before `end` have been checked.
     pub(super) fn start_search(&mut self, end: u64, now: Duration) {
         if !self.is_enabled {
@@ -207,7 +222,9 @@ impl UncheckedSends {
             None => new,
         });
         self.searches += 1;
-        self.search = Some(Search { number: self.searches, end, after: None, is_listed: false });
+        let start = self.first_id;
+        self.search =
+            Some(Search { number: self.searches, start, end, after: None, is_listed: false });
         self.wakeup.notify_one();
     }
 
@@ -240,7 +257,7 @@ impl UncheckedSends {
         let Some(end) = self.recent_return(now) else { return false };
         let may_be_missed = |record: &&StoredRecord<'_>| match record.id.0 == record.lsn.0 {
             true => record.hold.accepted_ms <= end.wall_ms,
-            false => self.search.is_some_and(|search| record.id.0 < search.end),
+            false => self.search.is_some_and(|search| search.includes(record.id)),
         };
         let missed = records.iter().filter(may_be_missed).filter(|it| may_have_retry(it.hold));
         let missed: Vec<_> = missed.map(|record| (record.hold.due_ms, record.id)).collect();
@@ -258,7 +275,7 @@ impl UncheckedSends {
 
     /// Whether the message may still have to be checked.
     pub(super) fn may_include(&self, message: &Held) -> bool {
-        let is_searched = self.search.is_some_and(|search| message.id.0 < search.end);
+        let is_searched = self.search.is_some_and(|search| search.includes(message.id));
         (is_searched && may_have_retry(&message.hold))
             || self.sends.contains(&(message.hold.due_ms, message.id))
     }

@@ -3,7 +3,8 @@
 //! ```text
 //!            claim: load the copies
 //! standby ──────────────────────────► resume ◄──► owner
-//!    ▲                                  │ another proxy has written
+//!    ▲                                  │ another proxy has written ▲
+//!    │                                  ├─► follow its changes ─────┘
 //!    └─── remove the queue's messages ◄─┘
 //! ```
 
@@ -12,6 +13,7 @@ mod cancels;
 mod claim;
 mod copy_before_removal;
 mod copy_space;
+mod follow;
 mod load;
 mod moves;
 mod offline;
@@ -27,6 +29,7 @@ mod standby;
 mod successor_check;
 mod unread_brokers;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +49,7 @@ use super::view::QueueView;
 use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
+use crate::store::TimerId;
 use crate::upstream::UpstreamError;
 use crate::util::backoff::Backoff;
 
@@ -115,6 +119,9 @@ struct Claim {
     rewrite_progress: rewrite::RewriteProgress,
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
+    /// The messages whose tombstones were read back. The outbox may have them too, if a response
+    /// was lost or a cancel was resumed.
+    journaled_completions: HashSet<TimerId>,
     load: Option<load::Load>,
     /// Set while the copies are kept for the time after this claim.
     next_standby: Option<copy_before_removal::NextStandby>,
@@ -159,6 +166,7 @@ impl Claim {
             refill_base: None,
             rewrite_progress: rewrite::RewriteProgress::default(),
             diverged_at: None,
+            journaled_completions: HashSet::new(),
             load: None,
             next_standby: None,
             dropped_copies: Standby::default(),

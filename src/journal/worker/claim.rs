@@ -1,10 +1,12 @@
 //! Appends the entry that takes a queue over, and starts the load.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rand::Rng;
 
 use super::copy_before_removal::NextStandby;
+use super::load::LoadSource;
 use super::{Claim, Standby, Worker};
 use crate::clock::since_boot;
 use crate::dispatch::overrides::Listing;
@@ -63,7 +65,13 @@ impl Worker {
         let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
         self.log_claim(messages, previous.as_ref(), is_complete);
         if let Some(replay) = standby.replay.take() {
-            claim.load = Some(self.start_load(&replay, previous.as_ref()));
+            let source = LoadSource {
+                copies: Arc::clone(&replay.copies),
+                overrides: replay.overrides.clone(),
+                base_ms: previous.as_ref().map(|header| header.base.wall_ms),
+                precedes_stored: false,
+            };
+            claim.load = Some(self.start_load(source, previous.as_ref()));
             let copied_until = copied_until.filter(|_| is_complete && !starts_anew);
             claim.next_standby = copied_until.map(|last| NextStandby::continuing(replay, last));
         }
@@ -96,6 +104,7 @@ impl Worker {
             journal: self.queue.journal.clone(),
             broker: self.queue.broker.clone(),
             processes: vec![self.context.process.clone()],
+            journaled_before: last.header.coverage.filled,
             last,
             is_loaded: false,
             needs_reset,

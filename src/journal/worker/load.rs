@@ -6,15 +6,26 @@ use std::sync::atomic::Ordering;
 use anyhow::Context;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::replay::Replay;
 use super::{Claim, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
+use crate::dispatch::overrides::Overrides;
+use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
 use crate::journal::loader::Loader;
 use crate::journal::running_loads::{LoadRegistration, RunningLoad};
 use crate::store::CancelRecord;
+
+/// What a claim adds to the store.
+pub(super) struct LoadSource {
+    pub(super) copies: Arc<Copies>,
+    pub(super) overrides: Overrides,
+    /// See [`Loader::base_ms`].
+    pub(super) base_ms: Option<EpochMs>,
+    /// See [`Loader::precedes_stored`].
+    pub(super) precedes_stored: bool,
+}
 
 pub(super) struct Load {
     stage: Stage,
@@ -62,13 +73,15 @@ impl Claim {
 
 impl Worker {
     /// `previous`: the last header of the former owner.
-    pub(super) fn start_load(&self, replay: &Replay, previous: Option<&EntryHeader>) -> Load {
+    pub(super) fn start_load(&self, source: LoadSource, previous: Option<&EntryHeader>) -> Load {
         self.report(|it| {
             it.load_problem = None;
             it.is_load_deferred = false;
         });
-        let copies = Arc::clone(&replay.copies);
-        let overrides = replay.overrides.clone();
+        let LoadSource { copies, overrides, base_ms, precedes_stored } = source;
+        if precedes_stored {
+            self.queue.outbox.lock().set_load_limit(Some(EpochMs::MIN));
+        }
         let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
@@ -77,7 +90,8 @@ impl Worker {
             load: Arc::clone(&load),
             current_name: self.connected_broker().to_owned(),
             delivered_until_ms: previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms),
-            base_ms: previous.map(|header| header.base.wall_ms),
+            base_ms,
+            precedes_stored,
         };
         let task = tokio::spawn(async move {
             let result = loader.run(overrides, requests).await;

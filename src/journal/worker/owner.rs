@@ -1,5 +1,6 @@
 //! The owner's loop: appends changes and heartbeats, and releases the queue.
 
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -274,6 +275,9 @@ impl Worker {
         }
         if had_problem {
             self.set_problem(None);
+        }
+        if !claim.journaled_completions.is_empty() && self.queue.outbox.lock().is_empty() {
+            claim.journaled_completions = HashSet::new();
         }
         self.backoff.reset();
         claim.must_wait = false;

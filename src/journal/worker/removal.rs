@@ -31,7 +31,8 @@ const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 enum Knowledge {
     /// `is_complete`: it or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
-    Covers { coverage: Coverage, is_complete: bool, diverged_at: u64 },
+    /// `journaled_before`: see [`crate::journal::owner_state::OwnerState::journaled_before`].
+    Covers { coverage: Coverage, is_complete: bool, diverged_at: u64, journaled_before: u64 },
     /// It may have had them, but does not remember this directory.
     Forgotten,
     /// It cannot be read, and a later owner may have had the messages from before this time.
@@ -44,8 +45,12 @@ impl Knowledge {
             Self::Forgotten => Journaled::Unknown,
             Self::Unreadable { until_ms } if held.hold.accepted_ms < until_ms => Journaled::Unknown,
             Self::Unreadable { .. } => Journaled::No,
-            Self::Covers { coverage, is_complete, diverged_at } => {
-                match coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()) {
+            Self::Covers { coverage, is_complete, diverged_at, journaled_before } => {
+                let journaled = match held.id.0 < journaled_before {
+                    true => Journaled::Yes,
+                    false => coverage.classify(held.id.0, lsn.0, held.hold.journal_id().is_some()),
+                };
+                match journaled {
                     Journaled::Yes if !is_complete || lsn.0 >= diverged_at => Journaled::Unknown,
                     // The new owner may have delivered or changed the message that it replaces.
                     Journaled::No if held.id.0 >= coverage.end && held.hold.reassignments() > 0 => {
@@ -106,6 +111,7 @@ impl Worker {
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: claim.diverged_at.unwrap_or(u64::MAX),
+                journaled_before: state.journaled_before,
                 is_complete: has_other_copy
                     && !latest.is_refilling
                     && (state.is_loaded || !state.needs_reset),
@@ -171,10 +177,12 @@ impl Worker {
     }
 
     /// Tells the other queues if this entry shows that the directory is an older copy.
-    fn report_if_outdated(&self, claim: &Claim, latest: &EntryHeader) {
+    pub(super) fn report_if_outdated(&self, claim: &Claim, latest: &EntryHeader) {
         let state = &claim.state;
         // After a crash, the ownership file lacks the directory's own last entries.
-        let is_reloading = !state.is_loaded && claim.is_own_entry(latest);
+        let is_own_claim =
+            !latest.is_loaded && state.processes.iter().any(|it| it.id == latest.process);
+        let is_reloading = !state.is_loaded && (claim.is_own_entry(latest) || is_own_claim);
         let is_outdated = claim.diverged_at.is_some()
             || latest.coverage_of(state.owner()).is_some_and(|it| it.end > state.log_limit())
             || latest.writer == self.context.settings.name

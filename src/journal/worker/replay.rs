@@ -79,7 +79,7 @@ impl Worker {
         Ok(())
     }
 
-    fn table_name(&self) -> String {
+    pub(super) fn table_name(&self) -> String {
         file_stem(&self.queue.journal, &self.queue.broker)
     }
 

@@ -51,7 +51,7 @@ impl Worker {
                 return Ok(ClaimStatus::Kept);
             };
             if !self.apply_own_entries(claim, connection, page.entries).await? {
-                return self.give_up(claim, connection).await;
+                return self.follow_or_give_up(claim, connection).await;
             } else if !page.is_last {
                 continue;
             }
@@ -221,7 +221,11 @@ impl Worker {
                 let skipped = self.view.unreadable.filter(|_| expected != Some(header.sequence));
                 if !claim.is_own_entry(header) {
                     self.note_divergence(claim, header);
-                    return Ok(false);
+                    if !self.may_follow(claim) {
+                        return Ok(false);
+                    }
+                    result = Ok(false);
+                    break;
                 } else if let Some(Err(err)) =
                     skipped.map(|it| self.skip_or_fail(claim, &self.explain(it)))
                 {
@@ -235,9 +239,10 @@ impl Worker {
             if observed.follows_gap {
                 claim.state.needs_reset = true;
             }
-            let records = is_earlier_process.then(|| decode_all(observed.records)).flatten();
-            for (record, _) in records.into_iter().flatten() {
-                if let Record::Tombstone(key, record) = record {
+            for (record, _) in decode_all(observed.records).into_iter().flatten() {
+                let Record::Tombstone(key, record) = record else { continue };
+                claim.journaled_completions.insert(record.ending.id);
+                if is_earlier_process {
                     tombstones.insert(record.ending.id, (key, record));
                 }
             }

@@ -180,7 +180,7 @@ impl Worker {
         !release.is_loaded && self.is_writer(release) && release.process != self.context.process.id
     }
 
-    pub(super) fn has_missed_heartbeat(&self, now: Duration) -> bool {
+    fn has_missed_heartbeat(&self, now: Duration) -> bool {
         self.view.silent_for(now) >= self.context.settings.lease * 2 / 5
     }
 

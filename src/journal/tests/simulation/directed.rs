@@ -1,5 +1,6 @@
 //! Routine events, simulated one at a time.
 
+mod handback;
 mod readiness;
 mod refills;
 mod roster;

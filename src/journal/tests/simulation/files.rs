@@ -1,6 +1,6 @@
 //! A simulated data directory, and the journal's files in it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ pub(super) struct Directory {
     pub(super) log_end: u64,
     pub(super) has_been_ready: bool,
     pub(super) messages: BTreeMap<TimerId, Found>,
+    /// The records of the latest completed messages, whose space is not reclaimed yet.
+    pub(super) completed: VecDeque<Found>,
     pub(super) cancels: Vec<CancelRecord>,
     /// The cancels that wait for the journal.
     pub(super) unconfirmed: BTreeMap<TimerId, (Held, Completion)>,
@@ -36,6 +38,22 @@ pub(super) struct Directory {
     /// The last flush of any table of each queue, even if that table was dropped later.
     pub(super) tables: BTreeMap<String, Entries>,
 }
+
+impl Directory {
+    /// Returns whether the message was pending.
+    pub(super) fn complete(&mut self, id: TimerId) -> bool {
+        let Some(record) = self.messages.remove(&id) else { return false };
+        self.completed.push_front(record);
+        self.completed.truncate(MAX_COMPLETED);
+        true
+    }
+
+    pub(super) fn record(&self, id: TimerId) -> Option<&Found> {
+        self.messages.get(&id).or_else(|| self.completed.iter().find(|it| it.held.id == id))
+    }
+}
+
+const MAX_COMPLETED: usize = 32;
 
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -120,7 +120,7 @@ impl MemoryStore {
         self.write(move |store| {
             let mut directory = store.disk.directory.lock();
             directory.log_end += RECORD_BYTES;
-            directory.messages.remove(&id);
+            directory.complete(id);
             directory.unconfirmed.remove(&id);
             directory.cancels.extend(completion.is_cancel().then_some(record));
             store.withdrawn.lock().remove(&id);
@@ -158,7 +158,7 @@ impl MemoryStore {
         record.cause = CancelCause::Unconfirmed { maybe_sent: completion != Completion::Cancelled };
         drop(self.write(move |store| {
             let mut directory = store.disk.directory.lock();
-            if directory.messages.remove(&held.id).is_some() {
+            if directory.complete(held.id) {
                 directory.log_end += RECORD_BYTES;
                 directory.cancels.push(record);
                 directory.unconfirmed.insert(held.id, (held, completion));
@@ -231,7 +231,19 @@ impl JournalStore for MemoryStore {
     }
 
     fn find_with_body(&self, id: TimerId) -> LookupFuture<'_, Option<Held>> {
-        Box::pin(ready(Ok(self.read(|it| it.messages.get(&id).map(|it| it.held.clone())))))
+        Box::pin(ready(Ok(self.read(|it| it.record(id).map(|it| it.held.clone())))))
+    }
+
+    fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
+        let is_wanted = |it: &&Found| ids.iter().any(|id| it.held.has_id(*id));
+        let found = self.read(|it| {
+            it.messages.values().chain(&it.completed).filter(is_wanted).cloned().collect()
+        });
+        Box::pin(async move {
+            // The messages may change while they are read.
+            self.disk.sync().await;
+            Ok(found)
+        })
     }
 
     fn has_completed<'a>(&'a self, record: &'a Found) -> BoxFuture<'a, bool> {

@@ -1,0 +1,201 @@
+//! Copies of the messages that have changed while a standby had this proxy's queue. Each leaves the
+//! store, and the next claim loads what the queue has made of it. All other messages stay.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use super::context::JournalContext;
+use super::copies::Copies;
+use super::queue::Queue;
+use super::record::{Record, decode_all, is_repeated_cancel, put_hold};
+use crate::clock::EpochMs;
+use crate::dispatch::overrides::Overrides;
+use crate::remoting::stored;
+use crate::store::{Changed, Completion, Found, Identity, MessageKey, PageOrder, TimerId};
+
+/// How long a message may be withdrawn by another request.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) struct ChangedCopies {
+    pub(super) context: Arc<JournalContext>,
+    pub(super) queue: Arc<Queue>,
+    pub(super) copies: Arc<Copies>,
+    pub(super) overrides: Overrides,
+    /// The queue has the messages with lower ids, and no other one.
+    pub(super) unjournaled_from: u64,
+    /// The completions that the queue has, although the outbox may still have them too.
+    pub(super) journaled_completions: HashSet<TimerId>,
+    /// The name of the queue's owner.
+    pub(super) owner: String,
+    pub(super) has_ordered: bool,
+}
+
+/// The message that a record changes.
+fn key_of(record: &Record) -> Option<MessageKey> {
+    match record {
+        Record::Hold(key, _) => Some(*key),
+        Record::Tombstone(key, tombstone) if !is_repeated_cancel(tombstone) => Some(*key),
+        Record::Tombstone(..) | Record::Overrides(_) => None,
+    }
+}
+
+impl ChangedCopies {
+    /// Applies the next records of the queue, and the completions that the store has made so far.
+    pub(super) async fn apply(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
+        let changed: BTreeSet<_> = records.iter().filter_map(|(it, _)| key_of(it)).collect();
+        let mut found = self.find(&changed).await?;
+        found.retain(|it| self.is_journaled(it));
+        self.discard(&found).await?;
+        // Only now, because a request may have withdrawn one of these messages first.
+        let mut completed = self.queue.outbox.lock().take_completions();
+        completed.retain(|key| !changed.contains(key));
+        self.restore(completed).await?;
+        self.add(records).await
+    }
+
+    /// Copies messages that the store has completed without a tombstone. The load repeats their
+    /// cancels.
+    pub(super) async fn restore(&mut self, keys: Vec<MessageKey>) -> anyhow::Result<()> {
+        let keys = BTreeSet::from_iter(keys);
+        let mut found = self.find(&keys).await?;
+        // A message gets a new local id each time that it is loaded.
+        found.sort_by_key(|it| (MessageKey::of(it.held.id, &it.held.hold), Reverse(it.held.id)));
+        found.dedup_by_key(|it| MessageKey::of(it.held.id, &it.held.hold));
+        ensure!(found.len() == keys.len(), "the record of a completed message is gone");
+        found.retain(|it| self.is_journaled(it));
+        found.retain(|it| !self.journaled_completions.contains(&it.held.id));
+        for record in &mut found {
+            self.check_version(record)?;
+            let held = self.context.store().find_with_body(record.held.id).await?;
+            record.held = held.context("the record of a completed message is gone")?;
+        }
+        self.add_found(&found).await
+    }
+
+    /// Moves the messages that are due by this time. The load marks them as possibly sent.
+    pub(super) async fn move_due(&mut self, until_ms: EpochMs) -> anyhow::Result<()> {
+        let context = Arc::clone(&self.context);
+        let mut after = None;
+        loop {
+            let order = PageOrder::Due(after);
+            let page = context.store().list(&self.queue.lane_broker, order, true).await?;
+            ensure!(page.losses.is_empty(), "some messages cannot be read");
+            let due = page.messages.into_iter().map(|(lsn, held)| Found { lsn, held });
+            let mut due: Vec<_> = due.filter(|it| it.held.hold.due_ms <= until_ms).collect();
+            due.retain(|it| self.is_journaled(it));
+            due.iter().try_for_each(|it| self.check_version(it))?;
+            let discarded = self.discard(&due).await?;
+            self.add_found(discarded).await?;
+            after = page.next.filter(|(due_ms, _)| *due_ms <= until_ms);
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the unjournaled messages. Fails if one of the later records cannot stay.
+    pub(super) async fn check_tail(&self) -> anyhow::Result<Vec<TimerId>> {
+        let store = self.context.store();
+        store.sync().await?;
+        let end = self.queue.outbox.lock().stored_end();
+        let mut ids = Vec::new();
+        let mut from = Some(self.unjournaled_from);
+        while let Some(start) = from.filter(|start| *start < end) {
+            let page =
+                store.list(&self.queue.lane_broker, PageOrder::Lsn(start..end), false).await?;
+            for (_, held) in page.messages {
+                ensure!(held.id.0 >= self.unjournaled_from, "a reschedule was not journaled");
+                ensure!(held.hold.reassignments() == 0, "a reassignment was not journaled");
+                ids.push(held.id);
+            }
+            from = page.next.map(|(_, lsn)| lsn.0 + 1);
+        }
+        Ok(ids)
+    }
+
+    fn is_journaled(&self, record: &Found) -> bool {
+        record.held.id.0 < self.unjournaled_from
+    }
+
+    /// Fails unless the queue has this very record.
+    fn check_version(&self, record: &Found) -> anyhow::Result<()> {
+        ensure!(record.lsn.0 < self.unjournaled_from, "a reschedule was not journaled");
+        Ok(())
+    }
+
+    /// The latest records of the queue's messages with these keys, pending or not.
+    async fn find(&self, keys: &BTreeSet<MessageKey>) -> anyhow::Result<Vec<Found>> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        // A loaded message is not indexed by such an id.
+        ensure!(
+            keys.iter().all(|key| key.id.is_unique()),
+            "a message has an id that is not unique"
+        );
+        let ids: Vec<_> = keys.iter().map(|key| key.id).collect();
+        let mut found = self.context.store().find_by_ids(&ids).await?;
+        found.retain(|Found { held, .. }| {
+            held.hold.lane.broker == self.queue.lane_broker
+                && keys.contains(&MessageKey::of(held.id, &held.hold))
+        });
+        Ok(found)
+    }
+
+    /// Returns the records that were pending. The others have completed in another way.
+    async fn discard<'a>(&self, records: &'a [Found]) -> anyhow::Result<Vec<&'a Found>> {
+        let store = self.context.store();
+        let discards = records.iter().map(|found| {
+            let mut identity = Identity::with_tag(&found.held, stored::tag);
+            identity.set_new_owner(&self.owner);
+            let (_, record) = identity.completion(Completion::Transferred, self.context.wall_ms());
+            store.discard(found, record)
+        });
+        let outcomes = try_join_all(discards.collect::<Vec<_>>()).await?;
+        let mut discarded = Vec::new();
+        for (record, outcome) in records.iter().zip(outcomes) {
+            if outcome != Changed::TooLate {
+                discarded.push(record);
+                continue;
+            }
+            let deadline = Instant::now() + WITHDRAWAL_TIMEOUT;
+            while !store.has_completed(record).await {
+                ensure!(Instant::now() < deadline, "a message is in an unresolved handoff");
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(discarded)
+    }
+
+    async fn add_found(&mut self, records: impl IntoIterator<Item = &Found>) -> anyhow::Result<()> {
+        let mut encoded = Vec::new();
+        for Found { held, .. } in records {
+            put_hold(&mut encoded, MessageKey::of(held.id, &held.hold), &held.hold);
+        }
+        self.add(decode_all(encoded.into()).context("cannot encode a message")?).await
+    }
+
+    /// The table gets no checkpoint, so no later process takes it for the whole queue.
+    async fn add(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
+        for (record, _) in &records {
+            match record {
+                Record::Hold(_, hold) => self.has_ordered |= hold.lane.ordered,
+                Record::Overrides(overrides) => self.overrides.merge(overrides),
+                Record::Tombstone(..) => {}
+            }
+        }
+        if records.is_empty() {
+            return Ok(());
+        }
+        let written = self.copies.run(move |copies| copies.apply(&records, None)).await;
+        written.context("cannot write to journal/copies")
+    }
+}

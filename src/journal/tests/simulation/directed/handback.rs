@@ -1,0 +1,161 @@
+//! A takeover and a handback move only the messages that change.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::super::ledger::index_of;
+use super::super::world::{LEASE, Shared, TICK, World};
+use super::{A, B, BROKER, HOUR_MS, assert_nothing_lost, look_up, status};
+use crate::api::journal::{Replication, Role};
+use crate::journal::host::Deferral;
+use crate::store::{Found, Replicator, TimerId};
+
+const MESSAGES: usize = 60;
+/// The first page is always loaded.
+const PAGE_MESSAGES: usize = 4;
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// A pair of which `a` has messages that are due in an hour.
+fn pair() -> World {
+    let deferral = Deferral { lookahead: LEASE, limit: LIMIT };
+    let mut world = World::start(Shared { deferral, ..Shared::new(1, Replication::Sync) });
+    for _ in 0..MESSAGES {
+        world.process(A).enter(|app| app.send(BROKER, HOUR_MS, 100));
+        world.tick();
+    }
+    world.run_for(LEASE);
+    world
+}
+
+fn stored(world: &World, machine: usize) -> Vec<Found> {
+    world.machines[machine].directory.lock().messages.values().cloned().collect()
+}
+
+fn local_ids(world: &World, machine: usize) -> BTreeSet<TimerId> {
+    stored(world, machine).iter().map(|it| it.held.id).collect()
+}
+
+fn find(world: &World, machine: usize, index: usize) -> Option<Found> {
+    stored(world, machine).into_iter().find(|it| index_of(&it.held.hold) == index)
+}
+
+fn take_over(world: &mut World) {
+    world.kill(A);
+    world.run_for(4 * LEASE);
+    assert_eq!(status(world, B).role, Role::Owner);
+}
+
+fn await_role(world: &mut World, machine: usize, role: Role) {
+    let deadline = world.now() + 5 * LEASE;
+    while status(world, machine).role != role {
+        assert!(world.now() < deadline, "{:?}", status(world, machine));
+        world.tick();
+    }
+}
+
+#[test]
+fn only_changed_messages_move_in_a_takeover_and_a_handback() {
+    let mut world = pair();
+    let before = local_ids(&world, A);
+    take_over(&mut world);
+    assert_eq!(stored(&world, B).len(), PAGE_MESSAGES);
+    assert_eq!(status(&world, B).messages, MESSAGES as u64);
+
+    assert!(look_up(&mut world, 40) && look_up(&mut world, 50));
+    let [cancelled, rescheduled] = [40, 50].map(|index| find(&world, B, index).unwrap());
+    world.process(B).enter(|app| {
+        app.cancel(cancelled);
+        app.reschedule(rescheduled, 2 * HOUR_MS);
+    });
+    world.run_for(LEASE);
+    let due_ms = find(&world, B, 50).unwrap().held.hold.due_ms;
+    let copies = world.process(B).app.journal.queues.get("a", BROKER).copies.load_full().unwrap();
+
+    world.start_process(A);
+    world.settle();
+    assert_eq!((&before & &local_ids(&world, A)).len(), MESSAGES - 2);
+    assert!(find(&world, A, 40).is_none());
+    assert_eq!(find(&world, A, 50).unwrap().held.hold.due_ms, due_ms);
+    assert!(stored(&world, B).is_empty());
+    assert_eq!(copies.len(), MESSAGES as u64 - 1, "the standby continues the same copies");
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_copy_is_loaded_before_it_is_due() {
+    let mut world = pair();
+    for _ in 0..3 * PAGE_MESSAGES {
+        world.process(A).enter(|app| app.send(BROKER, 10_000, 100));
+    }
+    world.run_for(LEASE / 2);
+    take_over(&mut world);
+    assert_eq!(stored(&world, B).len(), PAGE_MESSAGES);
+    world.run_for(Duration::from_millis(5_600));
+    assert_eq!(world.outcome().deliveries, 3 * PAGE_MESSAGES as u64);
+    assert_nothing_lost(&world);
+}
+
+#[test]
+fn all_copies_are_loaded_when_they_are_needed() {
+    let events: [fn(&mut World); 4] = [
+        |world| world.run_for(LIMIT),
+        |world| world.process(B).app.journal.queues.load_all(),
+        |world| world.process(B).app.journal.compact("a").unwrap(),
+        |world| world.shared.state.lock().broker(BROKER).keep_last(3),
+    ];
+    for (number, event) in events.into_iter().enumerate() {
+        let mut world = pair();
+        take_over(&mut world);
+        event(&mut world);
+        world.run_for(4 * LEASE);
+        assert_eq!(stored(&world, B).len(), MESSAGES, "{number}");
+        assert_nothing_lost(&world);
+    }
+}
+
+#[test]
+fn a_cancel_at_the_returning_proxy_applies_after_the_handback() {
+    let mut world = pair();
+    let before = local_ids(&world, A);
+    take_over(&mut world);
+    world.start_process(A);
+    await_role(&mut world, A, Role::Removing);
+    let cancelled = find(&world, A, 30).unwrap();
+    world.process(A).enter(|app| app.cancel(cancelled));
+    world.settle();
+    assert_eq!((&before & &local_ids(&world, A)).len(), MESSAGES - 1);
+    assert!(find(&world, A, 30).is_none());
+    assert_eq!(status(&world, B).copies, MESSAGES as u64 - 1);
+}
+
+#[test]
+fn a_crash_at_any_time_during_a_handback_loses_nothing() {
+    for ticks in 0..40 {
+        let mut world = pair();
+        take_over(&mut world);
+        assert!(look_up(&mut world, 50));
+        let rescheduled = find(&world, B, 50).unwrap();
+        world.process(B).enter(|app| app.reschedule(rescheduled, 2 * HOUR_MS));
+        world.start_process(A);
+        world.run_for(ticks * TICK);
+        world.kill(A);
+        world.start_process(A);
+        world.settle();
+        assert_eq!(stored(&world, A).len(), MESSAGES, "{ticks}");
+        assert_nothing_lost(&world);
+    }
+}
+
+#[test]
+fn a_reschedule_that_was_not_journaled_is_undone() {
+    let mut world = pair();
+    let original = find(&world, A, 30).unwrap();
+    let due_ms = original.held.hold.due_ms;
+    world.shared.state.lock().cut_until[A] = world.now() + 4 * LEASE;
+    world.process(A).enter(|app| app.reschedule(original, 2 * HOUR_MS));
+    world.run_for(4 * LEASE);
+    assert_eq!(status(&world, B).role, Role::Owner);
+    world.settle();
+    assert_eq!(find(&world, A, 30).unwrap().held.hold.due_ms, due_ms);
+    assert_nothing_lost(&world);
+}

@@ -1,0 +1,251 @@
+//! Gets this proxy's queue back from a standby without reloading it. The store has the queue as of
+//! this directory's last entry, so only the messages in the later entries are replaced.
+//!
+//! This needs an unbroken history and a running owner. Otherwise, and after any interruption, the
+//! messages are removed and read again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use rand::Rng;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::load::LoadSource;
+use super::{Claim, ClaimStatus, Worker};
+use crate::api::cancelled_keys::MAX_KEY_HASHES;
+use crate::api::journal::Role;
+use crate::clock::{EpochMs, since_boot};
+use crate::dispatch::overrides::Overrides;
+use crate::journal::changed_copies::ChangedCopies;
+use crate::journal::copies::Copies;
+use crate::journal::coverage::Coverage;
+use crate::journal::entry::Entry;
+use crate::journal::header::{EntryHeader, EntryKind};
+use crate::journal::host::Connection;
+use crate::journal::record::decode_all;
+use crate::journal::view::QueueView;
+use crate::shutdown::Stage;
+use crate::store::TimerId;
+
+/// New messages for the queue are not delivered while the handback is awaited.
+const HANDBACK_LEASES: u32 = 3;
+/// Nobody delivers between the release and the claim.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const KEY_INDEX_TIMEOUT: Duration = Duration::from_secs(10);
+/// Records share a lookup and a sync up to this number, or up to this size.
+const MAX_BATCH_RECORDS: usize = 4_096;
+const MAX_BATCH_BYTES: usize = 4 << 20;
+
+impl Worker {
+    /// Whether the store is known to have the queue as of the view's last entry.
+    pub(super) fn may_follow(&self, claim: &Claim) -> bool {
+        let state = &claim.state;
+        let is_whole = |it: &EntryHeader| it.coverage.is_backfilled() && !it.is_refilling;
+        self.queue.is_own()
+            && self.location.is_none()
+            && state.is_loaded
+            && !state.needs_reset
+            && !state.may_be_outdated
+            && claim.successor.is_none()
+            && claim.diverged_at.is_none()
+            && self.view.unreadable.is_none()
+            && self.view.header().is_some_and(is_whole)
+            && !self.is_checking_retries()
+    }
+
+    /// Call it at the first entry that this directory has not written.
+    pub(super) async fn follow_or_give_up(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<ClaimStatus> {
+        if let Some(own) = self.view.last.clone().filter(|_| self.may_follow(claim)) {
+            let own_view = QueueView::at(self.view.next, Some(own.clone()), since_boot());
+            let result = self.follow(claim, connection, &own.header).await;
+            self.queue.outbox.lock().stop_tracking();
+            match result {
+                Ok(next) => {
+                    *claim = next;
+                    return Ok(ClaimStatus::Kept);
+                }
+                Err(cause) if !self.is_done() => tracing::info!(
+                    journal = self.queue.journal,
+                    broker = self.queue.broker,
+                    cause = format!("{cause:#}"),
+                    "cannot keep the stored messages; reading the whole journal"
+                ),
+                Err(_) => {}
+            }
+            // The ownership file and the removal need the directory's own position.
+            self.view = own_view;
+        }
+        self.give_up(claim, connection).await
+    }
+
+    /// `own` is the directory's last header. Returns the new claim.
+    async fn follow(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+        own: &EntryHeader,
+    ) -> anyhow::Result<Claim> {
+        let mut changed = self.begin_following(claim, connection, own).await?;
+        self.read_changes(&mut changed, connection, own).await?;
+        let latest = self.view.header().context("the queue is empty")?.clone();
+        self.report_if_outdated(claim, &latest);
+        changed.move_due(latest.wall_ms).await?;
+        self.check_peers(&changed.check_tail().await?).await?;
+        let release = self.await_release(&mut changed, connection, own).await?;
+
+        changed.move_due(release.delivered_until_ms()).await?;
+        changed.check_tail().await?;
+        self.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
+        ensure!(self.move_by_successor(claim).is_none(), "the queue has moved");
+        let (completed, start) = {
+            let mut outbox = self.queue.outbox.lock();
+            (outbox.end_following(own.coverage.end, self.context.now()), outbox.stored_end())
+        };
+        changed.restore(completed).await?;
+        let coverage = Coverage { filled: own.coverage.end, ..Coverage::starting_at(start) };
+        let header = release.claimed_by(self.rng.random(), coverage);
+        let last = self.append_claim(connection, header).await?;
+        let last = last.context("another proxy has claimed the queue")?;
+        let mut next = self.begin_ownership(last, false).await?;
+        self.log_claim(changed.copies.len(), Some(&release), true);
+        self.queue.copies.store(Some(Arc::clone(&changed.copies)));
+        let source = LoadSource {
+            copies: changed.copies,
+            overrides: changed.overrides,
+            base_ms: Some(EpochMs::MIN),
+            precedes_stored: changed.has_ordered,
+        };
+        next.load = Some(self.start_load(source, Some(&release)));
+        Ok(next)
+    }
+
+    async fn begin_following(
+        &mut self,
+        claim: &mut Claim,
+        connection: &Connection,
+        own: &EntryHeader,
+    ) -> anyhow::Result<ChangedCopies> {
+        let tail = self.read_tail(connection).await?;
+        ensure!(tail.has_all_messages(), "the broker has deleted or lost entries");
+        let latest = tail.last.context("the queue is empty")?.header;
+        self.check_successor(own, &latest)?;
+        let has_lease = self.context.wall_ms() < latest.delivered_until_ms();
+        ensure!(has_lease || latest.kind == EntryKind::Release, "{} is silent", latest.writer);
+        let context = Arc::clone(&self.context);
+        let store = context.store();
+        store.rejection().map_or(Ok(()), Err)?;
+        store.check_none_set_aside()?;
+        store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
+        let table = context.host.files.create_table(self.table_name()).await?;
+
+        // From now on, the store lacks messages that the queue has.
+        claim.state.is_loaded = false;
+        claim.state.add_process(&context.process);
+        self.save(claim).await?;
+        self.queue.outbox.lock().track_completions();
+        self.begin_removal(&latest.writer.as_str().into(), TimerId(own.coverage.end));
+        self.set_problem(None);
+        self.report(|it| {
+            it.role = Role::Removing;
+            it.has_been_owned = false;
+            it.owner = Some(latest.writer.clone());
+        });
+        Ok(ChangedCopies {
+            context,
+            queue: Arc::clone(&self.queue),
+            copies: Arc::new(Copies::new(table)),
+            overrides: Overrides::default(),
+            unjournaled_from: own.coverage.end,
+            journaled_completions: std::mem::take(&mut claim.journaled_completions),
+            owner: latest.writer,
+            has_ordered: false,
+        })
+    }
+
+    /// Fails unless a standby has written `header`, with all that this directory had journaled.
+    fn check_successor(&self, own: &EntryHeader, header: &EntryHeader) -> anyhow::Result<()> {
+        ensure!(!self.is_writer(header), "another directory has had this name");
+        let is_continued = header.generation == own.generation
+            && !header.is_refilling
+            && header.coverage_of(own.owner) == Some(own.coverage);
+        ensure!(is_continued, "the queue does not continue this directory's entries");
+        Ok(())
+    }
+
+    /// Reads to the end of the queue.
+    async fn read_changes(
+        &mut self,
+        changed: &mut ChangedCopies,
+        connection: &Connection,
+        own: &EntryHeader,
+    ) -> anyhow::Result<()> {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        loop {
+            ensure!(!self.is_done(), "the proxy is stopping");
+            let page = self.read(connection).await?.context("the queue has lost entries")?;
+            for entry in page.entries {
+                self.note_entry(&entry, self.view.next);
+                if let Entry::Valid(valid) = &entry {
+                    self.check_successor(own, &valid.header)?;
+                    changed.owner.clone_from(&valid.header.writer);
+                }
+                let observed = self.view.observe(entry, since_boot()).unwrap_or_default();
+                ensure!(self.view.unreadable.is_none(), "an entry is unreadable");
+                ensure!(!observed.follows_gap, "an entry is missing");
+                bytes += observed.records.len();
+                records.extend(decode_all(observed.records).context("an entry is corrupt")?);
+            }
+            if page.is_last {
+                return changed.apply(records).await;
+            } else if records.len() >= MAX_BATCH_RECORDS || bytes >= MAX_BATCH_BYTES {
+                changed.apply(std::mem::take(&mut records)).await?;
+                bytes = 0;
+            }
+        }
+    }
+
+    /// The standby keeps delivering unless the retry check of these messages can succeed.
+    async fn check_peers(&self, unjournaled: &[TimerId]) -> anyhow::Result<()> {
+        let Some(peers) = &self.context.host.peer_cancels else { return Ok(()) };
+        let ids = &unjournaled[..unjournaled.len().min(MAX_KEY_HASHES)];
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let check = timeout(self.context.settings.lease, peers.find_cancelled_retries(ids, None));
+        check.await.context("a peer is silent")?.map(drop).map_err(|cause| anyhow!(cause))
+    }
+
+    /// Requests the handback, and returns the header of the release.
+    async fn await_release(
+        &mut self,
+        changed: &mut ChangedCopies,
+        connection: &Connection,
+        own: &EntryHeader,
+    ) -> anyhow::Result<EntryHeader> {
+        let lease = self.context.settings.lease;
+        let deadline = since_boot() + lease * HANDBACK_LEASES;
+        let mut next_request = Duration::ZERO;
+        loop {
+            self.read_changes(changed, connection, own).await?;
+            let now = since_boot();
+            ensure!(self.context.parts.stopping.stage() == Stage::Running, "the proxy is stopping");
+            if let Some(release) = self.view.header().filter(|it| it.kind == EntryKind::Release) {
+                return Ok(release.clone());
+            }
+            ensure!(self.view.silent_for(now) < lease, "{} is silent", changed.owner);
+            ensure!(now < deadline, "{} keeps the queue", changed.owner);
+            if now >= next_request {
+                self.context.store().rejection().map_or(Ok(()), Err)?;
+                next_request = now + lease;
+                self.request_handback(connection).await?;
+            }
+            sleep(RELEASE_POLL_INTERVAL).await;
+        }
+    }
+}
