@@ -40,6 +40,7 @@ pub(crate) mod path {
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";
     pub(crate) const IMPORT_FILE: &str = "/api/v1/import/file";
+    pub(crate) const IMPORT_FILE_LIST: &str = "/api/v1/import/file-list";
     pub(crate) const IMPORT_CHECK: &str = "/api/v1/import/check";
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
     pub(crate) const HANDOFF: &str = "/api/v1/handoff";

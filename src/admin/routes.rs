@@ -39,7 +39,7 @@ use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations,
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery, SavedFileQuery,
+    ImportChecked, ImportQuery, ResolveQuery, SavedFileList, SavedFileQuery,
 };
 use crate::dispatch::overrides::Overrides;
 
@@ -170,10 +170,15 @@ fn transfer_routes() -> Vec<Route> {
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::IMPORT_FILE, transfer::saved_file)
-            .named("importFile", "take a stopping peer's file of saved messages")
+            .named("importFile", "between proxies: take a file of saved messages")
             .query::<SavedFileQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
+            .limits(BodyLimits::MESSAGES),
+        Route::new(Put, path::IMPORT_FILE_LIST, transfer::saved_file_list)
+            .named("setFileList", "between proxies: list the saved files")
+            .body::<SavedFileList>()
+            .returns::<SavedFileList>()
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")

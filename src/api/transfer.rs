@@ -1,5 +1,6 @@
 //! Export, import and evacuation.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +38,7 @@ pub(crate) struct ImportQuery {
 }
 
 /// Why messages were saved to a file instead of being delivered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum SavedKind {
     Expired,
@@ -46,13 +47,30 @@ pub(crate) enum SavedKind {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SavedFileQuery {
     #[param(inline)]
     pub(crate) kind: SavedKind,
-    /// The file's name at the stopping proxy.
+    /// The file's name at the sender.
     pub(crate) name: String,
+    /// The sender's store id, if it keeps the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) copy_of: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SavedFile {
+    pub(crate) kind: SavedKind,
+    pub(crate) name: String,
+}
+
+/// The files that a proxy has saved, or those of them that a peer has copies of.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SavedFileList {
+    /// The id of that proxy's store.
+    pub(crate) store: String,
+    pub(crate) files: BTreeSet<SavedFile>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -1,5 +1,6 @@
 //! Starts the admin HTTP server and the background tasks of its services.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,9 +94,21 @@ impl App {
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
-        let saved_files = Arc::new(SavedFiles::new(&settings.config.data_dir, self.store.clone()));
-        self.final_steps.saved_files = Some(Arc::clone(&saved_files));
+        let saved_files = self.start_saved_files(context, &settings.config.data_dir);
         Ok(AdminServices { timers, names, importer, evacuation, saved_files, status, peers, audit })
+    }
+
+    fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
+        let peers = &context.services.peers;
+        let files = Arc::new(SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers)));
+        if peers.is_enabled() {
+            self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
+        }
+        if peers.is_enabled() && context.journal.is_some() {
+            self.tasks.spawn(Arc::clone(&files).replicate().map(Ok));
+        }
+        self.final_steps.saved_files = Some(Arc::clone(&files));
+        files
     }
 
     fn spawn_reassigner(&mut self, context: &AppContext) {

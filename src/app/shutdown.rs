@@ -67,13 +67,11 @@ impl App {
     }
 
     async fn move_saved_files(&self, deadline: Instant) {
-        let FinalSteps { peers: Some((peers, _)), saved_files: Some(files), .. } =
-            &self.final_steps
-        else {
+        let FinalSteps { peers: Some(_), saved_files: Some(files), .. } = &self.final_steps else {
             return;
         };
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
-        let moved = timeout_at(deadline, Arc::clone(files).move_to_peers(peers)).await;
+        let moved = timeout_at(deadline, Arc::clone(files).move_to_peers()).await;
         if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
             tracing::warn!("cannot move saved files: {err:#}");
         }

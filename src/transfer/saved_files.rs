@@ -1,6 +1,10 @@
-//! Moves the files of saved messages to a peer at a graceful stop. With a journal, the disk may be
-//! replaced next, and these messages are not in the journal.
+//! Keeps the files of saved messages beyond the loss of this disk, because they are not in the
+//! journal. A peer has a copy of each, and a graceful stop moves them there.
 
+mod copies;
+mod replicator;
+
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,13 +17,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::TransferError;
 use super::target::{EvacuationTarget, TargetClient};
 use crate::api::client::Request;
-use crate::api::transfer::{SavedFileQuery, SavedKind};
+use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::api::{header, path};
 use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::sync::Mutex;
 
+const KINDS: [SavedKind; 3] =
+    [SavedKind::SetAside, SavedKind::UndecidedCommits, SavedKind::Expired];
 const EXTENSION: &str = ".jsonl";
 /// `send --from` leaves the unsent messages in such a file.
 const REST_EXTENSION: &str = ".rest";
@@ -29,7 +35,9 @@ const MAX_NAME_BYTES: usize = 220;
 pub(crate) struct SavedFiles {
     data_dir: PathBuf,
     store: Store,
-    /// Set once this proxy has listed its files to move them. It is locked while one is received.
+    peers: Arc<Peers>,
+    /// Set once this proxy has listed its files to move them. It is locked while a peer's file
+    /// is written or deleted.
     is_closed: Mutex<bool>,
 }
 
@@ -49,15 +57,32 @@ fn stem_of(name: &str) -> Option<&str> {
     stem.filter(|stem| is_valid && !stem.is_empty())
 }
 
+/// The unsent files below `root`. `send --from` renames those that it has sent. May block.
+fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
+    let mut files = BTreeSet::new();
+    for kind in KINDS {
+        let entries = match access::read_dir(&root.join(dir_of(kind))) {
+            Err(err) if err.kind() == ErrorKind::NotFound => continue,
+            entries => entries?,
+        };
+        for entry in entries {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            let is_unsent = name.ends_with(EXTENSION) || name.ends_with(REST_EXTENSION);
+            files.extend(is_unsent.then_some(SavedFile { kind, name }));
+        }
+    }
+    Ok(files)
+}
+
 impl SavedFiles {
-    pub(crate) fn new(data_dir: &Path, store: Store) -> Self {
-        Self { data_dir: data_dir.to_owned(), store, is_closed: Mutex::default() }
+    pub(crate) fn new(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
+        Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() }
     }
 
     /// Returns when the file is durable. A repeated request changes nothing.
     pub(crate) async fn receive(
         self: Arc<Self>,
-        file: SavedFileQuery,
+        SavedFileQuery { kind, name, copy_of }: SavedFileQuery,
         contents: Bytes,
     ) -> Result<(), TransferError> {
         // The store needs the rest of the disk to complete messages.
@@ -66,58 +91,90 @@ impl SavedFiles {
         {
             return Err(err.into());
         }
+        let copies_dir = copy_of.map(|store| self.copies_dir(&store)).transpose()?;
         let write = move || {
-            let stem = stem_of(&file.name).ok_or(TransferError::Conflict(
+            let stem = stem_of(&name).ok_or(TransferError::Conflict(
                 "the name must end with .jsonl, and have at most 220 letters, digits, '-', '_' and '.'",
             ))?;
             let is_closed = self.is_closed.lock();
             if *is_closed {
                 return Err(TransferError::Conflict("this proxy is stopping"));
             }
-            let dir = self.data_dir.join(dir_of(file.kind));
-            self.write(&dir, stem, &contents).map_err(TransferError::FileNotSaved)
+            let written = match copies_dir {
+                Some(root) => self.write(&root.join(dir_of(kind)), &name, &contents),
+                None => self.add(kind, stem, &contents),
+            };
+            written.map(drop).map_err(TransferError::FileNotSaved)
         };
         spawn_blocking(write).await.map_err(|_| HoldError::Closed)?
     }
 
     /// The hash keeps the name apart from those of this proxy's own files.
-    fn write(&self, dir: &Path, stem: &str, contents: &[u8]) -> io::Result<()> {
+    fn add(&self, kind: SavedKind, stem: &str, contents: &[u8]) -> io::Result<PathBuf> {
+        let hash = format!("-{:016x}", xxh3_64(contents));
+        let stem = stem.strip_suffix(&hash).unwrap_or(stem);
+        self.write(&self.data_dir.join(dir_of(kind)), &format!("{stem}{hash}{EXTENSION}"), contents)
+    }
+
+    fn write(&self, dir: &Path, name: &str, contents: &[u8]) -> io::Result<PathBuf> {
         let disk = self.store.disk();
         std::fs::create_dir_all(dir)?;
         for parent in dir.ancestors().skip(1).take_while(|it| it.starts_with(&self.data_dir)) {
             disk.sync_dir(parent)?;
         }
-        let hash = format!("-{:016x}", xxh3_64(contents));
-        let stem = stem.strip_suffix(&hash).unwrap_or(stem);
-        disk.replace(&dir.join(format!("{stem}{hash}{EXTENSION}")), contents)
+        let path = dir.join(name);
+        disk.replace(&path, contents)?;
+        Ok(path)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.store.disk().unlink(path)?;
+        self.store.disk().sync_dir(path.parent().unwrap_or(path))
+    }
+
+    fn path_of(&self, file: &SavedFile) -> PathBuf {
+        self.data_dir.join(dir_of(file.kind)).join(&file.name)
+    }
+
+    async fn connect(&self, store: &String) -> anyhow::Result<TargetClient> {
+        let member = self.peers.members.all().remove(store).context("the peer has left")?;
+        let to = EvacuationTarget { name: member.name, token: None };
+        TargetClient::connect(&self.peers, &to, Some(store)).await.context(to.name)
     }
 
     /// Call it when nothing is saved any more. Fails if a file stays here.
-    pub(crate) async fn move_to_peers(self: Arc<Self>, peers: &Arc<Peers>) -> anyhow::Result<()> {
+    pub(crate) async fn move_to_peers(self: Arc<Self>) -> anyhow::Result<()> {
         let this = Arc::clone(&self);
-        let mut files = spawn_blocking(move || this.close_and_list()).await??;
+        let is_empty = move || {
+            io::Result::Ok(this.close_and_list()?.is_empty() && this.copied_stores()?.is_empty())
+        };
+        if spawn_blocking(is_empty).await?? {
+            return Ok(());
+        }
+        // This also shows that a peer has started on a new directory.
+        let responses = self.peers.fan_out().send(|_| Request::get(path::LIVE)).await;
+        let stores: BTreeSet<_> =
+            responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect();
+        let this = Arc::clone(&self);
+        let adopt = move || this.adopt_copies().and_then(|()| this.close_and_list());
+        let mut files = spawn_blocking(adopt).await??;
         if files.is_empty() {
             return Ok(());
         }
-        // This also makes a member of a peer that has just started on a new directory.
-        let responses = peers.fan_out().send(|_| Request::get(path::LIVE)).await;
-        let mut members = peers.members.all();
-        members.retain(|store, _| {
-            responses.iter().any(|(_, it)| it.header(header::STORE).as_ref() == Some(store))
-        });
         let mut cause = anyhow!("no peer responds");
-        for (store, member) in members {
-            if files.is_empty() {
-                break;
-            }
-            let to = EvacuationTarget { name: member.name, token: None };
+        let mut targets = Vec::new();
+        for store in &stores {
             let moved = async {
-                let target = TargetClient::connect(peers, &to, Some(&store)).await?;
-                self.move_all(&mut files, &target, &to.name).await
+                let target = self.connect(store).await?;
+                let moved = self.move_all(&mut files, &target, store).await;
+                targets.push(target);
+                moved
             };
-            if let Err(err) = moved.await {
-                cause = err.context(to.name);
-            }
+            cause = moved.await.err().unwrap_or(cause);
+        }
+        for target in targets {
+            // After a failure, the peer gets the files a second time, under the same names.
+            drop(target.retain_copies(files.clone()).await);
         }
         if files.is_empty() { Ok(()) } else { Err(cause) }
     }
@@ -127,39 +184,27 @@ impl SavedFiles {
         matches!(spawn_blocking(move || self.close_and_list()).await, Ok(Ok(files)) if files.is_empty())
     }
 
-    /// `send --from` renames the files that it has sent.
-    fn close_and_list(&self) -> io::Result<Vec<SavedFileQuery>> {
+    fn close_and_list(&self) -> io::Result<BTreeSet<SavedFile>> {
         *self.is_closed.lock() = true;
-        let mut files = Vec::new();
-        for kind in [SavedKind::SetAside, SavedKind::UndecidedCommits, SavedKind::Expired] {
-            let entries = match access::read_dir(&self.data_dir.join(dir_of(kind))) {
-                Err(err) if err.kind() == ErrorKind::NotFound => continue,
-                entries => entries?,
-            };
-            for entry in entries {
-                let name = entry?.file_name().to_string_lossy().into_owned();
-                let is_unsent = name.ends_with(EXTENSION) || name.ends_with(REST_EXTENSION);
-                files.extend(is_unsent.then_some(SavedFileQuery { kind, name }));
-            }
-        }
-        Ok(files)
+        list(&self.data_dir)
     }
 
     /// Leaves those in `files` that it has not moved.
     async fn move_all(
-        &self,
-        files: &mut Vec<SavedFileQuery>,
+        self: &Arc<Self>,
+        files: &mut BTreeSet<SavedFile>,
         target: &TargetClient,
-        peer: &str,
+        store: &str,
     ) -> anyhow::Result<()> {
+        let peer = self.peers.members.all().remove(store).map(|it| it.address.to_string());
         let mut result = Ok(());
         for file in std::mem::take(files) {
-            let path = self.data_dir.join(dir_of(file.kind)).join(&file.name);
-            match self.move_one(&file, path.clone(), target).await {
+            let path = self.path_of(&file);
+            match self.move_one(&file, target).await {
                 Ok(()) => tracing::warn!(file = %path.display(), peer, "moved saved messages"),
                 Err(err) => {
                     result = Err(err).with_context(|| path.display().to_string());
-                    files.push(file);
+                    files.insert(file);
                 }
             }
         }
@@ -167,20 +212,16 @@ impl SavedFiles {
     }
 
     async fn move_one(
-        &self,
-        file: &SavedFileQuery,
-        path: PathBuf,
+        self: &Arc<Self>,
+        file: &SavedFile,
         target: &TargetClient,
     ) -> anyhow::Result<()> {
+        let path = self.path_of(file);
         let source = path.clone();
         let contents = spawn_blocking(move || access::read(&source)).await??;
-        target.import_file(file, contents).await.context("the peer may have it too")?;
-        let disk = self.store.disk().clone();
-        let remove = move || {
-            disk.unlink(&path)?;
-            disk.sync_dir(path.parent().unwrap_or(&path))
-        };
-        Ok(spawn_blocking(remove).await??)
+        target.import_file(file, None, contents).await.context("the peer may have it too")?;
+        let this = Arc::clone(self);
+        Ok(spawn_blocking(move || this.remove(&path)).await??)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The requests that an evacuating proxy sends to its target.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Live, Topics};
-use crate::api::transfer::{ImportResult, SavedFileQuery};
+use crate::api::transfer::{ImportResult, SavedFile, SavedFileList, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::{Overrides, explain_name_target};
@@ -134,15 +135,35 @@ impl TargetClient {
         }
     }
 
+    /// With `copy_of`, the file remains that store's.
     pub(super) async fn import_file(
         &self,
-        file: &SavedFileQuery,
+        file: &SavedFile,
+        copy_of: Option<&String>,
         contents: Vec<u8>,
     ) -> anyhow::Result<()> {
-        let request = Request::new(Method::POST, path::IMPORT_FILE).query(file);
+        let SavedFile { kind, name } = file.clone();
+        let query = SavedFileQuery { kind, name, copy_of: copy_of.cloned() };
+        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query);
         let request = request.token(self.token.as_deref()).forwarded().body(contents);
         self.client.send(&request, REQUEST_TIMEOUT).await?.bytes()?;
         Ok(())
+    }
+
+    /// Returns which of these files the target has copies of, after it has deleted the others.
+    /// `None` if its release keeps no copies.
+    pub(super) async fn retain_copies(
+        &self,
+        files: BTreeSet<SavedFile>,
+    ) -> anyhow::Result<Option<BTreeSet<SavedFile>>> {
+        let list = SavedFileList { store: self.own_store.clone(), files };
+        let request = Request::new(Method::PUT, path::IMPORT_FILE_LIST).json(&list);
+        let request = request.token(self.token.as_deref()).forwarded();
+        match self.client.send(&request, REQUEST_TIMEOUT).await?.json::<SavedFileList>() {
+            Ok(kept) => Ok(Some(kept.files)),
+            Err(problem) if problem.is_not_found() => Ok(None),
+            Err(problem) => Err(problem.into()),
+        }
     }
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.

@@ -14,7 +14,7 @@ use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, 
 use crate::api::problem::Problem;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery,
+    ImportChecked, ImportQuery, ResolveQuery, SavedFileList,
 };
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
@@ -121,6 +121,15 @@ pub(crate) async fn saved_file(
 ) -> Result<String, Problem> {
     Arc::clone(&api.saved_files).receive(call.query()?, body).await?;
     Ok(String::new())
+}
+
+pub(crate) async fn saved_file_list(
+    State(api): Api,
+    body: Bytes,
+) -> Result<Json<SavedFileList>, Problem> {
+    let SavedFileList { store, files } = parse_body(&body, r#"{"store": "1f", "files": []}"#)?;
+    let files = Arc::clone(&api.saved_files).retain_copies(store.clone(), files).await?;
+    Ok(Json(SavedFileList { store, files }))
 }
 
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {

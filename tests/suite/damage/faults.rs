@@ -47,6 +47,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("journal/first-start.json", Derived),
     ("journal/owned.reserve", Derived),
     ("journal/owned/a-N.json", Essential),
+    ("journal/peer-files/*", Derived),
     ("journal/set-aside/*", Derived),
     ("keys.foreign-N", Derived),
     ("keys/CURRENT", Derived),
@@ -81,8 +82,13 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
 pub(super) const OPTIONAL_KINDS: [&str; 2] = ["keys/N.sst", "keys/starts"];
 
 /// Only an operator reads these, with `import` or `send --from`.
-pub(super) const BACKUP_KINDS: [&str; 4] =
-    ["cancelled/*", "expired/*", "journal/set-aside/*", "undecided-commits/*"];
+pub(super) const BACKUP_KINDS: [&str; 5] = [
+    "cancelled/*",
+    "expired/*",
+    "journal/peer-files/*",
+    "journal/set-aside/*",
+    "undecided-commits/*",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {

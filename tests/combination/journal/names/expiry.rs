@@ -25,6 +25,18 @@ impl Test {
         self.expired_files(at).iter().map(|file| fs::read_to_string(file).unwrap()).collect()
     }
 
+    /// Waits for the copies that `at` has of its peer's expired files.
+    fn await_copies(&self, at: Side, is_expected: impl Fn(&str) -> bool) {
+        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let copies = || -> String {
+            let stores = entries(self.group.data_dir(at).join("journal/peer-files"));
+            let files = stores.flat_map(|store| entries(store.path().join("expired")));
+            let files = files.filter(|it| it.path().extension().is_some_and(|it| it == "jsonl"));
+            files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
+        };
+        poll_until(TIMEOUT, copies, || is_expected(&copies()).then_some(()));
+    }
+
     /// A message that is too late when it is sent.
     fn expire(&mut self, at: Side) -> Record {
         let message = with_expiry(named(NAME, "replace", -HOUR), 1_000);
@@ -153,4 +165,31 @@ fn an_expired_file_stays_if_no_peer_takes_it() {
     test.group.stop(A);
     assert!(test.saved(A).contains(late.key()));
     assert!(test.group.logs().contains("keep this data directory"));
+}
+
+#[test]
+fn expired_files_survive_the_loss_of_their_disk_unless_they_were_deleted() {
+    let mut test = Test::journal_pair();
+    let deleted = test.expire(A);
+    test.await_copies(B, |it| it.contains(deleted.key()));
+    fs::remove_file(test.expired_files(A).remove(0)).unwrap();
+    test.await_copies(B, str::is_empty);
+
+    let late = test.expire(A);
+    test.await_copies(B, |it| it.contains(late.key()));
+    assert_eq!(test.saved(B), "", "a copy needs no decision");
+    for store in ["..", "1f"] {
+        let path = format!("import/file?kind=expired&name=a.jsonl&copyOf={store}");
+        assert_eq!(test.group.api(B, "POST", &path, "{}\n").status, 409);
+    }
+
+    test.group.lose(A);
+    test.start(A);
+    test.group.await_pair();
+    test.await_copies(A, |it| it.contains(late.key()));
+    for file in test.expired_files(B) {
+        test.expect_exit(B, &["send", "--from", file.to_str().unwrap()], 0);
+    }
+    test.await_copies(A, str::is_empty);
+    test.finish(&[&late]);
 }

@@ -117,5 +117,8 @@ impl Populated {
         let set_aside = self.latest().join("journal/set-aside");
         fs::create_dir(&set_aside).unwrap();
         fs::write(set_aside.join("a.jsonl"), export.lines().next().unwrap()).unwrap();
+        let peer_files = self.latest().join("journal/peer-files/1f/expired");
+        fs::create_dir_all(&peer_files).unwrap();
+        fs::copy(set_aside.join("a.jsonl"), peer_files.join("a.jsonl")).unwrap();
     }
 }
