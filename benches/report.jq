@@ -76,10 +76,10 @@ def journal:
     (map(select(.case | endswith(" in flight")) | .case |= rtrimstr(" in flight")) | table("In flight"; "accepted_per_s")),
     (.[] | select(.case | startswith("standby")) | .figures
         | "At \(.accepted_per_s.median | short) holds and \(.cancelled_per_s.median | short) cancels per second, a standby lags by \(.lag_p99_ms.median | short) ms at p99 and by \(.lag_most_ms.median | short) ms at most.", ""),
-    "Takeover by a standby. Times start at `kill -9` of the owner and include the wait for its lease to expire. Memory is the standby's peak.", "",
-    "| Takeover | First delivery, s | First cancel, s | Slowest later cancel, s | All loaded, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|---|---|",
+    "Takeover by a standby. Times start at `kill -9` of the owner and include the wait for its lease to expire. Memory is the standby's peak. The handback counts from the owner's start on its directory.", "",
+    "| Takeover | First delivery, s | First cancel, s | Slowest later cancel, s | Role `owner`, s | Handback, s | Memory before, MiB | Memory during, MiB |", "|---|---|---|---|---|---|---|---|",
     (.[] | select(.case | contains(" takeover"))
-        | [.figures | .first_delivery_s, .first_cancel_s, .slowest_cancel_s, .loaded_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
+        | [.figures | .first_delivery_s, .first_cancel_s, .slowest_cancel_s, .loaded_s, .handback_s, .memory_before_mib, .memory_during_mib | .median | short] as $cells
         | "| \(.case | sub(" takeover"; "")) | \($cells | join(" | ")) |"),
     "";
 

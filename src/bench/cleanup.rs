@@ -55,12 +55,16 @@ impl BenchResources {
 
     /// Creates an empty subdirectory, replacing any existing one with this name.
     pub(super) fn fresh_dir(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let dir = self.root.join(name);
+        let dir = self.dir(name);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
         fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         Ok(dir)
+    }
+
+    pub(super) fn dir(&self, name: &str) -> PathBuf {
+        self.root.join(name)
     }
 
     /// Spawns a child that is killed on cleanup. Returns its process id and its stdout.

@@ -1,5 +1,6 @@
 //! Checks the target cluster, and starts owners and standbys in front of it.
 
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::remoting::route::broker_addresses;
 const REQUIREMENT: &str = "the journal scenario needs exactly one --target: the name server of a \
     test cluster without ACL that has one SYNC_MASTER broker and its slave. \
     `benches/compare.sh --only journal` starts such a cluster";
+const OWNER_DIR: &str = "owner";
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A wait fails if a queue gains no copies or messages for this long. Messages are counted every 60 s
 /// at worst.
@@ -58,7 +60,7 @@ pub(super) struct ReplicatedCluster<'a> {
 /// A running proxy, and the journal that it owns or follows.
 pub(super) struct JournalProxy {
     pub(super) proxy: ProxyProcess,
-    journal: String,
+    pub(super) journal: String,
     admin: AdminConn,
 }
 
@@ -90,15 +92,25 @@ impl<'a> ReplicatedCluster<'a> {
 
     /// Starts a proxy on the emptied scratch directory `dir`.
     pub(super) fn start_proxy(&self, dir: &str, flags: &[&str]) -> anyhow::Result<ProxyProcess> {
+        self.start_on(&self.bench.scratch.fresh_dir(dir)?, flags)
+    }
+
+    fn start_on(&self, data: &Path, flags: &[&str]) -> anyhow::Result<ProxyProcess> {
         let BenchContext { scratch, binary, .. } = self.bench;
-        let data = scratch.fresh_dir(dir)?;
-        ProxyProcess::start(scratch, binary, &data, self.target.namesrv, Duration::ZERO, flags)
+        ProxyProcess::start(scratch, binary, data, self.target.namesrv, Duration::ZERO, flags)
     }
 
     /// Starts a proxy with a new journal, and waits until it owns it.
     pub(super) fn start_owner(&self) -> anyhow::Result<JournalProxy> {
         let journal = self.bench.reserve_journal(self.target)?;
-        let proxy = self.start_proxy("owner", &["--journal", "--name", &journal])?;
+        self.bench.scratch.fresh_dir(OWNER_DIR)?;
+        self.restart_owner(journal)
+    }
+
+    /// Starts a proxy on the last owner's directory, and waits until it owns the journal.
+    pub(super) fn restart_owner(&self, journal: String) -> anyhow::Result<JournalProxy> {
+        let data = self.bench.scratch.dir(OWNER_DIR);
+        let proxy = self.start_on(&data, &["--journal", "--name", &journal])?;
         let mut owner = JournalProxy { admin: AdminConn::open(proxy.admin)?, proxy, journal };
         owner.await_queue("the proxy to own its journal", |queue| queue.role == Role::Owner)?;
         Ok(owner)

@@ -1,7 +1,7 @@
-//! Kills an owner that has a backlog, and measures its standby's takeover.
+//! Kills an owner that has a backlog, and measures its standby's takeover and the handback.
 //!
 //! A few probe messages become due just after the kill. The broker's store time of the first one is
-//! the standby's first delivery. Messages of the backlog are cancelled until it is loaded.
+//! the standby's first delivery. Messages of the backlog are cancelled, and then the owner returns.
 
 use std::thread;
 use std::time::Duration;
@@ -26,6 +26,8 @@ use crate::clock::{Clock, EpochMs, SystemClock};
 
 const SHAPE: Shape = Shape { connections: 4, window: 256 };
 const PROBES: usize = 100;
+/// At least this many messages are cancelled, and more until the standby reports itself as the owner.
+const MIN_CANCELS: usize = 200;
 const PROBE_DELAY_MS: EpochMs = 3_000;
 /// The owner is killed this long before the probes are due.
 const KILL_MARGIN_MS: EpochMs = 500;
@@ -54,14 +56,14 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
         SystemClock::new().wall_ms() < due_ms,
         "the probe messages were due before the owner had exited; the machine is too busy"
     );
-    let ((cancelled_ns, loaded_ns), memory_during) = sample_during(read_memory, || {
-        let cancelled_ns = cancel_until_loaded(&backlog.ledger, &mut standby)?;
-        standby.await_queue("the standby to load the journal", |it| it.role == Role::Owner)?;
-        Ok((cancelled_ns, probes.ledger.now()))
-    })?;
-
+    let ((cancelled_ns, loaded_ns), memory_during) =
+        sample_during(read_memory, || cancel_during_takeover(&backlog.ledger, &mut standby))?;
     probes.await_arrivals(IDLE_TIMEOUT)?;
-    record_held_messages(&standby.proxy, &backlog.ledger)?;
+
+    let restart = SystemClock::new();
+    let owner = cluster.restart_owner(standby.journal.clone())?;
+    let handback = restart.monotonic();
+    record_held_messages(&owner.proxy, &backlog.ledger)?;
     let since_kill = |at_ns: i64| (at_ns - killed_ns) as f64 / NANOS_PER_SEC;
     let first_delivery = probes.ledger.arrivals().min_max().map(|(first, _)| since_kill(first));
     let slowest_cancel_ns = cancelled_ns.windows(2).map(|pair| pair[1] - pair[0]).max();
@@ -71,6 +73,7 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
         .measured_opt("first_cancel_s", cancelled_ns.first().copied().map(since_kill))
         .measured_opt("slowest_cancel_s", slowest_cancel_ns.map(|ns| ns as f64 / NANOS_PER_SEC))
         .measured("loaded_s", since_kill(loaded_ns))
+        .measured("handback_s", handback.as_secs_f64())
         .measured_opt("memory_before_mib", memory_before.into_iter().reduce(f64::max))
         .measured_opt("memory_during_mib", memory_during.into_iter().reduce(f64::max))
         .measured("catch_up_s", catch_up_secs)
@@ -93,16 +96,18 @@ fn fill(backlog: &Testbed, body: usize, standby: &mut JournalProxy) -> anyhow::R
     Ok(clock.monotonic().as_secs_f64())
 }
 
-/// Cancels scattered messages one after the other. Returns when each cancel was confirmed. It counts
-/// as the message's arrival, so one that is still held afterwards counts twice.
-fn cancel_until_loaded(
+/// Cancels scattered messages one after the other. Returns when each cancel was confirmed, and when
+/// the standby became the owner. A cancel counts as the message's arrival, so one that is still held
+/// afterwards counts twice.
+fn cancel_during_takeover(
     ledger: &TimingLedger,
     standby: &mut JournalProxy,
-) -> anyhow::Result<Vec<i64>> {
+) -> anyhow::Result<(Vec<i64>, i64)> {
     let mut http = AdminConn::open(standby.proxy.admin)?;
     let all = Selection { first: 0, count: ledger.len() };
     let ids = (1..=all.count).map(|position| all.get(position));
     let mut confirmed_ns = Vec::new();
+    let mut owner_ns = None;
     for id in ids.filter(|id| ledger.is_accepted(*id)) {
         let path = format!("{}/{UNIQUE_KEY_PREFIX}{id:010}", path::TIMERS);
         let clock = SystemClock::new();
@@ -113,11 +118,15 @@ fn cancel_until_loaded(
         confirmed_ns.push(ledger.now());
         ledger.record_arrival(id, ledger.now());
         if standby.queue()?.role == Role::Owner {
+            owner_ns.get_or_insert(ledger.now());
+        }
+        if owner_ns.is_some() && confirmed_ns.len() >= MIN_CANCELS {
             break;
         }
         thread::sleep(POLL_INTERVAL);
     }
-    Ok(confirmed_ns)
+    standby.await_queue("the standby to own the journal", |it| it.role == Role::Owner)?;
+    Ok((confirmed_ns, owner_ns.unwrap_or(ledger.now())))
 }
 
 /// The inner error says why the request must be repeated.
