@@ -172,6 +172,8 @@ pub(crate) struct JournalScope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum LoadState {
+    /// It starts with the next request that needs all messages.
+    Deferred,
     /// The store has no room at the moment.
     Paused,
     Running,

@@ -2,7 +2,7 @@
 //! store, and the next claim loads what the queue has made of it. All other messages stay.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,16 +12,22 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::context::JournalContext;
-use super::copies::Copies;
+use super::copies::{Copies, CopyPlace};
+use super::host::LookupFuture;
+use super::outbox::LocalCompletion;
 use super::queue::Queue;
 use super::record::{Record, decode_all, is_repeated_cancel, put_hold};
+use super::unchecked_sends::{UncheckedSend, may_have_retry};
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
-use crate::store::{Changed, Completion, Found, Identity, MessageKey, PageOrder, TimerId};
+use crate::store::{
+    Changed, Completion, Found, Held, Identity, LookupError, MessageKey, PageOrder, TimerId,
+};
 
 /// How long a message may be withdrawn by another request.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct ChangedCopies {
@@ -35,7 +41,8 @@ pub(super) struct ChangedCopies {
     pub(super) journaled_completions: HashSet<TimerId>,
     /// The name of the queue's owner.
     pub(super) owner: String,
-    pub(super) has_ordered: bool,
+    /// No copy is due earlier.
+    pub(super) first_due_ms: Option<EpochMs>,
 }
 
 /// The message that a record changes.
@@ -47,24 +54,46 @@ fn key_of(record: &Record) -> Option<MessageKey> {
     }
 }
 
+fn place_of(held: &Held) -> CopyPlace {
+    (held.hold.due_ms, MessageKey::of(held.id, &held.hold))
+}
+
+/// Repeats a lookup while the store is busy, as it is after a start.
+async fn retry<'a, T>(lookup: impl Fn() -> LookupFuture<'a, T>) -> Result<T, LookupError> {
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    loop {
+        match lookup().await {
+            Err(LookupError::NotReady | LookupError::Busy) if Instant::now() < deadline => {
+                sleep(POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 impl ChangedCopies {
     /// Applies the next records of the queue, and the completions that the store has made so far.
     pub(super) async fn apply(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
         let changed: BTreeSet<_> = records.iter().filter_map(|(it, _)| key_of(it)).collect();
         let mut found = self.find(&changed).await?;
         found.retain(|it| self.is_journaled(it));
-        self.discard(&found).await?;
+        let discarded = self.discard(&found).await?;
+        let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
+        let is_rewrite = |(record, _): &(Record, Bytes)| matches!(record, Record::Hold(key, hold) if places.contains(&(hold.due_ms, *key)));
+        // It would follow the messages with the same due time that a pass has not reached.
+        ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");
         // Only now, because a request may have withdrawn one of these messages first.
         let mut completed = self.queue.outbox.lock().take_completions();
-        completed.retain(|key| !changed.contains(key));
+        completed.retain(|(key, _)| !changed.contains(key));
         self.restore(completed).await?;
         self.add(records).await
     }
 
     /// Copies messages that the store has completed without a tombstone. The load repeats their
     /// cancels.
-    pub(super) async fn restore(&mut self, keys: Vec<MessageKey>) -> anyhow::Result<()> {
-        let keys = BTreeSet::from_iter(keys);
+    pub(super) async fn restore(&mut self, completed: Vec<LocalCompletion>) -> anyhow::Result<()> {
+        let due_times = BTreeMap::from_iter(completed);
+        let keys = due_times.keys().copied().collect();
         let mut found = self.find(&keys).await?;
         // A message gets a new local id each time that it is loaded.
         found.sort_by_key(|it| (MessageKey::of(it.held.id, &it.held.hold), Reverse(it.held.id)));
@@ -74,8 +103,12 @@ impl ChangedCopies {
         found.retain(|it| !self.journaled_completions.contains(&it.held.id));
         for record in &mut found {
             self.check_version(record)?;
-            let held = self.context.store().find_with_body(record.held.id).await?;
-            record.held = held.context("the record of a completed message is gone")?;
+            let held = retry(|| self.context.store().find_with_body(record.held.id)).await?;
+            // An earlier record can outlast the latest one.
+            let is_latest =
+                |it: &Held| due_times.get(&place_of(it).1) == Some(&Some(it.hold.due_ms));
+            record.held =
+                held.filter(is_latest).context("the record of a completed message is gone")?;
         }
         self.add_found(&found).await
     }
@@ -85,40 +118,42 @@ impl ChangedCopies {
         let context = Arc::clone(&self.context);
         let mut after = None;
         loop {
-            let order = PageOrder::Due(after);
-            let page = context.store().list(&self.queue.lane_broker, order, true).await?;
+            let list = || context.store().list_due(&self.queue.lane_broker, after, until_ms);
+            let page = retry(list).await?;
             ensure!(page.losses.is_empty(), "some messages cannot be read");
             let due = page.messages.into_iter().map(|(lsn, held)| Found { lsn, held });
-            let mut due: Vec<_> = due.filter(|it| it.held.hold.due_ms <= until_ms).collect();
+            let mut due: Vec<_> = due.collect();
             due.retain(|it| self.is_journaled(it));
             due.iter().try_for_each(|it| self.check_version(it))?;
             let discarded = self.discard(&due).await?;
             self.add_found(discarded).await?;
-            after = page.next.filter(|(due_ms, _)| *due_ms <= until_ms);
+            after = page.next;
             if after.is_none() {
                 return Ok(());
             }
         }
     }
 
-    /// Returns the unjournaled messages. Fails if one of the later records cannot stay.
-    pub(super) async fn check_tail(&self) -> anyhow::Result<Vec<TimerId>> {
+    /// Returns the unjournaled sends that need a retry check. Fails if one of the later records
+    /// cannot stay, or if the queue has messages that the store cannot read.
+    pub(super) async fn check_tail(&self) -> anyhow::Result<Vec<UncheckedSend>> {
         let store = self.context.store();
         store.sync().await?;
         let end = self.queue.outbox.lock().stored_end();
-        let mut ids = Vec::new();
+        let mut sends = Vec::new();
         let mut from = Some(self.unjournaled_from);
-        while let Some(start) = from.filter(|start| *start < end) {
-            let page =
-                store.list(&self.queue.lane_broker, PageOrder::Lsn(start..end), false).await?;
-            for (_, held) in page.messages {
-                ensure!(held.id.0 >= self.unjournaled_from, "a reschedule was not journaled");
-                ensure!(held.hold.reassignments() == 0, "a reassignment was not journaled");
-                ids.push(held.id);
+        while let Some(start) = from {
+            let list = || store.list(&self.queue.lane_broker, PageOrder::Lsn(start..end), false);
+            let page = retry(list).await?;
+            ensure!(page.losses.is_empty(), "some messages cannot be read");
+            for (_, Held { id, hold }) in page.messages {
+                ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");
+                ensure!(hold.reassignments() == 0, "a reassignment was not journaled");
+                sends.extend(may_have_retry(&hold).then_some((hold.due_ms, id)));
             }
-            from = page.next.map(|(_, lsn)| lsn.0 + 1);
+            from = page.next.map(|(_, lsn)| lsn.0 + 1).filter(|start| *start < end);
         }
-        Ok(ids)
+        Ok(sends)
     }
 
     fn is_journaled(&self, record: &Found) -> bool {
@@ -142,7 +177,7 @@ impl ChangedCopies {
             "a message has an id that is not unique"
         );
         let ids: Vec<_> = keys.iter().map(|key| key.id).collect();
-        let mut found = self.context.store().find_by_ids(&ids).await?;
+        let mut found = retry(|| self.context.store().find_by_ids(&ids)).await?;
         found.retain(|Found { held, .. }| {
             held.hold.lane.broker == self.queue.lane_broker
                 && keys.contains(&MessageKey::of(held.id, &held.hold))
@@ -161,6 +196,7 @@ impl ChangedCopies {
         });
         let outcomes = try_join_all(discards.collect::<Vec<_>>()).await?;
         let mut discarded = Vec::new();
+        let mut missed = BTreeSet::new();
         for (record, outcome) in records.iter().zip(outcomes) {
             if outcome != Changed::TooLate {
                 discarded.push(record);
@@ -171,7 +207,14 @@ impl ChangedCopies {
                 ensure!(Instant::now() < deadline, "a message is in an unresolved handoff");
                 sleep(POLL_INTERVAL).await;
             }
+            missed.insert(place_of(&record.held).1);
         }
+        // A reschedule from before the takeover may have replaced such a record.
+        let latest = self.find(&missed).await?;
+        latest
+            .iter()
+            .filter(|it| self.is_journaled(it))
+            .try_for_each(|it| self.check_version(it))?;
         Ok(discarded)
     }
 
@@ -187,7 +230,9 @@ impl ChangedCopies {
     async fn add(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
         for (record, _) in &records {
             match record {
-                Record::Hold(_, hold) => self.has_ordered |= hold.lane.ordered,
+                Record::Hold(_, hold) => {
+                    self.first_due_ms = self.first_due_ms.into_iter().chain([hold.due_ms]).min();
+                }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
                 Record::Tombstone(..) => {}
             }

@@ -36,7 +36,7 @@ impl Journal {
     /// Several standbys may have taken over one queue each, so each retires those that it owns.
     pub(crate) async fn retire(&self, name: &str) -> Result<(), String> {
         let mut queues = self.named(name)?;
-        self.queues.loads.load_all();
+        queues.iter().for_each(|queue| self.queues.loads.load_all_of(&queue.lane_broker));
         let is_loading = |it: &Queue| it.journal == name && it.role() == Role::Loading;
         if !self.wait_while(RETIRE_TIMEOUT, is_loading).await {
             return Err(format!("the messages of {name} are being loaded. Repeat the command"));

@@ -30,7 +30,9 @@ use super::host::{Table, TableBatch};
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
-use crate::store::{CancelRecord, HistoryQuery, HistoryRecord, LookupNames, MessageKey, TimerId};
+use crate::store::{
+    CancelRecord, Completion, HistoryQuery, HistoryRecord, LookupNames, MessageKey, TimerId,
+};
 use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
@@ -122,8 +124,12 @@ impl Copies {
                 put_cancel(&mut *batch, *key, tombstone, encoded);
             }
             let (key, entry) = match record {
-                // A pending message with its key has been restored from a backup since.
-                Record::Tombstone(_, tombstone) if is_repeated_cancel(tombstone) => continue,
+                Record::Tombstone(key, tombstone)
+                    if is_repeated_cancel(tombstone)
+                        && (written.contains_key(key) || !self.was_missed(*key, tombstone)?) =>
+                {
+                    continue;
+                }
                 Record::Hold(key, hold) => (*key, Some(IndexEntry::of(hold))),
                 Record::Tombstone(key, _) => (*key, None),
                 Record::Overrides(_) => continue,
@@ -159,6 +165,17 @@ impl Copies {
         batch.commit()?;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Whether the broker has lost the first tombstone of a repeated cancel. A pending message with
+    /// its key may also have been restored from a backup since.
+    fn was_missed(&self, key: MessageKey, cancel: &HistoryRecord) -> anyhow::Result<bool> {
+        if cancel.completion() != Completion::Cancelled {
+            return Ok(false);
+        }
+        let Some(entry) = self.index_entry(key)? else { return Ok(false) };
+        let copies = self.read(&[(entry.due_ms, key)])?;
+        Ok(matches!(&copies[..], [Record::Hold(_, hold)] if !hold.is_restored()))
     }
 
     /// Call it after a compaction pass of the queue, which has replaced every message.
@@ -249,6 +266,32 @@ impl Copies {
             })?;
         }
         Ok(())
+    }
+
+    /// The earlier messages with the same due time. They must be stored first to keep their order.
+    /// There are none if they exceed a page, unless the message is strictly ordered.
+    pub(super) fn predecessors(&self, place: CopyPlace) -> anyhow::Result<Vec<CopyPlace>> {
+        let (due_ms, _) = place;
+        let end = message_key(place);
+        let mut places = Vec::new();
+        let mut next = Some([&[MESSAGES], &sortable(due_ms)[..]].concat());
+        let mut is_ordered = None;
+        while let Some(from) = next.take() {
+            self.table.scan(&from, &mut |key, _| {
+                next = (*key < *end).then(|| [key, &[0]].concat());
+                if next.is_some() {
+                    places.push((due_ms, trailing_key(key).context("a copy is corrupt")?));
+                }
+                Ok(next.is_some() && !places.len().is_multiple_of(MAX_PAGE_MESSAGES))
+            })?;
+            if places.len() >= MAX_PAGE_MESSAGES && is_ordered.is_none() {
+                is_ordered = Some(self.read(&[place])?.iter().any(Record::is_ordered));
+            }
+            if is_ordered == Some(false) {
+                return Ok(Vec::new());
+            }
+        }
+        Ok(places)
     }
 
     /// Reads the first of these messages, as many as fit in a page.

@@ -19,7 +19,7 @@ use super::owner_state::{OwnerState, Urgency};
 use crate::clock::EpochMs;
 use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
-    Lsn, MessageKey, MessagePage, Outcome, PageOrder, TimerId,
+    Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, TimerId,
 };
 use crate::timers::Retry;
 
@@ -78,6 +78,13 @@ pub(super) trait JournalStore: Send + Sync {
         lane_broker: &str,
         order: PageOrder,
         with_bodies: bool,
+    ) -> LookupFuture<'_, MessagePage>;
+    /// Like [`Self::list`] with bodies, for the messages that are due by this time.
+    fn list_due(
+        &self,
+        lane_broker: &str,
+        after: Option<Place>,
+        until_ms: EpochMs,
     ) -> LookupFuture<'_, MessagePage>;
     /// Fails if the store has set any messages aside.
     fn check_none_set_aside(&self) -> Result<(), LookupError>;

@@ -4,13 +4,13 @@
 //! The load of another proxy's queue is deferred: it stays a few minutes ahead of the clock, until
 //! something needs all messages. So a proxy that returns in time finds almost nothing moved.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::bail;
-use futures_util::future::{join, try_join3};
+use futures_util::future::{join, try_join4};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -54,8 +54,9 @@ pub(super) struct Loader {
     pub(super) delivered_until_ms: EpochMs,
     /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
     pub(super) base_ms: Option<EpochMs>,
-    /// The store may have successors of ordered copies, which must wait for them.
-    pub(super) precedes_stored: bool,
+    /// Set if the store has kept other messages of the queue: no copy is due before this time. They
+    /// must not overtake a copy.
+    pub(super) first_due_ms: Option<EpochMs>,
 }
 
 impl Loader {
@@ -102,7 +103,14 @@ impl Loader {
             self.load.has_cancels.store(true, Ordering::Release);
             Ok(())
         };
-        try_join3(messages, completions, self.load.count_copies()).await?;
+        let flush = async {
+            if !self.queue.is_own() {
+                // They stay the only copy on this disk, and have no write-ahead log.
+                self.copies().flush_or_warn().await;
+            }
+            Ok(())
+        };
+        try_join4(messages, completions, self.load.count_copies(), flush).await?;
         self.context.store().sync().await?;
         let Queue { journal, broker, .. } = &*self.queue;
         let messages = self.copies().len();
@@ -127,7 +135,7 @@ impl Loader {
             };
             let (stored, next) = join(store_page, self.copies().next_page(cursor)).await;
             (page, cursor) = stored.and(next)?;
-            self.load.progress.lock().advance_to(last);
+            self.load.progress.lock().advance_to(last, page.first().and_then(place_of));
             out_of_order.extract_if(..=last, |_| true).for_each(drop);
             self.keep_order(&out_of_order);
             while self.may_wait(&page, deferred_until) {
@@ -179,11 +187,26 @@ impl Loader {
         let waiting: Vec<_> = first.into_iter().chain(others).collect();
         let mut places = waiting.iter().flat_map(|request| &request.places).copied().collect();
         self.load.remove_stored(&mut places);
+        self.add_predecessors(&mut places).await?;
         if !self.load.progress.lock().has_room_for(places.len()) {
             self.load.load_all();
             return Ok(());
         }
         self.store_early(places, cancelled, out_of_order).await
+    }
+
+    async fn add_predecessors(&self, places: &mut BTreeSet<CopyPlace>) -> anyhow::Result<()> {
+        let last_by_due: BTreeMap<_, _> = places.iter().copied().collect();
+        if last_by_due.is_empty() {
+            return Ok(());
+        }
+        let find = move |copies: &Copies| {
+            last_by_due.into_iter().map(|place| copies.predecessors(place)).collect()
+        };
+        let found: Vec<Vec<_>> = self.copies().run(find).await?;
+        places.extend(found.into_iter().flatten());
+        self.load.remove_stored(places);
+        Ok(())
     }
 
     async fn store_early(
@@ -198,7 +221,7 @@ impl Loader {
             let wanted = rest[..rest.len().min(MAX_PAGE_MESSAGES)].to_vec();
             let page = self.copies().run(move |copies| copies.read(&wanted)).await?;
             let (stored, later) = rest.split_at(page.len());
-            out_of_order.extend(page.iter().filter(|it| is_ordered(it)).filter_map(place_of));
+            out_of_order.extend(page.iter().filter(|it| it.is_ordered()).filter_map(place_of));
             self.keep_order(out_of_order);
             self.store_missing(page, cancelled).await?;
             self.load.progress.lock().add_early(stored);
@@ -208,10 +231,10 @@ impl Loader {
     }
 
     fn keep_order(&self, out_of_order: &BTreeSet<CopyPlace>) {
-        let first_due_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
-        let unloaded_ms =
-            self.precedes_stored.then(|| self.load.progress.lock().unloaded_from_ms());
-        self.queue.outbox.lock().set_load_limit(unloaded_ms.or(first_due_ms));
+        let early_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
+        let unloaded_from_ms = self.load.progress.lock().unloaded_from_ms();
+        let unloaded_ms = self.first_due_ms.map(|due_ms| due_ms.max(unloaded_from_ms));
+        self.queue.outbox.lock().set_load_limit(unloaded_ms.or(early_ms));
     }
 
     /// Stores the messages that the store has not got yet, or completes them in the queue.
@@ -382,10 +405,6 @@ impl Loader {
 fn place_of(record: &Record) -> Option<CopyPlace> {
     let Record::Hold(key, hold) = record else { return None };
     Some((hold.due_ms, *key))
-}
-
-fn is_ordered(record: &Record) -> bool {
-    matches!(record, Record::Hold(_, hold) if hold.lane.ordered)
 }
 
 /// The names under which the queue was written, except `current`. That broker may be without a

@@ -2,12 +2,13 @@
 //! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
 
 mod absence;
-mod completions;
+mod tracking;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use self::tracking::LocalCompletion;
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
 use super::unchecked_sends::UncheckedSends;
@@ -110,8 +111,7 @@ pub(super) struct Outbox {
     lease: Option<Duration>,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
-    /// See [`Self::track_completions`].
-    completed: Option<Vec<MessageKey>>,
+    tracked: Option<tracking::Tracked>,
     unchecked: UncheckedSends,
     last_number: u64,
     buffered_bytes: usize,
@@ -209,6 +209,7 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
+        self.track_stored(records);
         // A backfill passes a replaced record without appending it.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
@@ -246,9 +247,7 @@ impl Outbox {
         transaction: Option<CancelRecord>,
         then: ReplicatedCallback,
     ) {
-        if let Some(completed) = &mut self.completed {
-            completed.push(key);
-        }
+        self.track_completion(key, &record);
         let local_id = Some(key.id).filter(|id| *id == record.ending.id);
         if let Some(replicated) = self.completion_without_queue(local_id) {
             return then(replicated);

@@ -18,7 +18,7 @@ use super::header::EntryHeader;
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
 use super::unchecked_sends::UncheckedSends;
-use crate::api::journal::Role;
+use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
@@ -104,6 +104,8 @@ pub(super) struct Report {
     pub(super) load_problem: Option<String>,
     /// See [`super::running_loads::RunningLoad::is_deferred`].
     pub(super) is_load_deferred: bool,
+    /// The store lacks messages of its claim, and the queue cannot be read to recover them.
+    pub(super) is_load_interrupted: bool,
     /// Why messages cannot be checked for cancelled retries.
     pub(super) retry_check_problem: Option<String>,
     /// Why the unjournaled messages wait for the queue to be claimed.
@@ -173,6 +175,10 @@ impl Queue {
 
     pub(super) fn is_own(&self) -> bool {
         self.lane_broker == self.broker
+    }
+
+    fn may_lose_entries(&self) -> bool {
+        self.report.lock().facts.is_none_or(|facts| facts.replication == Replication::None)
     }
 
     pub(super) fn mode(&self) -> Mode {
@@ -301,6 +307,13 @@ impl Replicator for Queues {
         for run in records.chunk_by(|a, b| a.hold.lane.broker == b.hold.lane.broker) {
             let queue = self.of_lane(&run[0].hold.lane.broker);
             queue.outbox.lock().add_stored(run);
+            if !queue.is_own()
+                && run.iter().any(|it| it.id.0 != it.lsn.0)
+                && queue.may_lose_entries()
+            {
+                // Only a complete store can restore a reschedule that the broker has lost.
+                self.loads.load_all_of(&queue.lane_broker);
+            }
             queue.wakeup.notify_one();
         }
         if let Some(last) = records.last() {

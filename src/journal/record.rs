@@ -39,6 +39,12 @@ pub(super) enum Record {
     Overrides(Overrides),
 }
 
+impl Record {
+    pub(super) fn is_ordered(&self) -> bool {
+        matches!(self, Self::Hold(_, hold) if hold.lane.ordered)
+    }
+}
+
 pub(super) fn put_hold(out: &mut Vec<u8>, key: MessageKey, hold: &Hold) {
     put_record(out, HOLD, |out| {
         out.put_u64(key.id.0);

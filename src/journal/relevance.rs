@@ -79,7 +79,8 @@ impl Journal {
             let report = queue.report.lock();
             !queue.is_own() && report.role == Role::Standby && report.problem.is_none()
         };
-        queue.mode() == Mode::Local && !is_following && !self.is_unused(queue)
+        let is_interrupted = queue.report.lock().is_load_interrupted;
+        is_interrupted || (queue.mode() == Mode::Local && !is_following && !self.is_unused(queue))
     }
 
     /// Whether the roster lists a queue that this proxy has not recovered and cannot look for.

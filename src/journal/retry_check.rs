@@ -150,10 +150,12 @@ impl RetryCheck<'_> {
     }
 
     async fn list_page(&self, search: Search) -> anyhow::Result<()> {
+        let store = self.context.store();
+        let order = PageOrder::Due(search.after);
         let ids = self.first_id.max(search.start)..search.end;
         let page = match ids.is_empty() {
             true => Ok(MessagePage::default()),
-            false => self.read_page(search).await,
+            false => store.list(&self.queue.lane_broker, order, false).await,
         };
         let page = match page {
             Err(LookupError::NotReady) => {
@@ -167,19 +169,6 @@ impl RetryCheck<'_> {
         let sends = messages.map(|held| (held.hold.due_ms, held.id)).collect();
         self.queue.outbox.lock().update_unchecked(|it| it.add_page(search, sends, page.next));
         Ok(())
-    }
-
-    /// The store may have many journaled messages before the start, which one short page skips.
-    async fn read_page(&self, search: Search) -> Result<MessagePage, LookupError> {
-        let list = |order| self.context.store().list(&self.queue.lane_broker, order, false);
-        if search.start > 0 && search.after.is_none() {
-            let end = self.queue.outbox.lock().stored_end();
-            let page = list(PageOrder::Lsn(search.start..end)).await?;
-            if page.next.is_none() {
-                return Ok(page);
-            }
-        }
-        list(PageOrder::Due(search.after)).await
     }
 
     fn report(&self, failure: Option<&anyhow::Error>) {

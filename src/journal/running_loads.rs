@@ -46,6 +46,7 @@ pub(super) struct LoadRequest {
 pub(super) struct LoadProgress {
     /// All up to this one.
     stored_until: Option<CopyPlace>,
+    next_due_ms: Option<EpochMs>,
     /// Later ones, which lookups have asked for.
     stored_early: BTreeSet<CopyPlace>,
 }
@@ -57,12 +58,14 @@ impl LoadProgress {
 
     /// All copies that are due before this time are stored.
     pub(super) fn unloaded_from_ms(&self) -> EpochMs {
-        self.stored_until.map_or(EpochMs::MIN, |(due_ms, _)| due_ms)
+        self.next_due_ms.unwrap_or(EpochMs::MIN)
     }
 
-    pub(super) fn advance_to(&mut self, place: CopyPlace) {
+    /// `next` is the copy after `place`.
+    pub(super) fn advance_to(&mut self, place: CopyPlace, next: Option<CopyPlace>) {
         assert!(Some(place) > self.stored_until, "copies are loaded in order");
         self.stored_until = Some(place);
+        self.next_due_ms = Some(next.map_or(EpochMs::MAX, |(due_ms, _)| due_ms));
         self.stored_early = self.stored_early.split_off(&place);
     }
 
@@ -174,6 +177,9 @@ impl RunningLoad {
 
     /// Returns the due time from which on further matches may not be in the store.
     async fn load_page(self: Arc<Self>, filter: Filter, limit: usize) -> Option<EpochMs> {
+        if filter.due_ms.end <= self.progress.lock().unloaded_from_ms() {
+            return None;
+        }
         // Each further page would scan the whole index again.
         self.load_all();
         let count = limit.saturating_add(SPARE_MESSAGES).min(MAX_MATCHES);
@@ -339,10 +345,20 @@ impl RunningLoads {
         self.0.load().iter().for_each(|load| load.load_all());
     }
 
-    /// How many messages each deferred load has left in its copies, by lane.
+    /// Like [`Self::load_all`], for one queue.
+    pub(super) fn load_all_of(&self, lane_broker: &str) {
+        let all = self.0.load();
+        all.iter().filter(|it| it.lane_broker == lane_broker).for_each(|load| load.load_all());
+    }
+
+    pub(super) fn is_deferred(&self, lane_broker: &str) -> bool {
+        self.0.load().iter().any(|it| it.lane_broker == lane_broker && it.is_deferred())
+    }
+
+    /// How many messages each load that was deferred has left in its copies, by lane.
     pub(super) fn deferred_counts(&self) -> Vec<(String, u64)> {
         let all = self.0.load();
-        let deferred = all.iter().filter(|load| load.is_deferred());
+        let deferred = all.iter().filter(|load| load.has_paused.load(Ordering::Acquire));
         deferred.map(|it| (it.lane_broker.clone(), it.remaining.load(Ordering::Acquire))).collect()
     }
 

@@ -51,19 +51,17 @@ impl Journal {
             let is_load_paused = queue.report.lock().load_problem.is_some();
             // The dispatcher cannot tell that an unloaded message is late.
             let may_hide_lateness = extent == Extent::Overview && is_load_paused;
-            let has_copies = queue.copies.load().is_some();
+            let lacks_messages =
+                queue.copies.load().is_some() || queue.report.lock().is_load_interrupted;
             let is_in_store = match queue.mode() {
-                Mode::Journaled => (has_been_owned || is_assumed) && !has_copies,
-                Mode::Forced => !has_copies,
+                Mode::Journaled => (has_been_owned || is_assumed) && !lacks_messages,
+                Mode::Forced => !lacks_messages,
                 Mode::Local | Mode::Removing(_) | Mode::Retired => false,
             };
             let journal = queue.journal.clone();
             let SharedJournal { owned, others } = journals.entry(journal.clone()).or_default();
             let queue_id = xxh3_64(queue.broker.as_bytes());
-            if role == Role::Loading {
-                let load = if is_load_paused { LoadState::Paused } else { LoadState::Running };
-                scope.load = scope.load.max(Some(load));
-            }
+            scope.load = scope.load.max(self.load_state(&queue));
             if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
                 others.insert(queue_id);
                 scope.changing.insert(journal);
@@ -99,6 +97,19 @@ impl Journal {
             }
         }
         ScopeSnapshot { scope, loads }
+    }
+
+    fn load_state(&self, queue: &Queue) -> Option<LoadState> {
+        let report = queue.report.lock();
+        if report.role != Role::Loading {
+            None
+        } else if report.load_problem.is_some() {
+            Some(LoadState::Paused)
+        } else if self.queues.loads.is_deferred(&queue.lane_broker) {
+            Some(LoadState::Deferred)
+        } else {
+            Some(LoadState::Running)
+        }
     }
 
     /// Names the proxies that have the messages of the other journals, and those that have none.

@@ -206,7 +206,14 @@ impl Journal {
         };
         while let Some(queue) = awaited() {
             if Instant::now() >= deadline {
-                return Err(queue.unavailable());
+                return Err(match queue.role() {
+                    Role::Loading => format!(
+                        "the messages of journal {} are being loaded; retry when `journal` shows \
+                         this proxy as their owner",
+                        queue.journal
+                    ),
+                    _ => queue.unavailable(),
+                });
             }
             sleep(FORMER_QUEUE_POLL_INTERVAL).await;
         }

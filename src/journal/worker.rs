@@ -127,6 +127,7 @@ struct Claim {
     next_standby: Option<copy_before_removal::NextStandby>,
     /// Keeps the copies of an interrupted load until they are set aside.
     dropped_copies: Standby,
+    has_given_up_copies: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,6 +171,7 @@ impl Claim {
             load: None,
             next_standby: None,
             dropped_copies: Standby::default(),
+            has_given_up_copies: false,
         }
     }
 
@@ -344,6 +346,7 @@ impl Worker {
     fn forget_queue(&mut self, mode: Mode) {
         self.view = QueueView::at(0, None, since_boot());
         self.queue.outbox.lock().set_mode(mode);
+        self.report(|it| it.is_load_interrupted = false);
     }
 
     /// Saves the state, after the completions that it implies.

@@ -154,8 +154,7 @@ async fn export(proxy: &AdminOptions, filter: &ExportQuery) -> anyhow::Result<Ex
             Err(err) => break Err(err),
         };
         if query.after == filter.after && is_loading(&page) && !has_waited {
-            await_load(proxy).await?;
-            has_waited = true;
+            has_waited = await_load(proxy).await?;
             continue;
         }
         out.write_all(&lines).context("cannot write to stdout")?;
@@ -363,7 +362,7 @@ async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<E
         let has_failed = !rejected.is_empty() || !losses.is_empty();
         after = page.next;
         // A proxy that is shutting down transfers later messages itself before it exits.
-        let rest_follows = page.stopping && after.is_none();
+        let rest_follows = page.stopping && after.is_none() && !was_loading;
         let is_last_pass = (moved == 0 && !was_loading) || has_failed || pass == MAX_PASSES;
         if all_rejected || rest_follows || after.is_none() && is_last_pass {
             note!(

@@ -53,14 +53,40 @@ fn messages_are_read_by_due_time() {
 }
 
 #[test]
-fn a_repeated_cancel_leaves_a_restored_message_pending() {
-    let (_dir, copies) = create();
-    apply(&copies, &[due(1, 100)]);
-    let mut encoded = Vec::new();
-    put_cancel(&mut encoded, &CancelRecord::from_journal(key(1), 100, "a", Completion::Cancelled));
-    copies.apply(&decode_all(encoded.into()).unwrap(), None).unwrap();
-    assert_eq!((copies.len(), pages(&copies, MESSAGES).concat()), (1, vec![due(1, 100)]));
-    assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
+fn a_repeated_cancel_removes_a_copy_unless_it_may_have_been_restored() {
+    let mut restored = Hold { due_ms: 100, ..hold(1) };
+    restored.set_restored();
+    for (copy, completion, remaining) in [
+        (Record::Hold(key(1), restored), Completion::Cancelled, 1),
+        (due(1, 100), Completion::MaybeDelivered, 1),
+        (due(1, 100), Completion::Cancelled, 0),
+    ] {
+        let (_dir, copies) = create();
+        apply(&copies, &[copy]);
+        let mut encoded = Vec::new();
+        put_cancel(&mut encoded, &CancelRecord::from_journal(key(1), 100, "a", completion));
+        copies.apply(&decode_all(encoded.into()).unwrap(), None).unwrap();
+        assert_eq!(copies.len(), remaining, "{completion:?}");
+        assert_eq!(pages(&copies, MESSAGES).concat().len() as u64, remaining);
+        assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_long_run_of_predecessors_is_only_for_a_strictly_ordered_message() {
+    for ordered in [true, false] {
+        let (_dir, copies) = create();
+        let copy = |number, due_ms| {
+            let mut hold = Hold { due_ms, ..hold(number) };
+            hold.lane.ordered = ordered;
+            Record::Hold(key(number), hold)
+        };
+        apply(&copies, &Vec::from_iter((2..=700).map(|number| copy(number, 100))));
+        apply(&copies, &[copy(1, 99)]);
+        assert_eq!(copies.predecessors((100, key(4))).unwrap(), [(100, key(2)), (100, key(3))]);
+        let long_run = copies.predecessors((100, key(700))).unwrap();
+        assert_eq!(long_run.len(), if ordered { 698 } else { 0 });
+    }
 }
 
 #[test]

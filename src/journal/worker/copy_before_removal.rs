@@ -25,6 +25,17 @@ impl NextStandby {
             view: QueueView::at(last.offset + 1, Some(last), since_boot()),
         }
     }
+
+    pub(super) fn into_standby(self) -> Standby {
+        self.standby
+    }
+
+    /// Makes a claim wait for an operator, as after any gap before this offset.
+    pub(super) fn distrust(&mut self, offset: u64) {
+        if let Some(replay) = &mut self.standby.replay {
+            replay.gap = Some((offset, None));
+        }
+    }
 }
 
 impl Worker {

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::load::LoadSource;
-use super::{Claim, ClaimStatus, Worker};
+use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
@@ -24,12 +24,13 @@ use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::record::decode_all;
+use crate::journal::unchecked_sends::UncheckedSend;
 use crate::journal::view::QueueView;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
 
 /// New messages for the queue are not delivered while the handback is awaited.
-const HANDBACK_LEASES: u32 = 3;
+const HANDBACK_LEASES: u32 = 8;
 /// Nobody delivers between the release and the claim.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const KEY_INDEX_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +42,9 @@ impl Worker {
     /// Whether the store is known to have the queue as of the view's last entry.
     pub(super) fn may_follow(&self, claim: &Claim) -> bool {
         let state = &claim.state;
-        let is_whole = |it: &EntryHeader| it.coverage.is_backfilled() && !it.is_refilling;
+        let is_whole = |it: &EntryHeader| {
+            it.coverage.is_backfilled() && !it.is_refilling && it.coverage.end <= state.log_limit()
+        };
         self.queue.is_own()
             && self.location.is_none()
             && state.is_loaded
@@ -54,13 +57,13 @@ impl Worker {
             && !self.is_checking_retries()
     }
 
-    /// Call it at the first entry that this directory has not written.
+    /// Call it at the first entry that this directory has not written, if [`Self::may_follow`].
     pub(super) async fn follow_or_give_up(
         &mut self,
         claim: &mut Claim,
         connection: &Connection,
     ) -> anyhow::Result<ClaimStatus> {
-        if let Some(own) = self.view.last.clone().filter(|_| self.may_follow(claim)) {
+        if let Some(own) = self.view.last.clone() {
             let own_view = QueueView::at(self.view.next, Some(own.clone()), since_boot());
             let result = self.follow(claim, connection, &own.header).await;
             self.queue.outbox.lock().stop_tracking();
@@ -95,16 +98,17 @@ impl Worker {
         let latest = self.view.header().context("the queue is empty")?.clone();
         self.report_if_outdated(claim, &latest);
         changed.move_due(latest.wall_ms).await?;
-        self.check_peers(&changed.check_tail().await?).await?;
+        let unjournaled = changed.check_tail().await?;
+        self.check_peers(&unjournaled).await?;
         let release = self.await_release(&mut changed, connection, own).await?;
 
         changed.move_due(release.delivered_until_ms()).await?;
-        changed.check_tail().await?;
         self.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
         ensure!(self.move_by_successor(claim).is_none(), "the queue has moved");
         let (completed, start) = {
             let mut outbox = self.queue.outbox.lock();
-            (outbox.end_following(own.coverage.end, self.context.now()), outbox.stored_end())
+            let completed = outbox.end_following(own.coverage.end, unjournaled, self.context.now());
+            (completed, outbox.stored_end())
         };
         changed.restore(completed).await?;
         let coverage = Coverage { filled: own.coverage.end, ..Coverage::starting_at(start) };
@@ -118,7 +122,7 @@ impl Worker {
             copies: changed.copies,
             overrides: changed.overrides,
             base_ms: Some(EpochMs::MIN),
-            precedes_stored: changed.has_ordered,
+            first_due_ms: changed.first_due_ms,
         };
         next.load = Some(self.start_load(source, Some(&release)));
         Ok(next)
@@ -147,7 +151,7 @@ impl Worker {
         claim.state.is_loaded = false;
         claim.state.add_process(&context.process);
         self.save(claim).await?;
-        self.queue.outbox.lock().track_completions();
+        self.queue.outbox.lock().start_tracking();
         self.begin_removal(&latest.writer.as_str().into(), TimerId(own.coverage.end));
         self.set_problem(None);
         self.report(|it| {
@@ -163,7 +167,7 @@ impl Worker {
             unjournaled_from: own.coverage.end,
             journaled_completions: std::mem::take(&mut claim.journaled_completions),
             owner: latest.writer,
-            has_ordered: false,
+            first_due_ms: None,
         })
     }
 
@@ -174,6 +178,7 @@ impl Worker {
             && !header.is_refilling
             && header.coverage_of(own.owner) == Some(own.coverage);
         ensure!(is_continued, "the queue does not continue this directory's entries");
+        ensure!(header.base.sequence <= own.sequence, "the queue has been compacted");
         Ok(())
     }
 
@@ -211,14 +216,16 @@ impl Worker {
     }
 
     /// The standby keeps delivering unless the retry check of these messages can succeed.
-    async fn check_peers(&self, unjournaled: &[TimerId]) -> anyhow::Result<()> {
-        let Some(peers) = &self.context.host.peer_cancels else { return Ok(()) };
-        let ids = &unjournaled[..unjournaled.len().min(MAX_KEY_HASHES)];
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let check = timeout(self.context.settings.lease, peers.find_cancelled_retries(ids, None));
-        check.await.context("a peer is silent")?.map(drop).map_err(|cause| anyhow!(cause))
+    async fn check_peers(&self, unjournaled: &[UncheckedSend]) -> anyhow::Result<()> {
+        let ids: Vec<_> = unjournaled.iter().take(MAX_KEY_HASHES).map(|(_, id)| *id).collect();
+        let peers = self.context.host.peer_cancels.as_ref();
+        let Some(peers) = peers.filter(|_| !ids.is_empty()) else { return Ok(()) };
+        let check = async {
+            while peers.find_cancelled_retries(&ids, None).await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(self.context.settings.lease, check).await.context("the peers give no result")
     }
 
     /// Requests the handback, and returns the header of the release.
@@ -240,7 +247,9 @@ impl Worker {
             }
             ensure!(self.view.silent_for(now) < lease, "{} is silent", changed.owner);
             ensure!(now < deadline, "{} keeps the queue", changed.owner);
-            if now >= next_request {
+            // The owner would release the queue only after its backfill, whenever that ends.
+            let is_backfilled = self.view.header().is_some_and(|it| it.coverage.is_backfilled());
+            if now >= next_request && is_backfilled {
                 self.context.store().rejection().map_or(Ok(()), Err)?;
                 next_request = now + lease;
                 self.request_handback(connection).await?;

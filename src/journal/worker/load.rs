@@ -14,6 +14,7 @@ use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
 use crate::journal::loader::Loader;
+use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, RunningLoad};
 use crate::store::CancelRecord;
 
@@ -23,8 +24,8 @@ pub(super) struct LoadSource {
     pub(super) overrides: Overrides,
     /// See [`Loader::base_ms`].
     pub(super) base_ms: Option<EpochMs>,
-    /// See [`Loader::precedes_stored`].
-    pub(super) precedes_stored: bool,
+    /// See [`Loader::first_due_ms`].
+    pub(super) first_due_ms: Option<EpochMs>,
 }
 
 pub(super) struct Load {
@@ -49,7 +50,8 @@ impl Claim {
     /// Whether the queue has every change that this directory knows of.
     pub(super) fn may_hand_back(&self) -> bool {
         let is_applied = |it: &Load| it.shared.has_applied_cancels.load(Ordering::Acquire);
-        self.state.is_loaded || self.load.as_ref().is_some_and(is_applied)
+        self.state.is_loaded
+            || (!self.state.needs_reset && self.load.as_ref().is_some_and(is_applied))
     }
 
     pub(super) fn load_all(&self) {
@@ -78,10 +80,8 @@ impl Worker {
             it.load_problem = None;
             it.is_load_deferred = false;
         });
-        let LoadSource { copies, overrides, base_ms, precedes_stored } = source;
-        if precedes_stored {
-            self.queue.outbox.lock().set_load_limit(Some(EpochMs::MIN));
-        }
+        let LoadSource { copies, overrides, base_ms, first_due_ms } = source;
+        self.queue.outbox.lock().set_load_limit(first_due_ms);
         let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
@@ -91,7 +91,7 @@ impl Worker {
             current_name: self.connected_broker().to_owned(),
             delivered_until_ms: previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms),
             base_ms,
-            precedes_stored,
+            first_due_ms,
         };
         let task = tokio::spawn(async move {
             let result = loader.run(overrides, requests).await;
@@ -117,10 +117,16 @@ impl Worker {
             || self.location.is_some()
             || self.queue.wants_compaction.load(Ordering::Acquire)
             || self.is_base_outdated(connection, header)
-            || self.context.parts.overrides.snapshot().is_forced(&self.queue.broker);
+            || self.is_in_forced_redirect();
         if is_needed {
             claim.load_all();
         }
+    }
+
+    fn is_in_forced_redirect(&self) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        let mut forced = overrides.redirects.iter().filter(|(from, _)| overrides.is_forced(from));
+        forced.any(|(from, to)| [from, to].contains(&&self.queue.broker))
     }
 
     /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That
@@ -146,8 +152,11 @@ impl Worker {
             }
             stage => stage,
         };
+        // The coverage tells a former owner of its own queue which messages are journaled.
+        let ignores_coverage = self.queue.mode() == Mode::Forced
+            || !(self.queue.is_own() || self.queue.role().is_owner());
         if let Stage::Stored(end) = stage
-            && self.view.header().is_some_and(|header| header.coverage.end >= end)
+            && (ignores_coverage || self.view.header().is_some_and(|it| it.coverage.end >= end))
         {
             claim.state.is_loaded = true;
             self.release_copies();
@@ -156,8 +165,8 @@ impl Worker {
             self.report(|it| {
                 if it.role == Role::Loading {
                     it.role = Role::Owner;
-                    it.has_been_owned = true;
                 }
+                it.has_been_owned = true;
             });
         } else {
             claim.load = Some(Load { stage, shared, registration });

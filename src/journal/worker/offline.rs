@@ -18,12 +18,10 @@ impl Worker {
             Phase::Claimed(claim) => claim,
             Phase::Standby(standby) => return self.stand_by_offline(standby).await,
         };
-        if claim.load.is_none() && !claim.state.is_loaded && self.is_dropped() {
-            // A restart has interrupted the load, so only the copies have all messages.
-            self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
-        }
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
+        self.poll_load(claim).await?;
+        self.handle_interrupted_load(claim, is_forced).await?;
         if is_forced || self.context.parts.cluster.master(&self.queue.broker).is_none() {
             // The queue may not return, and a restart would then leave the copies unloaded.
             claim.load_all();
@@ -42,6 +40,25 @@ impl Worker {
             self.end_claim(claim, Mode::Retired).await?;
             claim.stop_load().await;
             *phase = Phase::Standby(Box::default());
+        }
+        Ok(())
+    }
+
+    /// Only the copies have all messages, and only the queue says which of them are pending.
+    async fn handle_interrupted_load(
+        &mut self,
+        claim: &mut Claim,
+        is_forced: bool,
+    ) -> anyhow::Result<()> {
+        let is_interrupted = claim.load.is_none() && !claim.state.is_loaded;
+        self.report(|it| it.is_load_interrupted |= is_interrupted && !claim.has_given_up_copies);
+        if is_interrupted && !claim.has_given_up_copies && (is_forced || self.is_dropped()) {
+            if let Some(next) = claim.next_standby.take() {
+                claim.dropped_copies = next.into_standby();
+            }
+            self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
+            claim.has_given_up_copies = true;
+            self.report(|it| it.is_load_interrupted = false);
         }
         Ok(())
     }

@@ -127,7 +127,7 @@ impl Worker {
         if (claim.state.needs_reset || was_interrupted) && is_loaded {
             return self.start_refill(claim, connection, session, header).await;
         }
-        let is_refilled = header.is_refilling && header.coverage.is_backfilled();
+        let is_refilled = is_loaded && header.is_refilling && header.coverage.is_backfilled();
         if let Some(base) = claim.refill_base.filter(|_| is_refilled) {
             header.base = base;
             header.is_refilling = false;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::read::QueueTail;
 use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
-use crate::api::journal::Role;
+use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
@@ -83,6 +83,17 @@ struct Counts {
     kept: usize,
 }
 
+impl Claim {
+    /// Whether the broker has lost changes of an unfinished load. The store has them, but lacks
+    /// other messages, so it cannot refill the queue.
+    fn has_lost_changes(&self, tail: &QueueTail) -> bool {
+        let known = &self.state.last.header;
+        let is_behind = |it: &EntryHeader| it.changes < known.changes || it.is_refilling;
+        let own = tail.last.iter().map(|it| &it.header).find(|it| it.owner == known.owner);
+        !self.state.is_loaded && own.is_some_and(is_behind)
+    }
+}
+
 impl Worker {
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(
@@ -100,6 +111,13 @@ impl Worker {
         }
         let has_other_copy =
             tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
+        // A broker that replicates loses only entries that it has not acknowledged with 0.
+        let has_lost_changes =
+            connection.facts().replication == Replication::None && claim.has_lost_changes(&tail);
+        if has_lost_changes {
+            self.record_loss().await?;
+            claim.next_standby.iter_mut().for_each(|next| next.distrust(tail.max));
+        }
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
@@ -107,7 +125,7 @@ impl Worker {
             // The entries after this directory's have expired, and with them its final coverage.
             _ if tail.last.is_none() && tail.max > state.last.offset + 1 => Knowledge::Forgotten,
             // The lost entries may have included a takeover.
-            _ if is_new_lineage => Knowledge::Forgotten,
+            _ if is_new_lineage || has_lost_changes => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: claim.diverged_at.unwrap_or(u64::MAX),

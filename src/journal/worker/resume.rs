@@ -32,6 +32,12 @@ const AWAITING_REFILL: &str = "the journal lacks entries, so this disk may have 
 
 type Tombstones = HashMap<TimerId, (MessageKey, HistoryRecord)>;
 
+enum NextStep {
+    Resume,
+    Follow,
+    GiveUp,
+}
+
 impl Worker {
     /// Returns when the queue has been owned and released, or has been given up.
     pub(super) async fn resume(
@@ -50,10 +56,11 @@ impl Worker {
                 self.is_verified = false;
                 return Ok(ClaimStatus::Kept);
             };
-            if !self.apply_own_entries(claim, connection, page.entries).await? {
-                return self.follow_or_give_up(claim, connection).await;
-            } else if !page.is_last {
-                continue;
+            match self.apply_own_entries(claim, connection, page.entries).await? {
+                NextStep::Resume if page.is_last => {}
+                NextStep::Resume => continue,
+                NextStep::Follow => return self.follow_or_give_up(claim, connection).await,
+                NextStep::GiveUp => return self.give_up(claim, connection).await,
             }
             if let Some(why) = self.view.unreadable.filter(|_| !self.may_skip_unreadable()) {
                 self.skip_or_fail(claim, &self.explain(why))?;
@@ -195,8 +202,9 @@ impl Worker {
             );
         }
         claim.state.needs_reset = true;
-        let is_loaded = claim.state.is_loaded;
-        if is_older && is_loaded && tail.unreadable.is_none() && self.has_writer_stopped(claim) {
+        claim.load_all();
+        let can_refill = claim.state.is_loaded || claim.load.is_some();
+        if is_older && can_refill && tail.unreadable.is_none() && self.has_writer_stopped(claim) {
             self.announce_refill(claim, connection).await?;
             // The entry in the ownership file may be among the lost ones.
             self.save_if_possible(claim).await;
@@ -204,15 +212,15 @@ impl Worker {
         Ok(true)
     }
 
-    /// Returns false at another writer's entry, or if the store cannot follow the entries.
+    /// Stops at another writer's entry.
     async fn apply_own_entries(
         &mut self,
         claim: &mut Claim,
         connection: &Connection,
         entries: Vec<Entry>,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<NextStep> {
         let mut tombstones = Tombstones::new();
-        let mut result = Ok(true);
+        let mut result = Ok(NextStep::Resume);
         for entry in entries {
             let mut is_earlier_process = false;
             if let Entry::Valid(valid) = &entry {
@@ -222,9 +230,9 @@ impl Worker {
                 if !claim.is_own_entry(header) {
                     self.note_divergence(claim, header);
                     if !self.may_follow(claim) {
-                        return Ok(false);
+                        return Ok(NextStep::GiveUp);
                     }
-                    result = Ok(false);
+                    result = Ok(NextStep::Follow);
                     break;
                 } else if let Some(Err(err)) =
                     skipped.map(|it| self.skip_or_fail(claim, &self.explain(it)))
@@ -250,7 +258,7 @@ impl Worker {
         if self.complete_all(tombstones, connection).await.is_err() {
             // The store may have messages that the queue has completed.
             claim.state.is_loaded = false;
-            return Ok(false);
+            return Ok(NextStep::GiveUp);
         }
         result
     }

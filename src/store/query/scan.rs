@@ -129,6 +129,11 @@ impl Scan {
         Self { broker: Some(broker), order, ..all }
     }
 
+    pub(crate) fn due_before(mut self, end_ms: EpochMs) -> Self {
+        self.filter.due_ms.end = end_ms;
+        self
+    }
+
     /// The records from a position of the log on, in that order.
     pub(in crate::store) fn since(filter: &Filter, from: Lsn) -> Self {
         let all = Self::new(filter, None, LARGE_PAGE_MESSAGES);

@@ -6,6 +6,7 @@ mod cancel_records;
 mod during_load;
 mod expired_queue;
 mod former_names;
+mod handback;
 mod lifecycle;
 mod lost_broker;
 mod readiness;

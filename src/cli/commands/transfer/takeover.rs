@@ -25,8 +25,9 @@ pub(super) fn is_loading(response: &Response) -> bool {
     journal_scope(response).is_some_and(|scope| scope.load.is_some())
 }
 
-/// Returns when the load has ended, or stays paused.
-pub(super) async fn await_load(proxy: &AdminOptions) -> anyhow::Result<()> {
+/// Returns true when the load has ended or stays paused, and false if the request must be repeated
+/// to start it.
+pub(super) async fn await_load(proxy: &AdminOptions) -> anyhow::Result<bool> {
     note!("waiting: the proxy is loading the messages that it has taken over");
     let clock = SystemClock::new();
     let mut running_at = clock.monotonic();
@@ -34,8 +35,9 @@ pub(super) async fn await_load(proxy: &AdminOptions) -> anyhow::Result<()> {
         let response = proxy.send(Request::get(path::LIVE)).await?;
         let now = clock.monotonic();
         match journal_scope(&response).and_then(|scope| scope.load) {
-            None => return Ok(()),
-            Some(LoadState::Paused) if now - running_at > MAX_PAUSE => return Ok(()),
+            None => return Ok(true),
+            Some(LoadState::Deferred) => return Ok(false),
+            Some(LoadState::Paused) if now - running_at > MAX_PAUSE => return Ok(true),
             Some(LoadState::Paused) => {}
             Some(LoadState::Running) => running_at = now,
         }

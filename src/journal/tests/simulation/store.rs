@@ -15,7 +15,7 @@ use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilt
 use crate::store::{
     BrokerTotals, CancelCause, CancelRecord, Changed, Completion, Found, Held, HistoryRecord, Hold,
     HoldCallback, HoldError, Identity, LookupError, Lsn, MessageKey, MessagePage, Outcome,
-    PageOrder, Replicated, Replicator, StoredRecord, TimerId,
+    PageOrder, Place, Replicated, Replicator, StoredRecord, TimerId,
 };
 use crate::sync::Mutex;
 
@@ -222,6 +222,21 @@ impl JournalStore for MemoryStore {
             let page = self.write(move |store| store.page(&lane_broker, &order)).await;
             // The messages may change while they are read.
             self.disk.sync().await;
+            Ok(page)
+        })
+    }
+
+    fn list_due(
+        &self,
+        lane_broker: &str,
+        after: Option<Place>,
+        until_ms: EpochMs,
+    ) -> LookupFuture<'_, MessagePage> {
+        let page = self.list(lane_broker, PageOrder::Due(after), true);
+        Box::pin(async move {
+            let mut page = page.await?;
+            page.messages.retain(|(_, held)| held.hold.due_ms <= until_ms);
+            page.next.take_if(|(due_ms, _)| *due_ms > until_ms);
             Ok(page)
         })
     }

@@ -22,6 +22,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 use crate::session::local_requests::LocalRequests;
 use crate::store::LookupError;
+use crate::store::LookupNames;
 use crate::timers::{PendingCommits, TransactionSearch, text};
 
 const SEARCH_WAIT: Duration = Duration::from_millis(500);
@@ -133,6 +134,10 @@ impl LocalRequests {
         marks: &TransactionMarks,
         is_first: bool,
     ) -> Result<Option<Holding>, LookupError> {
+        if !is_first {
+            let names = || LookupNames::new([], marks.searched.iter().map(String::as_bytes));
+            self.parts.timers.store.load_matches(names).await;
+        }
         let found = self.parts.timers.find_transaction(real_topic(half), &marks.searched).await?;
         let gap = match found {
             TransactionSearch::Held(record) => return Ok(Some(Holding { record })),

@@ -21,7 +21,7 @@ const MAX_EXCESS: u64 = 4 * 512;
 
 impl Test {
     /// Sends messages that are loaded first, and are not part of the audit.
-    fn send_backlog(&mut self, batches: usize, delay_ms: i64) {
+    pub(super) fn send_backlog(&mut self, batches: usize, delay_ms: i64) {
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 let mut producer = self.group.producer();
@@ -40,7 +40,7 @@ impl Test {
         let [by_id, by_handle, by_key, rescheduled] = messages;
         self.group.await_journal(loading, A, |it| it["role"] == "loading" || it["role"] == "owner");
         assert_eq!(self.producer.cancel(at, By::Id, by_id), "never");
-        let was_loading = self.group.journal(loading, A)["role"] == "loading";
+        let was_loading = self.group.journal(loading, A)["copies"] != 0;
         assert_eq!(self.producer.cancel(at, By::RecallHandle, by_handle), "never");
         assert_eq!(self.producer.reschedule(at, rescheduled, 2 * HOUR), "moved");
         let key = self.producer.messages[by_key].record.get("KEYS").rsplit(' ').next().unwrap();

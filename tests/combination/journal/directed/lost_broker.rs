@@ -12,7 +12,7 @@ use crate::journal::{A, B, Side, copy_dir};
 use crate::model::Model;
 use crate::runner::TIMEOUT;
 
-const FORCED: &str = "redirects?from=broker-a&to=broker-c&force=true";
+pub(super) const FORCED: &str = "redirects?from=broker-a&to=broker-c&force=true";
 
 impl Test {
     #[track_caller]
