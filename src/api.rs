@@ -40,7 +40,6 @@ pub(crate) mod path {
     pub(crate) const IMPORT: &str = "/api/v1/import";
     pub(crate) const IMPORT_CANCELS: &str = "/api/v1/import/cancels";
     pub(crate) const IMPORT_FILE: &str = "/api/v1/import/file";
-    pub(crate) const IMPORT_FILE_LIST: &str = "/api/v1/import/file-list";
     pub(crate) const IMPORT_CHECK: &str = "/api/v1/import/check";
     pub(crate) const EVACUATE: &str = "/api/v1/evacuate";
     pub(crate) const HANDOFF: &str = "/api/v1/handoff";
@@ -62,6 +61,8 @@ pub(crate) mod path {
     pub(crate) const REDIRECTS: &str = "/api/v1/redirects";
     pub(crate) const OVERRIDES: &str = "/api/v1/overrides";
     pub(crate) const PEERS: &str = "/api/v1/peers";
+    pub(crate) const PEER_FILE: &str = "/api/v1/peers/file";
+    pub(crate) const PEER_FILES: &str = "/api/v1/peers/files";
     pub(crate) const PRESENCE: &str = "/api/v1/peers/presence";
     pub(crate) const OBSERVED: &str = "/api/v1/observed";
     pub(crate) const CHANGES: &str = "/api/v1/changes";

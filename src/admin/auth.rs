@@ -64,6 +64,8 @@ impl BodyLimits {
     pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: Some(0) };
     /// For a part of a producer's send, which is not an administrative change.
     pub(super) const SENDS: Self = Self { max_bytes: 16 << 20, audited_bytes: None };
+    /// For the copies of a peer's files, which it sends by itself.
+    pub(super) const COPIES: Self = Self { audited_bytes: None, ..Self::MESSAGES };
     /// For a request that proxies repeat, and that changes no message or setting.
     pub(super) const HEARTBEAT: Self = Self { max_bytes: 0, audited_bytes: None };
 }

@@ -39,7 +39,8 @@ use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations,
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery, SavedFileList, SavedFileQuery,
+    ImportChecked, ImportQuery, KeptFiles, PeerFileQuery, ResolveQuery, SavedFileList,
+    SavedFileQuery,
 };
 use crate::dispatch::overrides::Overrides;
 
@@ -170,16 +171,22 @@ fn transfer_routes() -> Vec<Route> {
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
         Route::new(Post, path::IMPORT_FILE, transfer::saved_file)
-            .named("importFile", "between proxies: take a file of saved messages")
+            .named("importFile", "take a stopping peer's file of saved messages")
             .query::<SavedFileQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
-        Route::new(Put, path::IMPORT_FILE_LIST, transfer::saved_file_list)
-            .named("setFileList", "between proxies: list the saved files")
+        Route::new(Put, path::PEER_FILE, transfer::peer_file)
+            .named("putPeerFile", "between proxies: keep a copy of a saved file")
+            .query::<PeerFileQuery>()
+            .text_body(JSON_LINES)
+            .returns_text(TEXT)
+            .limits(BodyLimits::COPIES),
+        Route::new(Put, path::PEER_FILES, transfer::peer_files)
+            .named("listPeerFiles", "between proxies: say which copies are needed")
             .body::<SavedFileList>()
-            .returns::<SavedFileList>()
-            .limits(BodyLimits::MESSAGES),
+            .returns::<KeptFiles>()
+            .limits(BodyLimits::COPIES),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")
             .query::<EvacuateQuery>()

@@ -47,16 +47,24 @@ pub(crate) enum SavedKind {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SavedFileQuery {
     #[param(inline)]
     pub(crate) kind: SavedKind,
-    /// The file's name at the sender.
+    /// The file's name at the stopping proxy.
     pub(crate) name: String,
-    /// The sender's store id, if it keeps the file.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) copy_of: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct PeerFileQuery {
+    /// The id of the store that has saved the file.
+    pub(crate) store: String,
+    #[param(inline)]
+    pub(crate) kind: SavedKind,
+    pub(crate) name: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -65,11 +73,17 @@ pub(crate) struct SavedFile {
     pub(crate) name: String,
 }
 
-/// The files that a proxy has saved, or those of them that a peer has copies of.
+/// What a peer must do with its copies of a store's files. It takes over those that are in neither
+/// list, because the store may be an older backup.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(crate) struct SavedFileList {
-    /// The id of that proxy's store.
     pub(crate) store: String,
+    pub(crate) keep: BTreeSet<SavedFile>,
+    pub(crate) delete: BTreeSet<SavedFile>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct KeptFiles {
     pub(crate) files: BTreeSet<SavedFile>,
 }
 

@@ -58,9 +58,10 @@ impl App {
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
-        self.report_saved_files().await;
+        let has_saved_files = self.report_saved_files().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
-        let may_leave = is_intact && self.store.is_known_empty() && has_passed_cancels;
+        let may_leave =
+            is_intact && self.store.is_known_empty() && has_passed_cancels && !has_saved_files;
         if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
             peers.leave().await;
         }
@@ -73,23 +74,25 @@ impl App {
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
         let moved = timeout_at(deadline, Arc::clone(files).move_to_peers()).await;
         if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
-            tracing::warn!("cannot move saved files: {err:#}");
+            tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
         }
     }
 
-    /// A journal's worker can save a file until its task has ended.
-    async fn report_saved_files(&self) {
+    /// Returns whether any is left. A journal's worker can save one until its task has ended.
+    async fn report_saved_files(&self) -> bool {
         let FinalSteps { journal: Some(_), peers: Some(_), saved_files: Some(files), .. } =
             &self.final_steps
         else {
-            return;
+            return false;
         };
-        if !Arc::clone(files).is_empty().await {
+        let has_files = !Arc::clone(files).is_empty().await;
+        if has_files {
             tracing::error!(
                 "no peer has taken the files in expired/, journal/set-aside/ or \
                  undecided-commits/: keep this data directory"
             );
         }
+        has_files
     }
 
     /// Returns whether the store is empty, and the peers no longer need its cancel records.

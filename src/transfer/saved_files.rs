@@ -2,6 +2,7 @@
 //! journal. A peer has a copy of each, and a graceful stop moves them there.
 
 mod copies;
+mod moves;
 mod replicator;
 
 use std::collections::BTreeSet;
@@ -9,16 +10,14 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
 use super::target::{EvacuationTarget, TargetClient};
-use crate::api::client::Request;
 use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
-use crate::api::{header, path};
 use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
@@ -36,9 +35,13 @@ pub(crate) struct SavedFiles {
     data_dir: PathBuf,
     store: Store,
     peers: Arc<Peers>,
-    /// Set once this proxy has listed its files to move them. It is locked while a peer's file
-    /// is written or deleted.
+    /// Set once this proxy has listed its files to move them. It is locked while a peer's file is
+    /// written or deleted.
     is_closed: Mutex<bool>,
+    /// The files that this process has seen, while a peer may have a copy.
+    known: Mutex<BTreeSet<SavedFile>>,
+    /// The store of the peer that has the copies.
+    keeper: Mutex<Option<String>>,
 }
 
 fn dir_of(kind: SavedKind) -> &'static str {
@@ -47,6 +50,10 @@ fn dir_of(kind: SavedKind) -> &'static str {
         SavedKind::SetAside => "journal/set-aside",
         SavedKind::UndecidedCommits => "undecided-commits",
     }
+}
+
+fn path_of(root: &Path, file: &SavedFile) -> PathBuf {
+    root.join(dir_of(file.kind)).join(&file.name)
 }
 
 /// The name without its extension. `None` unless a proxy may have given a file this name.
@@ -76,14 +83,31 @@ fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
 
 impl SavedFiles {
     pub(crate) fn new(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
-        Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() }
+        Self {
+            data_dir: data_dir.to_owned(),
+            store,
+            peers,
+            is_closed: Mutex::default(),
+            known: Mutex::default(),
+            keeper: Mutex::default(),
+        }
     }
 
     /// Returns when the file is durable. A repeated request changes nothing.
     pub(crate) async fn receive(
         self: Arc<Self>,
-        SavedFileQuery { kind, name, copy_of }: SavedFileQuery,
+        file: SavedFileQuery,
         contents: Bytes,
+    ) -> Result<(), TransferError> {
+        let name = file.name.clone();
+        self.accept(name, move |this, stem| this.add(file.kind, stem, &contents)).await
+    }
+
+    /// Calls `write` with the stem of `name`, if a peer's file can be written now.
+    async fn accept(
+        self: Arc<Self>,
+        name: String,
+        write: impl FnOnce(&Self, &str) -> io::Result<PathBuf> + Send + 'static,
     ) -> Result<(), TransferError> {
         // The store needs the rest of the disk to complete messages.
         if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
@@ -91,7 +115,6 @@ impl SavedFiles {
         {
             return Err(err.into());
         }
-        let copies_dir = copy_of.map(|store| self.copies_dir(&store)).transpose()?;
         let write = move || {
             let stem = stem_of(&name).ok_or(TransferError::Conflict(
                 "the name must end with .jsonl, and have at most 220 letters, digits, '-', '_' and '.'",
@@ -100,11 +123,7 @@ impl SavedFiles {
             if *is_closed {
                 return Err(TransferError::Conflict("this proxy is stopping"));
             }
-            let written = match copies_dir {
-                Some(root) => self.write(&root.join(dir_of(kind)), &name, &contents),
-                None => self.add(kind, stem, &contents),
-            };
-            written.map(drop).map_err(TransferError::FileNotSaved)
+            write(&self, stem).map(drop).map_err(TransferError::FileNotSaved)
         };
         spawn_blocking(write).await.map_err(|_| HoldError::Closed)?
     }
@@ -132,96 +151,18 @@ impl SavedFiles {
         self.store.disk().sync_dir(path.parent().unwrap_or(path))
     }
 
-    fn path_of(&self, file: &SavedFile) -> PathBuf {
-        self.data_dir.join(dir_of(file.kind)).join(&file.name)
-    }
-
     async fn connect(&self, store: &String) -> anyhow::Result<TargetClient> {
         let member = self.peers.members.all().remove(store).context("the peer has left")?;
         let to = EvacuationTarget { name: member.name, token: None };
         TargetClient::connect(&self.peers, &to, Some(store)).await.context(to.name)
     }
 
-    /// Call it when nothing is saved any more. Fails if a file stays here.
-    pub(crate) async fn move_to_peers(self: Arc<Self>) -> anyhow::Result<()> {
-        let this = Arc::clone(&self);
-        let is_empty = move || {
-            io::Result::Ok(this.close_and_list()?.is_empty() && this.copied_stores()?.is_empty())
-        };
-        if spawn_blocking(is_empty).await?? {
-            return Ok(());
-        }
-        // This also shows that a peer has started on a new directory.
-        let responses = self.peers.fan_out().send(|_| Request::get(path::LIVE)).await;
-        let stores: BTreeSet<_> =
-            responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect();
-        let this = Arc::clone(&self);
-        let adopt = move || this.adopt_copies().and_then(|()| this.close_and_list());
-        let mut files = spawn_blocking(adopt).await??;
-        if files.is_empty() {
-            return Ok(());
-        }
-        let mut cause = anyhow!("no peer responds");
-        let mut targets = Vec::new();
-        for store in &stores {
-            let moved = async {
-                let target = self.connect(store).await?;
-                let moved = self.move_all(&mut files, &target, store).await;
-                targets.push(target);
-                moved
-            };
-            cause = moved.await.err().unwrap_or(cause);
-        }
-        for target in targets {
-            // After a failure, the peer gets the files a second time, under the same names.
-            drop(target.retain_copies(files.clone()).await);
-        }
-        if files.is_empty() { Ok(()) } else { Err(cause) }
-    }
-
-    /// False if that is unknown.
-    pub(crate) async fn is_empty(self: Arc<Self>) -> bool {
-        matches!(spawn_blocking(move || self.close_and_list()).await, Ok(Ok(files)) if files.is_empty())
-    }
-
-    fn close_and_list(&self) -> io::Result<BTreeSet<SavedFile>> {
-        *self.is_closed.lock() = true;
-        list(&self.data_dir)
-    }
-
-    /// Leaves those in `files` that it has not moved.
-    async fn move_all(
-        self: &Arc<Self>,
-        files: &mut BTreeSet<SavedFile>,
-        target: &TargetClient,
-        store: &str,
-    ) -> anyhow::Result<()> {
-        let peer = self.peers.members.all().remove(store).map(|it| it.address.to_string());
-        let mut result = Ok(());
-        for file in std::mem::take(files) {
-            let path = self.path_of(&file);
-            match self.move_one(&file, target).await {
-                Ok(()) => tracing::warn!(file = %path.display(), peer, "moved saved messages"),
-                Err(err) => {
-                    result = Err(err).with_context(|| path.display().to_string());
-                    files.insert(file);
-                }
-            }
-        }
-        result
-    }
-
-    async fn move_one(
-        self: &Arc<Self>,
-        file: &SavedFile,
-        target: &TargetClient,
-    ) -> anyhow::Result<()> {
-        let path = self.path_of(file);
-        let source = path.clone();
-        let contents = spawn_blocking(move || access::read(&source)).await??;
-        target.import_file(file, None, contents).await.context("the peer may have it too")?;
-        let this = Arc::clone(self);
-        Ok(spawn_blocking(move || this.remove(&path)).await??)
+    /// The keeper comes first.
+    fn by_preference(&self, stores: impl IntoIterator<Item = String>) -> Vec<String> {
+        let keeper = self.keeper.lock().clone();
+        let mut stores = Vec::from_iter(stores);
+        stores.sort_by_key(|store| (Some(store) != keeper.as_ref(), store.clone()));
+        stores
     }
 }
 

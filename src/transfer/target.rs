@@ -1,6 +1,7 @@
 //! The requests that an evacuating proxy sends to its target.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -12,7 +13,9 @@ use tokio::time::timeout;
 use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Live, Topics};
-use crate::api::transfer::{ImportResult, SavedFile, SavedFileList, SavedFileQuery};
+use crate::api::transfer::{
+    ImportResult, KeptFiles, PeerFileQuery, SavedFile, SavedFileList, SavedFileQuery,
+};
 use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::{Overrides, explain_name_target};
@@ -85,6 +88,10 @@ impl TargetClient {
         Err(error)
     }
 
+    pub(super) fn address(&self) -> SocketAddr {
+        self.client.address
+    }
+
     /// What the operator must know about the messages that are there now.
     pub(super) fn warning(
         &self,
@@ -135,31 +142,42 @@ impl TargetClient {
         }
     }
 
-    /// With `copy_of`, the file remains that store's.
     pub(super) async fn import_file(
         &self,
-        file: &SavedFile,
-        copy_of: Option<&String>,
+        file: SavedFile,
         contents: Vec<u8>,
     ) -> anyhow::Result<()> {
-        let SavedFile { kind, name } = file.clone();
-        let query = SavedFileQuery { kind, name, copy_of: copy_of.cloned() };
-        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query);
+        let query = SavedFileQuery { kind: file.kind, name: file.name };
+        self.upload(Request::new(Method::POST, path::IMPORT_FILE).query(&query), contents).await
+    }
+
+    /// The file remains that of `store`.
+    pub(super) async fn put_copy(
+        &self,
+        store: &str,
+        file: SavedFile,
+        contents: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let query = PeerFileQuery { store: store.to_owned(), kind: file.kind, name: file.name };
+        self.upload(Request::new(Method::PUT, path::PEER_FILE).query(&query), contents).await
+    }
+
+    async fn upload(&self, request: Request, contents: Vec<u8>) -> anyhow::Result<()> {
         let request = request.token(self.token.as_deref()).forwarded().body(contents);
         self.client.send(&request, REQUEST_TIMEOUT).await?.bytes()?;
         Ok(())
     }
 
-    /// Returns which of these files the target has copies of, after it has deleted the others.
-    /// `None` if its release keeps no copies.
-    pub(super) async fn retain_copies(
+    /// Returns the copies that the target has afterwards. `None` if its release keeps none.
+    pub(super) async fn put_file_list(
         &self,
-        files: BTreeSet<SavedFile>,
+        keep: BTreeSet<SavedFile>,
+        known: &BTreeSet<SavedFile>,
     ) -> anyhow::Result<Option<BTreeSet<SavedFile>>> {
-        let list = SavedFileList { store: self.own_store.clone(), files };
-        let request = Request::new(Method::PUT, path::IMPORT_FILE_LIST).json(&list);
+        let list = SavedFileList { store: self.own_store.clone(), delete: known - &keep, keep };
+        let request = Request::new(Method::PUT, path::PEER_FILES).json(&list);
         let request = request.token(self.token.as_deref()).forwarded();
-        match self.client.send(&request, REQUEST_TIMEOUT).await?.json::<SavedFileList>() {
+        match self.client.send(&request, REQUEST_TIMEOUT).await?.json::<KeptFiles>() {
             Ok(kept) => Ok(Some(kept.files)),
             Err(problem) if problem.is_not_found() => Ok(None),
             Err(problem) => Err(problem.into()),

@@ -14,7 +14,7 @@ use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, 
 use crate::api::problem::Problem;
 use crate::api::transfer::{
     EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, ResolveQuery, SavedFileList,
+    ImportChecked, ImportQuery, KeptFiles, ResolveQuery,
 };
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
@@ -123,13 +123,18 @@ pub(crate) async fn saved_file(
     Ok(String::new())
 }
 
-pub(crate) async fn saved_file_list(
+pub(crate) async fn peer_file(
     State(api): Api,
+    call: ApiCall,
     body: Bytes,
-) -> Result<Json<SavedFileList>, Problem> {
-    let SavedFileList { store, files } = parse_body(&body, r#"{"store": "1f", "files": []}"#)?;
-    let files = Arc::clone(&api.saved_files).retain_copies(store.clone(), files).await?;
-    Ok(Json(SavedFileList { store, files }))
+) -> Result<String, Problem> {
+    Arc::clone(&api.saved_files).receive_copy(call.query()?, body).await?;
+    Ok(String::new())
+}
+
+pub(crate) async fn peer_files(State(api): Api, body: Bytes) -> Result<Json<KeptFiles>, Problem> {
+    let list = parse_body(&body, r#"{"store": "1f", "keep": [], "delete": []}"#)?;
+    Ok(Json(KeptFiles { files: Arc::clone(&api.saved_files).apply_list(list).await? }))
 }
 
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {

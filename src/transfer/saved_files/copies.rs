@@ -1,50 +1,70 @@
-//! The copies that this proxy keeps of its peers' saved files, in `journal/peer-files/STORE/`. They
-//! become its own files once that data directory is gone.
+//! The copies that this proxy keeps of its peers' saved files, in `peer-files/STORE/`. They become
+//! its own files once that data directory is gone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirEntry;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{SavedFiles, dir_of, list, stem_of};
-use crate::api::transfer::SavedFile;
+use super::{SavedFiles, dir_of, list, path_of, stem_of};
+use crate::api::transfer::{PeerFileQuery, SavedFile, SavedFileList};
+use crate::clock::since_boot;
 use crate::disk::access;
 use crate::store::HoldError;
 use crate::transfer::TransferError;
 
-const COPIES_DIR: &str = "journal/peer-files";
+const COPIES_DIR: &str = "peer-files";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A running peer that an operator has removed is a member again before this time is over.
+const ADOPTION_DELAY: Duration = Duration::from_secs(4);
 
 impl SavedFiles {
-    /// Only a known peer is seen to leave.
-    pub(super) fn copies_dir(&self, store: &str) -> Result<PathBuf, TransferError> {
-        let is_id = u64::from_str_radix(store, 16).is_ok();
-        if !is_id || !self.peers.members.all().contains_key(store) {
-            return Err(TransferError::Conflict("this proxy has not seen the sender as a peer"));
+    fn copies_dir(&self, store: &str) -> Result<PathBuf, TransferError> {
+        match u64::from_str_radix(store, 16) {
+            Ok(_) => Ok(self.data_dir.join(COPIES_DIR).join(store)),
+            Err(_) => Err(TransferError::Conflict("the store id must be hexadecimal")),
         }
-        Ok(self.data_dir.join(COPIES_DIR).join(store))
     }
 
-    /// Deletes the copies that the peer no longer has. Returns the others.
-    pub(crate) async fn retain_copies(
+    /// Returns when the copy is durable.
+    pub(crate) async fn receive_copy(
         self: Arc<Self>,
-        store: String,
-        wanted: BTreeSet<SavedFile>,
+        PeerFileQuery { store, kind, name }: PeerFileQuery,
+        contents: Bytes,
+    ) -> Result<(), TransferError> {
+        let dir = self.copies_dir(&store)?.join(dir_of(kind));
+        // Only a known peer is seen to leave.
+        if !self.peers.members.all().contains_key(&store) {
+            return Err(TransferError::Conflict("this proxy has not seen that store as a peer"));
+        }
+        self.accept(name.clone(), move |this, _| this.write(&dir, &name, &contents)).await
+    }
+
+    /// Returns the copies that remain.
+    pub(crate) async fn apply_list(
+        self: Arc<Self>,
+        SavedFileList { store, keep, delete }: SavedFileList,
     ) -> Result<BTreeSet<SavedFile>, TransferError> {
         let root = self.copies_dir(&store)?;
-        let retain = move || {
-            let _guard = self.is_closed.lock();
+        let apply = move || {
             let mut kept = list(&root)?;
-            for file in kept.extract_if(.., |file| !wanted.contains(file)) {
-                self.remove(&root.join(dir_of(file.kind)).join(file.name))?;
+            for file in kept.extract_if(.., |file| !keep.contains(file)) {
+                if delete.contains(&file) {
+                    let _guard = self.is_closed.lock();
+                    self.remove(&path_of(&root, &file))?;
+                } else {
+                    self.adopt(&store, &root, &file)?;
+                }
             }
             Ok(kept)
         };
-        let kept = spawn_blocking(retain).await.map_err(|_| HoldError::Closed)?;
+        let kept = spawn_blocking(apply).await.map_err(|_| HoldError::Closed)?;
         kept.map_err(TransferError::FileNotSaved)
     }
 
@@ -54,40 +74,60 @@ impl SavedFiles {
             Err(err) if err.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let of_entry = |it: std::fs::DirEntry| (it.file_name().to_string_lossy().into(), it.path());
+        let of_entry = |it: DirEntry| (it.file_name().to_string_lossy().into(), it.path());
         entries.map(|entry| entry.map(of_entry)).collect()
     }
 
-    /// Never returns.
+    /// Takes over the files of the peers that have left, or have a new directory. Never returns.
     pub(crate) async fn watch_copies(self: Arc<Self>) {
+        let mut left_at = BTreeMap::new();
         let mut is_failing = false;
         loop {
             sleep(POLL_INTERVAL).await;
             let this = Arc::clone(&self);
-            let Ok(result) = spawn_blocking(move || this.adopt_copies()).await else { continue };
+            let poll = move || (this.adopt_departed(&mut left_at), left_at);
+            let Ok((result, times)) = spawn_blocking(poll).await else { return };
+            left_at = times;
             if let Some(err) = result.as_ref().err().filter(|_| !is_failing) {
-                tracing::error!(%err, "cannot take over the files in {COPIES_DIR}");
+                tracing::error!(%err, "cannot take over the files in {COPIES_DIR}/");
             }
             is_failing = result.is_err();
         }
     }
 
-    /// Takes over the files of the peers that have left, or have a new directory. May block.
-    pub(super) fn adopt_copies(&self) -> io::Result<()> {
-        let _guard = self.is_closed.lock();
-        for (store, root) in self.copied_stores()? {
-            if !self.peers.members.has_left(&store) {
-                continue;
+    /// `left_at` has the time at which each store was first found to have left.
+    fn adopt_departed(&self, left_at: &mut BTreeMap<String, Duration>) -> io::Result<()> {
+        let mut departed = self.copied_stores()?;
+        departed.retain(|(store, _)| self.peers.members.has_left(store));
+        left_at.retain(|store, _| departed.iter().any(|(it, _)| it == store));
+        let mut result = Ok(());
+        for (store, root) in departed {
+            let since = *left_at.entry(store.clone()).or_insert_with(since_boot);
+            if since_boot() >= since + ADOPTION_DELAY && !*self.is_closed.lock() {
+                result = result.and(self.adopt_all(&store, &root));
             }
-            for file in list(&root)? {
-                let source = root.join(dir_of(file.kind)).join(&file.name);
-                let stem = stem_of(&file.name).unwrap_or("peer");
-                let path = self.add(file.kind, stem, &access::read(&source)?)?;
-                self.remove(&source)?;
-                tracing::warn!(file = %path.display(), store, "took over a peer's saved messages");
-            }
-            std::fs::remove_dir_all(root)?;
         }
-        Ok(())
+        result
+    }
+
+    /// Continues after an error. May block.
+    pub(super) fn adopt_all(&self, store: &str, root: &Path) -> io::Result<()> {
+        let results: Vec<_> =
+            list(root)?.iter().map(|file| self.adopt(store, root, file)).collect();
+        results.into_iter().collect::<io::Result<()>>()?;
+        std::fs::remove_dir_all(root)
+    }
+
+    fn adopt(&self, store: &str, root: &Path, file: &SavedFile) -> io::Result<()> {
+        let _guard = self.is_closed.lock();
+        let source = path_of(root, file);
+        let stem = stem_of(&file.name).unwrap_or("peer");
+        let path = self.add(file.kind, stem, &access::read(&source)?)?;
+        tracing::warn!(
+            file = %path.display(),
+            store,
+            "took over a file that a peer no longer has; check whether it was handled there"
+        );
+        self.remove(&source)
     }
 }

@@ -10,18 +10,21 @@ use anyhow::{Context, anyhow};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{KINDS, SavedFiles, dir_of, list};
+use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
+use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The peer is asked this often whether it still has the copies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 /// A growing file is sent whole, so the pause is this many times as long as the last round.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// A round ends after this many files have failed. The peer's disk may be full.
+const MAX_FAILURES: usize = 8;
 
 /// The length of a file, and when it was changed.
 type Version = (u64, SystemTime);
@@ -29,8 +32,7 @@ type Versions = BTreeMap<SavedFile, Version>;
 
 #[derive(Default)]
 struct Replicator {
-    /// The store of the peer that has the copies, and what it has got.
-    keeper: Option<String>,
+    /// What the keeper has got.
     sent: Versions,
     /// The peers that are known to have no copies.
     cleared: BTreeSet<String>,
@@ -47,7 +49,8 @@ impl SavedFiles {
         let mut replicator = Replicator::default();
         let mut last_state = None;
         let mut next_round = Instant::now();
-        let mut is_failing = false;
+        let mut backoff = RETRY_BACKOFF;
+        let mut problem = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let this = Arc::clone(&self);
@@ -64,90 +67,118 @@ impl SavedFiles {
                 Ok(files) => replicator.run_round(&self, &files).await,
                 Err(err) => Err(err.into()),
             };
-            if let Some(err) = result.as_ref().err().filter(|_| !is_failing) {
-                tracing::warn!("saved files may be on one disk only: {err:#}");
+            let cause = result.err().map(|err| format!("{err:#}"));
+            if let Some(cause) = cause.as_ref().filter(|_| cause != problem) {
+                tracing::warn!(cause, "saved files are only on this disk");
             }
-            is_failing = result.is_err();
-            let is_settled = !is_failing && replicator.has_cleared_all(&self);
-            next_round = Instant::now() + if is_settled { CHECK_INTERVAL } else { RETRY_INTERVAL };
+            problem = cause;
+            if problem.is_none() && replicator.has_cleared_all(&self) {
+                backoff.reset();
+                next_round = Instant::now() + CHECK_INTERVAL;
+            } else {
+                next_round = Instant::now() + backoff.next();
+            }
             sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
     }
 
-    /// `None` if this directory has never saved a file, or the proxy is stopping. May block.
+    /// `None` once the proxy is stopping. May block.
     fn versions(&self) -> io::Result<Option<Versions>> {
-        let has_saved = KINDS.iter().any(|kind| self.data_dir.join(dir_of(*kind)).exists());
-        if !has_saved || *self.is_closed.lock() {
+        if *self.is_closed.lock() {
             return Ok(None);
         }
         let mut versions = Versions::new();
         for file in list(&self.data_dir)? {
-            match version_of(&self.path_of(&file)) {
+            match version_of(&path_of(&self.data_dir, &file)) {
                 Err(err) if err.kind() == ErrorKind::NotFound => {}
                 version => drop(versions.insert(file, version?)),
             }
         }
+        self.known.lock().extend(versions.keys().cloned());
         Ok(Some(versions))
     }
 }
 
 impl Replicator {
-    /// Fails if no peer has all files. The others lose their copies only after that.
+    /// Fails unless a peer has all files. The others lose their copies only after that.
     async fn run_round(&mut self, saved: &SavedFiles, files: &Versions) -> anyhow::Result<()> {
-        let mut stores = Vec::from_iter(saved.peers.members.all().into_keys());
-        stores.sort_by_key(|store| Some(store) != self.keeper.as_ref());
+        let stores = saved.by_preference(saved.peers.members.all().into_keys());
+        let known = saved.known.lock().clone();
         if files.is_empty() {
-            self.keeper = None;
+            *saved.keeper.lock() = None;
         } else {
-            let mut result = Err(anyhow!("no peer is known"));
-            for store in &stores {
-                result = self.copy_to(saved, store, files).await;
-                if result.is_ok() {
-                    break;
-                }
-            }
-            result?;
+            let target = self.find_keeper(saved, &stores, files, &known).await?;
+            self.copy_all(saved, &target, files).await?;
         }
-        stores.retain(|store| Some(store) != self.keeper.as_ref() && !self.cleared.contains(store));
-        for store in stores {
-            let clear = async { saved.connect(&store).await?.retain_copies(BTreeSet::new()).await };
-            if clear.await.is_ok() {
+        let keeper = saved.keeper.lock().clone();
+        for store in stores.into_iter().filter(|store| Some(store) != keeper.as_ref()) {
+            let clear =
+                async { saved.connect(&store).await?.put_file_list([].into(), &known).await };
+            if !self.cleared.contains(&store) && clear.await.is_ok() {
                 self.cleared.insert(store);
             }
+        }
+        if self.has_cleared_all(saved) {
+            saved.known.lock().retain(|file| files.contains_key(file) || !known.contains(file));
         }
         Ok(())
     }
 
     fn has_cleared_all(&self, saved: &SavedFiles) -> bool {
+        let keeper = saved.keeper.lock().clone();
         let mut stores = saved.peers.members.all().into_keys();
-        stores.all(|store| self.cleared.contains(&store) || self.keeper == Some(store))
+        stores.all(|store| self.cleared.contains(&store) || keeper == Some(store))
     }
 
-    async fn copy_to(
+    /// Gives the list of the files to the first peer that takes it.
+    async fn find_keeper(
         &mut self,
         saved: &SavedFiles,
-        store: &String,
+        stores: &[String],
+        files: &Versions,
+        known: &BTreeSet<SavedFile>,
+    ) -> anyhow::Result<TargetClient> {
+        let mut cause = anyhow!("no peer is known");
+        for store in stores {
+            let ask = async {
+                let target = saved.connect(store).await?;
+                let kept = target.put_file_list(files.keys().cloned().collect(), known).await?;
+                anyhow::Ok((kept.context("the peer runs an earlier release")?, target))
+            };
+            let (kept, target) = match ask.await {
+                Ok(response) => response,
+                Err(err) => {
+                    cause = err;
+                    continue;
+                }
+            };
+            self.cleared.remove(store);
+            let is_same = saved.keeper.lock().replace(store.clone()).as_ref() == Some(store);
+            self.sent.retain(|file, sent| {
+                is_same && kept.contains(file) && files.get(file) == Some(sent)
+            });
+            return Ok(target);
+        }
+        Err(cause)
+    }
+
+    async fn copy_all(
+        &mut self,
+        saved: &SavedFiles,
+        target: &TargetClient,
         files: &Versions,
     ) -> anyhow::Result<()> {
-        let target = saved.connect(store).await?;
-        self.cleared.remove(store);
-        if self.keeper.replace(store.clone()).as_ref() != Some(store) {
-            self.sent.clear();
-        }
-        let kept = target.retain_copies(files.keys().cloned().collect()).await?;
-        let kept = kept.context("the peer runs an earlier release")?;
-        self.sent.retain(|file, version| kept.contains(file) && files.get(file) == Some(version));
-        let mut result = Ok(());
+        let mut errors = Vec::new();
         for (file, version) in files {
-            if self.sent.contains_key(file) {
+            if self.sent.contains_key(file) || errors.len() == MAX_FAILURES {
                 continue;
             }
-            match copy_one(saved, &target, file, *version).await {
+            match copy_one(saved, target, file, *version).await {
                 Ok(()) => drop(self.sent.insert(file.clone(), *version)),
-                Err(err) => result = Err(err.context(saved.path_of(file).display().to_string())),
+                Err(err) => errors.push(err.context(file.name.clone())),
             }
         }
-        result
+        errors.into_iter().next().map_or(Ok(()), Err)
     }
 }
 
@@ -157,7 +188,7 @@ async fn copy_one(
     file: &SavedFile,
     listed: Version,
 ) -> anyhow::Result<()> {
-    let path = saved.path_of(file);
+    let path = path_of(&saved.data_dir, file);
     let read = move || {
         let mut contents = access::read(&path)?;
         if version_of(&path)? != listed {
@@ -167,5 +198,5 @@ async fn copy_one(
         io::Result::Ok(contents)
     };
     let contents = spawn_blocking(read).await??;
-    target.import_file(file, Some(&saved.peers.store), contents).await
+    target.put_copy(&saved.peers.store, file.clone(), contents).await
 }

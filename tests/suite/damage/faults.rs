@@ -47,7 +47,6 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("journal/first-start.json", Derived),
     ("journal/owned.reserve", Derived),
     ("journal/owned/a-N.json", Essential),
-    ("journal/peer-files/*", Derived),
     ("journal/set-aside/*", Derived),
     ("keys.foreign-N", Derived),
     ("keys/CURRENT", Derived),
@@ -65,6 +64,7 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
     ("open-commits.reserve", Derived),
     ("order-topics.json", Derived),
     ("parked.json", Derived),
+    ("peer-files/*", Derived),
     ("peers.json", Essential),
     ("routes.json", Derived),
     ("shutdown.json", Derived),
@@ -82,13 +82,8 @@ pub(super) const KINDS: &[(&str, Importance)] = &[
 pub(super) const OPTIONAL_KINDS: [&str; 2] = ["keys/N.sst", "keys/starts"];
 
 /// Only an operator reads these, with `import` or `send --from`.
-pub(super) const BACKUP_KINDS: [&str; 5] = [
-    "cancelled/*",
-    "expired/*",
-    "journal/peer-files/*",
-    "journal/set-aside/*",
-    "undecided-commits/*",
-];
+pub(super) const BACKUP_KINDS: [&str; 5] =
+    ["cancelled/*", "expired/*", "peer-files/*", "journal/set-aside/*", "undecided-commits/*"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {

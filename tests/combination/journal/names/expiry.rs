@@ -29,7 +29,7 @@ impl Test {
     fn await_copies(&self, at: Side, is_expected: impl Fn(&str) -> bool) {
         let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
         let copies = || -> String {
-            let stores = entries(self.group.data_dir(at).join("journal/peer-files"));
+            let stores = entries(self.group.data_dir(at).join("peer-files"));
             let files = stores.flat_map(|store| entries(store.path().join("expired")));
             let files = files.filter(|it| it.path().extension().is_some_and(|it| it == "jsonl"));
             files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
@@ -172,15 +172,15 @@ fn expired_files_survive_the_loss_of_their_disk_unless_they_were_deleted() {
     let mut test = Test::journal_pair();
     let deleted = test.expire(A);
     test.await_copies(B, |it| it.contains(deleted.key()));
-    fs::remove_file(test.expired_files(A).remove(0)).unwrap();
+    fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
     test.await_copies(B, str::is_empty);
 
     let late = test.expire(A);
     test.await_copies(B, |it| it.contains(late.key()));
     assert_eq!(test.saved(B), "", "a copy needs no decision");
     for store in ["..", "1f"] {
-        let path = format!("import/file?kind=expired&name=a.jsonl&copyOf={store}");
-        assert_eq!(test.group.api(B, "POST", &path, "{}\n").status, 409);
+        let path = format!("peers/file?kind=expired&name=a.jsonl&store={store}");
+        assert_eq!(test.group.api(B, "PUT", &path, "{}\n").status, 409);
     }
 
     test.group.lose(A);
@@ -192,4 +192,16 @@ fn expired_files_survive_the_loss_of_their_disk_unless_they_were_deleted() {
     }
     test.await_copies(A, str::is_empty);
     test.finish(&[&late]);
+}
+
+#[test]
+fn a_peer_takes_over_a_file_that_a_restored_directory_lacks() {
+    let mut test = Test::journal_pair();
+    let late = test.expire(A);
+    test.await_copies(B, |it| it.contains(late.key()));
+    test.group.crash(A);
+    fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
+    test.start(A);
+    let is_taken_over = || test.saved(B).contains(late.key()).then_some(());
+    poll_until(TIMEOUT, || test.group.logs(), is_taken_over);
 }

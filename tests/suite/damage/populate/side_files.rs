@@ -83,6 +83,8 @@ impl Populated {
         // The same function writes the files of these directories.
         copy_dir(&data.join("cancelled"), &data.join("undecided-commits"));
         copy_dir(&data.join("cancelled"), &data.join("expired"));
+        fs::create_dir_all(data.join("peer-files/1f")).unwrap();
+        copy_dir(&data.join("cancelled"), &data.join("peer-files/1f/expired"));
         fs::write(data.join("keys.foreign-1"), "not a database").unwrap();
         fs::write(data.join("parked.json"), r#"{"format": 1, "lanes": {}}"#).unwrap();
         // It is about no position of this log.
@@ -117,8 +119,5 @@ impl Populated {
         let set_aside = self.latest().join("journal/set-aside");
         fs::create_dir(&set_aside).unwrap();
         fs::write(set_aside.join("a.jsonl"), export.lines().next().unwrap()).unwrap();
-        let peer_files = self.latest().join("journal/peer-files/1f/expired");
-        fs::create_dir_all(&peer_files).unwrap();
-        fs::copy(set_aside.join("a.jsonl"), peer_files.join("a.jsonl")).unwrap();
     }
 }
