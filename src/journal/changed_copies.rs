@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::context::JournalContext;
 use super::copies::{Copies, CopyPlace};
 use super::host::LookupFuture;
+use super::loader::Precedence;
 use super::outbox::LocalCompletion;
 use super::queue::Queue;
 use super::record::{Record, decode_all, is_repeated_cancel, put_hold};
@@ -41,8 +42,8 @@ pub(super) struct ChangedCopies {
     pub(super) journaled_completions: HashSet<TimerId>,
     /// The name of the queue's owner.
     pub(super) owner: String,
-    /// No copy is due earlier.
-    pub(super) first_due_ms: Option<EpochMs>,
+    /// `None` without copies.
+    pub(super) precedence: Option<Precedence>,
 }
 
 /// The message that a record changes.
@@ -231,7 +232,10 @@ impl ChangedCopies {
         for (record, _) in &records {
             match record {
                 Record::Hold(_, hold) => {
-                    self.first_due_ms = self.first_due_ms.into_iter().chain([hold.due_ms]).min();
+                    let first = Precedence { first_due_ms: hold.due_ms, is_strict: false };
+                    let precedence = self.precedence.get_or_insert(first);
+                    precedence.first_due_ms = precedence.first_due_ms.min(hold.due_ms);
+                    precedence.is_strict |= hold.lane.ordered;
                 }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
                 Record::Tombstone(..) => {}

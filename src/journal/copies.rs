@@ -117,18 +117,20 @@ impl Copies {
         let mut count = self.len();
         // The batch is not readable before it is written.
         let mut written = HashMap::<MessageKey, Option<IndexEntry>>::with_capacity(records.len());
-        for (record, encoded) in records {
+        for (position, (record, encoded)) in records.iter().enumerate() {
             if let Record::Tombstone(key, tombstone) = record
                 && tombstone.completion().is_cancel()
             {
                 put_cancel(&mut *batch, *key, tombstone, encoded);
             }
             let (key, entry) = match record {
-                Record::Tombstone(key, tombstone)
-                    if is_repeated_cancel(tombstone)
-                        && (written.contains_key(key) || !self.was_missed(*key, tombstone)?) =>
-                {
-                    continue;
+                Record::Tombstone(key, tombstone) if is_repeated_cancel(tombstone) => {
+                    let earlier =
+                        if written.contains_key(key) { &records[..position] } else { &[] };
+                    if !self.was_missed(*key, tombstone, earlier)? {
+                        continue;
+                    }
+                    (*key, None)
                 }
                 Record::Hold(key, hold) => (*key, Some(IndexEntry::of(hold))),
                 Record::Tombstone(key, _) => (*key, None),
@@ -168,14 +170,23 @@ impl Copies {
     }
 
     /// Whether the broker has lost the first tombstone of a repeated cancel. A pending message with
-    /// its key may also have been restored from a backup since.
-    fn was_missed(&self, key: MessageKey, cancel: &HistoryRecord) -> anyhow::Result<bool> {
+    /// its key may also have been imported since. `earlier` are the records of the current batch.
+    fn was_missed(
+        &self,
+        key: MessageKey,
+        cancel: &HistoryRecord,
+        earlier: &[(Record, Bytes)],
+    ) -> anyhow::Result<bool> {
         if cancel.completion() != Completion::Cancelled {
             return Ok(false);
         }
+        let is_original = |it: &Record| matches!(it, Record::Hold(_, hold) if !hold.has_origin());
+        let has_key = |it: &&Record| matches!(it, Record::Hold(other, _) if *other == key);
+        if let Some(copy) = earlier.iter().map(|(record, _)| record).rfind(has_key) {
+            return Ok(is_original(copy));
+        }
         let Some(entry) = self.index_entry(key)? else { return Ok(false) };
-        let copies = self.read(&[(entry.due_ms, key)])?;
-        Ok(matches!(&copies[..], [Record::Hold(_, hold)] if !hold.is_restored()))
+        Ok(self.read(&[(entry.due_ms, key)])?.iter().any(is_original))
     }
 
     /// Call it after a compaction pass of the queue, which has replaced every message.
@@ -268,28 +279,36 @@ impl Copies {
         Ok(())
     }
 
-    /// The earlier messages with the same due time. They must be stored first to keep their order.
-    /// There are none if they exceed a page, unless the message is strictly ordered.
-    pub(super) fn predecessors(&self, place: CopyPlace) -> anyhow::Result<Vec<CopyPlace>> {
+    /// The earlier messages with the due time of these, which must be stored first to keep their
+    /// order. More than a page is returned only for a strictly ordered message.
+    pub(super) fn predecessors(&self, same_due: &[CopyPlace]) -> anyhow::Result<Vec<CopyPlace>> {
+        let Some(last) = same_due.last() else { return Ok(Vec::new()) };
+        let few = self.places_before(*last, MAX_PAGE_MESSAGES + 1)?;
+        if few.len() <= MAX_PAGE_MESSAGES {
+            return Ok(few);
+        }
+        for place in same_due.iter().rev() {
+            if self.read(&[*place])?.iter().any(Record::is_ordered) {
+                return self.places_before(*place, usize::MAX);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// The first `limit` places that have the due time of this one, and precede it.
+    fn places_before(&self, place: CopyPlace, limit: usize) -> anyhow::Result<Vec<CopyPlace>> {
         let (due_ms, _) = place;
         let end = message_key(place);
         let mut places = Vec::new();
         let mut next = Some([&[MESSAGES], &sortable(due_ms)[..]].concat());
-        let mut is_ordered = None;
         while let Some(from) = next.take() {
             self.table.scan(&from, &mut |key, _| {
-                next = (*key < *end).then(|| [key, &[0]].concat());
+                next = (*key < *end && places.len() < limit).then(|| [key, &[0]].concat());
                 if next.is_some() {
                     places.push((due_ms, trailing_key(key).context("a copy is corrupt")?));
                 }
-                Ok(next.is_some() && !places.len().is_multiple_of(MAX_PAGE_MESSAGES))
+                Ok(next.is_some())
             })?;
-            if places.len() >= MAX_PAGE_MESSAGES && is_ordered.is_none() {
-                is_ordered = Some(self.read(&[place])?.iter().any(Record::is_ordered));
-            }
-            if is_ordered == Some(false) {
-                return Ok(Vec::new());
-            }
         }
         Ok(places)
     }

@@ -4,7 +4,7 @@
 //! The load of another proxy's queue is deferred: it stays a few minutes ahead of the clock, until
 //! something needs all messages. So a proxy that returns in time finds almost nothing moved.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +29,7 @@ use crate::store::{
     CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupNames, MessageKey,
     Outcome, Replicated,
 };
+use crate::sync::Mutex;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a deferred load looks at the clock.
@@ -44,6 +45,15 @@ struct Tombstone {
     appended: oneshot::Receiver<Replicated>,
 }
 
+/// Keeps the messages that stayed in the store from overtaking the copies.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Precedence {
+    /// No copy is due earlier.
+    pub(super) first_due_ms: EpochMs,
+    /// Some copy is strictly ordered.
+    pub(super) is_strict: bool,
+}
+
 pub(super) struct Loader {
     pub(super) context: Arc<JournalContext>,
     pub(super) queue: Arc<Queue>,
@@ -54,9 +64,8 @@ pub(super) struct Loader {
     pub(super) delivered_until_ms: EpochMs,
     /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
     pub(super) base_ms: Option<EpochMs>,
-    /// Set if the store has kept other messages of the queue: no copy is due before this time. They
-    /// must not overtake a copy.
-    pub(super) first_due_ms: Option<EpochMs>,
+    /// Set if the store has kept other messages of the queue.
+    pub(super) precedence: Mutex<Option<Precedence>>,
 }
 
 impl Loader {
@@ -196,12 +205,13 @@ impl Loader {
     }
 
     async fn add_predecessors(&self, places: &mut BTreeSet<CopyPlace>) -> anyhow::Result<()> {
-        let last_by_due: BTreeMap<_, _> = places.iter().copied().collect();
-        if last_by_due.is_empty() {
+        if places.is_empty() {
             return Ok(());
         }
+        let wanted = Vec::from_iter(places.iter().copied());
         let find = move |copies: &Copies| {
-            last_by_due.into_iter().map(|place| copies.predecessors(place)).collect()
+            let by_due = wanted.chunk_by(|one, other| one.0 == other.0);
+            by_due.map(|same_due| copies.predecessors(same_due)).collect()
         };
         let found: Vec<Vec<_>> = self.copies().run(find).await?;
         places.extend(found.into_iter().flatten());
@@ -233,7 +243,7 @@ impl Loader {
     fn keep_order(&self, out_of_order: &BTreeSet<CopyPlace>) {
         let early_ms = out_of_order.first().map(|(due_ms, _)| *due_ms);
         let unloaded_from_ms = self.load.progress.lock().unloaded_from_ms();
-        let unloaded_ms = self.first_due_ms.map(|due_ms| due_ms.max(unloaded_from_ms));
+        let unloaded_ms = self.precedence.lock().map(|it| it.first_due_ms.max(unloaded_from_ms));
         self.queue.outbox.lock().set_load_limit(unloaded_ms.or(early_ms));
     }
 
@@ -389,6 +399,10 @@ impl Loader {
                 }
             }
             if let Some(cause) = rejection {
+                // Only deliveries may make room.
+                if self.precedence.lock().take_if(|it| !it.is_strict).is_some() {
+                    self.queue.outbox.lock().set_load_limit(None);
+                }
                 self.wait_after(&cause.to_string()).await;
             }
         }

@@ -53,22 +53,24 @@ fn messages_are_read_by_due_time() {
 }
 
 #[test]
-fn a_repeated_cancel_removes_a_copy_unless_it_may_have_been_restored() {
+fn a_repeated_cancel_removes_a_copy_unless_it_was_imported() {
     let mut restored = Hold { due_ms: 100, ..hold(1) };
-    restored.set_restored();
+    restored.ensure_origin(key(1).id);
     for (copy, completion, remaining) in [
         (Record::Hold(key(1), restored), Completion::Cancelled, 1),
         (due(1, 100), Completion::MaybeDelivered, 1),
         (due(1, 100), Completion::Cancelled, 0),
     ] {
-        let (_dir, copies) = create();
-        apply(&copies, &[copy]);
         let mut encoded = Vec::new();
         put_cancel(&mut encoded, &CancelRecord::from_journal(key(1), 100, "a", completion));
-        copies.apply(&decode_all(encoded.into()).unwrap(), None).unwrap();
-        assert_eq!(copies.len(), remaining, "{completion:?}");
-        assert_eq!(pages(&copies, MESSAGES).concat().len() as u64, remaining);
-        assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
+        let records = [copy, decode_all(encoded.into()).unwrap().remove(0).0];
+        for batch_len in [1, 2] {
+            let (_dir, copies) = create();
+            records.chunks(batch_len).for_each(|batch| apply(&copies, batch));
+            assert_eq!(copies.len(), remaining, "{completion:?} {batch_len}");
+            assert_eq!(pages(&copies, MESSAGES).concat().len() as u64, remaining);
+            assert_eq!(copies.read_page(&mut cancels_from(100)).unwrap().len(), 1);
+        }
     }
 }
 
@@ -83,8 +85,8 @@ fn a_long_run_of_predecessors_is_only_for_a_strictly_ordered_message() {
         };
         apply(&copies, &Vec::from_iter((2..=700).map(|number| copy(number, 100))));
         apply(&copies, &[copy(1, 99)]);
-        assert_eq!(copies.predecessors((100, key(4))).unwrap(), [(100, key(2)), (100, key(3))]);
-        let long_run = copies.predecessors((100, key(700))).unwrap();
+        assert_eq!(copies.predecessors(&[(100, key(4))]).unwrap(), [(100, key(2)), (100, key(3))]);
+        let long_run = copies.predecessors(&[(100, key(700))]).unwrap();
         assert_eq!(long_run.len(), if ordered { 698 } else { 0 });
     }
 }

@@ -69,7 +69,7 @@ impl Worker {
                 copies: Arc::clone(&replay.copies),
                 overrides: replay.overrides.clone(),
                 base_ms: previous.as_ref().map(|header| header.base.wall_ms),
-                first_due_ms: None,
+                precedence: None,
             };
             claim.load = Some(self.start_load(source, previous.as_ref()));
             let copied_until = copied_until.filter(|_| is_complete && !starts_anew);

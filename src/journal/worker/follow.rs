@@ -122,7 +122,7 @@ impl Worker {
             copies: changed.copies,
             overrides: changed.overrides,
             base_ms: Some(EpochMs::MIN),
-            first_due_ms: changed.first_due_ms,
+            precedence: changed.precedence,
         };
         next.load = Some(self.start_load(source, Some(&release)));
         Ok(next)
@@ -167,7 +167,7 @@ impl Worker {
             unjournaled_from: own.coverage.end,
             journaled_completions: std::mem::take(&mut claim.journaled_completions),
             owner: latest.writer,
-            first_due_ms: None,
+            precedence: None,
         })
     }
 

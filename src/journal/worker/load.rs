@@ -13,10 +13,11 @@ use crate::dispatch::overrides::Overrides;
 use crate::journal::copies::Copies;
 use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
-use crate::journal::loader::Loader;
+use crate::journal::loader::{Loader, Precedence};
 use crate::journal::outbox::Mode;
 use crate::journal::running_loads::{LoadRegistration, RunningLoad};
 use crate::store::CancelRecord;
+use crate::sync::Mutex;
 
 /// What a claim adds to the store.
 pub(super) struct LoadSource {
@@ -24,8 +25,7 @@ pub(super) struct LoadSource {
     pub(super) overrides: Overrides,
     /// See [`Loader::base_ms`].
     pub(super) base_ms: Option<EpochMs>,
-    /// See [`Loader::first_due_ms`].
-    pub(super) first_due_ms: Option<EpochMs>,
+    pub(super) precedence: Option<Precedence>,
 }
 
 pub(super) struct Load {
@@ -80,8 +80,8 @@ impl Worker {
             it.load_problem = None;
             it.is_load_deferred = false;
         });
-        let LoadSource { copies, overrides, base_ms, first_due_ms } = source;
-        self.queue.outbox.lock().set_load_limit(first_due_ms);
+        let LoadSource { copies, overrides, base_ms, precedence } = source;
+        self.queue.outbox.lock().set_load_limit(precedence.map(|it| it.first_due_ms));
         let (load, requests) = RunningLoad::new(self.queue.lane_broker.clone(), copies);
         let registration = self.queues.loads.register(Arc::clone(&load));
         let loader = Loader {
@@ -91,7 +91,7 @@ impl Worker {
             current_name: self.connected_broker().to_owned(),
             delivered_until_ms: previous.map_or(EpochMs::MIN, EntryHeader::delivered_until_ms),
             base_ms,
-            first_due_ms,
+            precedence: Mutex::new(precedence),
         };
         let task = tokio::spawn(async move {
             let result = loader.run(overrides, requests).await;

@@ -21,6 +21,10 @@ impl Worker {
         let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
             && !self.awaits_other_queues();
         self.poll_load(claim).await?;
+        if claim.load.is_some() {
+            // The next process must notice if the broker returns without the last entries.
+            self.save_if_possible(claim).await;
+        }
         self.handle_interrupted_load(claim, is_forced).await?;
         if is_forced || self.context.parts.cluster.master(&self.queue.broker).is_none() {
             // The queue may not return, and a restart would then leave the copies unloaded.
@@ -55,6 +59,9 @@ impl Worker {
         if is_interrupted && !claim.has_given_up_copies && (is_forced || self.is_dropped()) {
             if let Some(next) = claim.next_standby.take() {
                 claim.dropped_copies = next.into_standby();
+            }
+            if is_forced {
+                self.record_loss().await?;
             }
             self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
             claim.has_given_up_copies = true;

@@ -83,18 +83,21 @@ struct Counts {
     kept: usize,
 }
 
-impl Claim {
-    /// Whether the broker has lost changes of an unfinished load. The store has them, but lacks
-    /// other messages, so it cannot refill the queue.
-    fn has_lost_changes(&self, tail: &QueueTail) -> bool {
-        let known = &self.state.last.header;
-        let is_behind = |it: &EntryHeader| it.changes < known.changes || it.is_refilling;
-        let own = tail.last.iter().map(|it| &it.header).find(|it| it.owner == known.owner);
-        !self.state.is_loaded && own.is_some_and(is_behind)
-    }
-}
-
 impl Worker {
+    /// Whether the queue lacks changes from an unfinished load. The store has them, but lacks other
+    /// messages, so it cannot refill the queue.
+    fn lacks_changes(&self, claim: &Claim, tail: &QueueTail, replication: Replication) -> bool {
+        let state = &claim.state;
+        let known = self.view.header().unwrap_or(&state.last.header);
+        let lacks_changes = |last: &LastEntry| {
+            // A broker that replicates loses only entries that it has not acknowledged with 0.
+            let is_behind = replication == Replication::None && last.header.changes < known.changes;
+            last.header.owner == state.owner()
+                && (is_behind || last.header.is_refilling || state.needs_reset)
+        };
+        !state.is_loaded && tail.last.as_ref().is_some_and(lacks_changes)
+    }
+
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(
         &mut self,
@@ -111,10 +114,8 @@ impl Worker {
         }
         let has_other_copy =
             tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
-        // A broker that replicates loses only entries that it has not acknowledged with 0.
-        let has_lost_changes =
-            connection.facts().replication == Replication::None && claim.has_lost_changes(&tail);
-        if has_lost_changes {
+        let lacks_changes = self.lacks_changes(claim, &tail, connection.facts().replication);
+        if lacks_changes {
             self.record_loss().await?;
             claim.next_standby.iter_mut().for_each(|next| next.distrust(tail.max));
         }
@@ -125,7 +126,7 @@ impl Worker {
             // The entries after this directory's have expired, and with them its final coverage.
             _ if tail.last.is_none() && tail.max > state.last.offset + 1 => Knowledge::Forgotten,
             // The lost entries may have included a takeover.
-            _ if is_new_lineage || has_lost_changes => Knowledge::Forgotten,
+            _ if is_new_lineage || lacks_changes => Knowledge::Forgotten,
             Some(coverage) => Knowledge::Covers {
                 coverage: coverage.before(state.log_limit()),
                 diverged_at: claim.diverged_at.unwrap_or(u64::MAX),
