@@ -1,6 +1,7 @@
 //! The RocksDB database of a standby's copies. They are derived from the queue, so it has no
 //! write-ahead log: after a crash, it has the batches up to its last flush.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,9 +44,13 @@ struct DirGuard {
     is_kept: AtomicBool,
 }
 
+/// The changes are written in key order. Each then starts its search of the memtable where the
+/// previous one has ended.
 struct DatabaseBatch<'a> {
     database: &'a Database,
-    changes: WriteBatch,
+    bytes: Vec<u8>,
+    /// The ranges in `bytes` of each key, and of its value unless it is deleted.
+    changes: Vec<(Range<usize>, Option<Range<usize>>)>,
 }
 
 impl Database {
@@ -88,7 +93,7 @@ impl Table for Database {
     }
 
     fn batch(&self) -> Box<dyn TableBatch + '_> {
-        Box::new(DatabaseBatch { database: self, changes: WriteBatch::default() })
+        Box::new(DatabaseBatch { database: self, bytes: Vec::new(), changes: Vec::new() })
     }
 
     fn keep(&self) -> anyhow::Result<()> {
@@ -117,17 +122,37 @@ impl Table for Database {
     }
 }
 
+impl DatabaseBatch<'_> {
+    fn append(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(bytes);
+        start..self.bytes.len()
+    }
+}
+
 impl TableBatch for DatabaseBatch<'_> {
     fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.changes.put(key, value);
+        let change = (self.append(key), Some(self.append(value)));
+        self.changes.push(change);
     }
 
     fn delete(&mut self, key: &[u8]) {
-        self.changes.delete(key);
+        let change = (self.append(key), None);
+        self.changes.push(change);
     }
 
     fn commit(self: Box<Self>) -> anyhow::Result<()> {
-        Ok(self.database.db()?.write_without_wal(self.changes)?)
+        let Self { database, bytes, mut changes } = *self;
+        // The sort is stable, so the last change of a key wins.
+        changes.sort_by_key(|(key, _)| &bytes[key.clone()]);
+        let mut batch = WriteBatch::default();
+        for (key, value) in changes {
+            match value {
+                Some(value) => batch.put(&bytes[key], &bytes[value]),
+                None => batch.delete(&bytes[key]),
+            }
+        }
+        Ok(database.db()?.write_without_wal(batch)?)
     }
 }
 

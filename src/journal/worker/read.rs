@@ -14,6 +14,8 @@ use crate::journal::view::LastEntry;
 
 /// The most that brokers return.
 const PULL_COUNT: u64 = 32;
+const READ_AHEAD_ENTRIES: usize = 1_024;
+const READ_AHEAD_BYTES: usize = 2 << 20;
 /// A broker indexes an entry shortly after it has acknowledged it.
 pub(super) const INDEX_LAG: Duration = Duration::from_secs(1);
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -24,6 +26,7 @@ const MAX_UNREADABLE: usize = 64;
 pub(super) struct EntryPage {
     pub(super) entries: Vec<Entry>,
     pub(super) is_last: bool,
+    bytes: usize,
 }
 
 /// The end of a queue.
@@ -56,7 +59,34 @@ impl QueueTail {
 impl Worker {
     /// `None` if the queue no longer has the view's next offset.
     pub(super) async fn read(&self, connection: &Connection) -> anyhow::Result<Option<EntryPage>> {
-        let next = self.view.next;
+        self.read_at(connection, self.view.next).await
+    }
+
+    /// Like [`Self::read`], with several pulls. A busy owner writes many small entries, and the
+    /// copies are faster with few large batches.
+    pub(super) async fn read_ahead(
+        &self,
+        connection: &Connection,
+    ) -> anyhow::Result<Option<EntryPage>> {
+        let Some(mut page) = self.read(connection).await? else { return Ok(None) };
+        while !page.is_last
+            && page.bytes < READ_AHEAD_BYTES
+            && page.entries.len() < READ_AHEAD_ENTRIES
+        {
+            let offset = self.view.next + page.entries.len() as u64;
+            let Some(next) = self.read_at(connection, offset).await? else { break };
+            page.entries.extend(next.entries);
+            page.bytes += next.bytes;
+            page.is_last = next.is_last;
+        }
+        Ok(Some(page))
+    }
+
+    async fn read_at(
+        &self,
+        connection: &Connection,
+        next: u64,
+    ) -> anyhow::Result<Option<EntryPage>> {
         let deadline = Instant::now() + INDEX_LAG;
         loop {
             let pulled = connection.pull(next, PULL_COUNT).await?;
@@ -69,7 +99,8 @@ impl Worker {
                     entry => entry,
                 };
                 let entries = (next..).zip(&pulled.bodies).map(open).collect();
-                return Ok(Some(EntryPage { entries, is_last }));
+                let bytes = pulled.bodies.iter().map(Bytes::len).sum();
+                return Ok(Some(EntryPage { entries, is_last, bytes }));
             } else if next < pulled.min || (next > pulled.max && Instant::now() >= deadline) {
                 return Ok(None);
             } else if Instant::now() >= deadline {

@@ -221,7 +221,7 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<Option<bool>> {
         self.check_space(standby, connection).await?;
-        let Some(page) = self.read(connection).await? else { return Ok(None) };
+        let Some(page) = self.read_ahead(connection).await? else { return Ok(None) };
         for (offset, entry) in (self.view.next..).zip(&page.entries) {
             self.note_entry(entry, offset);
         }
