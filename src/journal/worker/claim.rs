@@ -153,7 +153,7 @@ impl Worker {
         overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
     }
 
-    pub(super) fn log_claim(
+    fn log_claim(
         &self,
         messages: u64,
         previous: Option<&EntryHeader>,

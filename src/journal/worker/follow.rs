@@ -116,7 +116,14 @@ impl Worker {
         let last = self.append_claim(connection, header).await?;
         let last = last.context("another proxy has claimed the queue")?;
         let mut next = self.begin_ownership(last, false).await?;
-        self.log_claim(changed.copies.len(), Some(&release), true);
+        self.metrics.takeovers.inc();
+        tracing::info!(
+            journal = self.queue.journal,
+            broker = self.queue.broker,
+            from = release.writer,
+            changed = changed.copies.len(),
+            "journal taken over; the unchanged messages stay in the store"
+        );
         self.queue.copies.store(Some(Arc::clone(&changed.copies)));
         let source = LoadSource {
             copies: changed.copies,
