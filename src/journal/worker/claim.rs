@@ -153,12 +153,7 @@ impl Worker {
         overrides.listing(&self.queue.journal, &self.queue.broker) == Some(Listing::Ended)
     }
 
-    fn log_claim(
-        &self,
-        messages: u64,
-        previous: Option<&EntryHeader>,
-        is_complete: bool,
-    ) {
+    fn log_claim(&self, messages: u64, previous: Option<&EntryHeader>, is_complete: bool) {
         let journal = &self.queue.journal;
         let broker = &self.queue.broker;
         if let Some(previous) = previous.filter(|it| it.kind != EntryKind::Retire) {
