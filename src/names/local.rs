@@ -282,7 +282,11 @@ impl NameService {
     pub(super) async fn load_unanswered_names(self: Arc<Self>) {
         self.timers.store.wait_recovered().await;
         let mut backoff = LOAD_BACKOFF;
-        while self.timers.store.load_unanswered_names().await.is_err() {
+        let mut is_logged = false;
+        while let Err(err) = self.timers.store.load_unanswered_names().await {
+            if matches!(err, LookupError::Io(_)) && !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(%err, "cannot read the cancel records, so cancels by name wait");
+            }
             sleep(backoff.next()).await;
         }
         let _was_set = self.has_unanswered_names.set(());

@@ -38,12 +38,24 @@ impl SavedFiles {
         PeerFileQuery { store, kind, name }: PeerFileQuery,
         contents: Bytes,
     ) -> Result<(), TransferError> {
-        let dir = self.copies_dir(&store)?.join(dir_of(kind));
+        let root = self.copies_dir(&store)?;
         // Only a known peer is seen to leave.
         if !self.peers.members.all().contains_key(&store) {
             return Err(TransferError::Conflict("this proxy has not seen that store as a peer"));
         }
-        self.accept(name.clone(), move |this, _| this.write(&dir, &name, &contents)).await
+        let dir = root.join(dir_of(kind));
+        self.accept(name.clone(), move |this, stem| {
+            let old = match access::read(&dir.join(&name)) {
+                Err(err) if err.kind() == ErrorKind::NotFound => Vec::new(),
+                old => old?,
+            };
+            // The peer may run on a backup from when the file was still growing.
+            if let Some(lost) = old.strip_prefix(&contents[..]).filter(|it| it.contains(&b'{')) {
+                this.add(kind, stem, lost)?;
+            }
+            this.write(&dir, &name, &contents)
+        })
+        .await
     }
 
     /// Returns the copies that remain.

@@ -36,7 +36,7 @@ impl SavedFiles {
             responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect();
         let mut sources = Arc::clone(&self).close_and_list(running.clone()).await?;
         let mut cause = anyhow!("no peer responds");
-        let mut listed = Ok(());
+        let mut targets = Vec::new();
         for store in self.by_preference(running) {
             let target = match self.connect(&store).await {
                 Ok(target) => target,
@@ -48,10 +48,14 @@ impl SavedFiles {
             for source in &mut sources {
                 cause = self.move_all(source, &target).await.err().unwrap_or(cause);
             }
-            let remaining = sources.iter().filter(|it| it.store.is_none());
-            let remaining = remaining.flat_map(|it| it.files.clone()).collect();
-            let known = self.known.lock().clone();
-            let result = target.put_file_list(remaining, &known).await;
+            targets.push(target);
+        }
+        let remaining = sources.iter().filter(|it| it.store.is_none());
+        let remaining: BTreeSet<_> = remaining.flat_map(|it| it.files.clone()).collect();
+        let known = self.known.lock().clone();
+        let mut listed = Ok(());
+        for target in targets {
+            let result = target.put_file_list(remaining.clone(), &known).await;
             listed = listed.and(result.map(drop).context("a peer may take them over twice"));
         }
         if sources.iter().all(|it| it.files.is_empty()) { listed } else { Err(cause) }
