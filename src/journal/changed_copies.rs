@@ -232,10 +232,15 @@ impl ChangedCopies {
         for (record, _) in &records {
             match record {
                 Record::Hold(_, hold) => {
-                    let first = Precedence { first_due_ms: hold.due_ms, is_strict: false };
+                    let first = Precedence { first_due_ms: hold.due_ms, strict_ms: None };
                     let precedence = self.precedence.get_or_insert(first);
                     precedence.first_due_ms = precedence.first_due_ms.min(hold.due_ms);
-                    precedence.is_strict |= hold.lane.ordered;
+                    if hold.lane.ordered {
+                        let (from_ms, to_ms) =
+                            precedence.strict_ms.unwrap_or((hold.due_ms, hold.due_ms));
+                        precedence.strict_ms =
+                            Some((from_ms.min(hold.due_ms), to_ms.max(hold.due_ms)));
+                    }
                 }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
                 Record::Tombstone(..) => {}

@@ -170,7 +170,8 @@ impl Copies {
     }
 
     /// Whether the broker has lost the first tombstone of a repeated cancel. A pending message with
-    /// its key may also have been imported since. `earlier` are the records of the current batch.
+    /// its key may also have been imported since, which only the lack of an origin rules out.
+    /// `earlier` are the records of the current batch.
     fn was_missed(
         &self,
         key: MessageKey,
@@ -283,7 +284,7 @@ impl Copies {
     /// order. More than a page is returned only for a strictly ordered message.
     pub(super) fn predecessors(&self, same_due: &[CopyPlace]) -> anyhow::Result<Vec<CopyPlace>> {
         let Some(last) = same_due.last() else { return Ok(Vec::new()) };
-        let few = self.places_before(*last, MAX_PAGE_MESSAGES + 1)?;
+        let mut few = self.places_before(*last, MAX_PAGE_MESSAGES + 1)?;
         if few.len() <= MAX_PAGE_MESSAGES {
             return Ok(few);
         }
@@ -292,7 +293,9 @@ impl Copies {
                 return self.places_before(*place, usize::MAX);
             }
         }
-        Ok(Vec::new())
+        let last_early = few.iter().rposition(|place| same_due.binary_search(place).is_ok());
+        few.truncate(last_early.unwrap_or(0));
+        Ok(few)
     }
 
     /// The first `limit` places that have the due time of this one, and precede it.

@@ -50,8 +50,17 @@ struct Tombstone {
 pub(super) struct Precedence {
     /// No copy is due earlier.
     pub(super) first_due_ms: EpochMs,
-    /// Some copy is strictly ordered.
-    pub(super) is_strict: bool,
+    /// The first and the last due time of the strictly ordered copies.
+    pub(super) strict_ms: Option<(EpochMs, EpochMs)>,
+}
+
+impl Precedence {
+    /// What remains if only strict order matters, and the copies before this time are stored.
+    fn for_strict_order(self, unloaded_from_ms: EpochMs) -> Option<Self> {
+        let (first_due_ms, _) =
+            self.strict_ms.filter(|(_, last_ms)| *last_ms >= unloaded_from_ms)?;
+        Some(Self { first_due_ms, ..self })
+    }
 }
 
 pub(super) struct Loader {
@@ -399,15 +408,22 @@ impl Loader {
                 }
             }
             if let Some(cause) = rejection {
-                // Only deliveries may make room.
-                if self.precedence.lock().take_if(|it| !it.is_strict).is_some() {
-                    self.queue.outbox.lock().set_load_limit(None);
-                }
+                self.allow_deliveries();
                 self.wait_after(&cause.to_string()).await;
             }
         }
         self.queue.report.lock().load_problem = None;
         Ok(())
+    }
+
+    /// Lets the stored messages overtake the copies, because only deliveries may make room.
+    fn allow_deliveries(&self) {
+        let Some(precedence) = *self.precedence.lock() else { return };
+        let unloaded_from_ms = self.load.progress.lock().unloaded_from_ms();
+        let strict = precedence.for_strict_order(unloaded_from_ms);
+        *self.precedence.lock() = strict;
+        let limit_ms = strict.map(|it| it.first_due_ms.max(unloaded_from_ms));
+        self.queue.outbox.lock().set_load_limit(limit_ms);
     }
 
     async fn wait_after(&self, cause: &str) {

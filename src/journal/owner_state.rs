@@ -63,6 +63,9 @@ pub(super) struct OwnerState {
     pub(super) last: LastEntry,
     /// Whether the store has all messages that were in the queue when it was claimed.
     pub(super) is_loaded: bool,
+    /// The load was interrupted, and its copies were set aside because the broker is lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_given_up_copies: bool,
     /// The store has kept its messages with lower ids from an earlier claim. The queue has them,
     /// whatever the position of their current records.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -15,6 +15,7 @@ mod copy_before_removal;
 mod copy_space;
 mod follow;
 mod load;
+mod lost_changes;
 mod moves;
 mod offline;
 mod old_copies;
@@ -127,7 +128,6 @@ struct Claim {
     next_standby: Option<copy_before_removal::NextStandby>,
     /// Keeps the copies of an interrupted load until they are set aside.
     dropped_copies: Standby,
-    has_given_up_copies: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,7 +171,6 @@ impl Claim {
             load: None,
             next_standby: None,
             dropped_copies: Standby::default(),
-            has_given_up_copies: false,
         }
     }
 

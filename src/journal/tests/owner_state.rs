@@ -39,6 +39,7 @@ fn state() -> OwnerState {
         processes: vec![ProcessRecord { lock, ..process(1, Some(10)) }, process(4, None)],
         last: LastEntry { offset: 61, digest: u64::MAX, key_id: 20, header: header() },
         is_loaded: true,
+        has_given_up_copies: false,
         journaled_before: 0,
         needs_reset: false,
         may_be_outdated: false,

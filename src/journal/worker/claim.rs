@@ -107,6 +107,7 @@ impl Worker {
             journaled_before: last.header.coverage.filled,
             last,
             is_loaded: false,
+            has_given_up_copies: false,
             needs_reset,
             may_be_outdated: false,
             has_unchecked_sends: self.is_checking_retries(),

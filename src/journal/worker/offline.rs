@@ -54,20 +54,32 @@ impl Worker {
         claim: &mut Claim,
         is_forced: bool,
     ) -> anyhow::Result<()> {
-        let is_interrupted = claim.load.is_none() && !claim.state.is_loaded;
-        self.report(|it| it.is_load_interrupted |= is_interrupted && !claim.has_given_up_copies);
-        if is_interrupted && !claim.has_given_up_copies && (is_forced || self.is_dropped()) {
-            if let Some(next) = claim.next_standby.take() {
-                claim.dropped_copies = next.into_standby();
-            }
-            if is_forced {
-                self.record_loss().await?;
-            }
-            self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
-            claim.has_given_up_copies = true;
-            self.report(|it| it.is_load_interrupted = false);
+        if claim.load.is_some() || claim.state.is_loaded || claim.state.has_given_up_copies {
+            return Ok(());
         }
-        Ok(())
+        self.report(|it| it.is_load_interrupted = true);
+        if !is_forced && !self.is_dropped() {
+            return Ok(());
+        }
+        if let Some(next) = claim.next_standby.take() {
+            claim.dropped_copies = next.into_standby();
+        }
+        if !self.has_passed_on() {
+            self.record_loss().await?;
+        }
+        self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
+        claim.state.has_given_up_copies = true;
+        self.report(|it| it.is_load_interrupted = false);
+        self.save(claim).await
+    }
+
+    /// Whether another proxy or an operator has been responsible for the queue since.
+    fn has_passed_on(&self) -> bool {
+        let overrides = self.context.parts.overrides.snapshot();
+        let listing = overrides.listing(&self.queue.journal, &self.queue.broker);
+        let listed_ms = overrides.listing_ms(&self.queue.journal, &self.queue.broker);
+        let is_later = listed_ms > self.view.header().map(|it| it.wall_ms);
+        is_later && listing != Some(Listing::Owned(&self.context.settings.name))
     }
 
     fn is_dropped(&self) -> bool {

@@ -74,7 +74,8 @@ impl Worker {
             && page.entries.len() < READ_AHEAD_ENTRIES
         {
             let offset = self.view.next + page.entries.len() as u64;
-            let Some(next) = self.read_at(connection, offset).await? else { break };
+            // The next read meets the same error.
+            let Ok(Some(next)) = self.read_at(connection, offset).await else { break };
             page.entries.extend(next.entries);
             page.bytes += next.bytes;
             page.is_last = next.is_last;

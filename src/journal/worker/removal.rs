@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::read::QueueTail;
 use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
-use crate::api::journal::{Replication, Role};
+use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
@@ -84,20 +84,6 @@ struct Counts {
 }
 
 impl Worker {
-    /// Whether the queue lacks changes from an unfinished load. The store has them, but lacks other
-    /// messages, so it cannot refill the queue.
-    fn lacks_changes(&self, claim: &Claim, tail: &QueueTail, replication: Replication) -> bool {
-        let state = &claim.state;
-        let known = self.view.header().unwrap_or(&state.last.header);
-        let lacks_changes = |last: &LastEntry| {
-            // A broker that replicates loses only entries that it has not acknowledged with 0.
-            let is_behind = replication == Replication::None && last.header.changes < known.changes;
-            last.header.owner == state.owner()
-                && (is_behind || last.header.is_refilling || state.needs_reset)
-        };
-        !state.is_loaded && tail.last.as_ref().is_some_and(lacks_changes)
-    }
-
     /// Returns when the store has none of the queue's messages, or the worker is done.
     pub(super) async fn give_up(
         &mut self,
@@ -114,11 +100,7 @@ impl Worker {
         }
         let has_other_copy =
             tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
-        let lacks_changes = self.lacks_changes(claim, &tail, connection.facts().replication);
-        if lacks_changes {
-            self.record_loss().await?;
-            claim.next_standby.iter_mut().for_each(|next| next.distrust(tail.max));
-        }
+        let lacks_changes = self.report_lost_changes(claim, connection, &mut tail).await?;
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;

@@ -17,8 +17,12 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// A pair of which `a` has messages that are due in an hour.
 fn pair() -> World {
+    pair_on(Replication::Sync)
+}
+
+fn pair_on(replication: Replication) -> World {
     let deferral = Deferral { lookahead: LEASE, limit: LIMIT };
-    let mut world = World::start(Shared { deferral, ..Shared::new(1, Replication::Sync) });
+    let mut world = World::start(Shared { deferral, ..Shared::new(1, replication) });
     for _ in 0..MESSAGES {
         world.process(A).enter(|app| app.send(BROKER, HOUR_MS, 100));
         world.tick();
@@ -158,4 +162,31 @@ fn a_reschedule_that_was_not_journaled_is_undone() {
     world.settle();
     assert_eq!(find(&world, A, 30).unwrap().held.hold.due_ms, due_ms);
     assert_nothing_lost(&world);
+}
+
+#[test]
+fn a_change_that_is_lost_during_a_deferred_load_blocks_every_takeover() {
+    let mut world = pair_on(Replication::None);
+    world.allows_set_aside = true;
+    take_over(&mut world);
+    let cancelled = find(&world, B, 0).unwrap();
+    world.process(B).enter(|app| app.cancel(cancelled));
+    world.run_for(LEASE / 2);
+    let until = world.now() + LEASE;
+    world.shared.state.lock().broker(BROKER).restart(until);
+    world.shared.state.lock().broker(BROKER).lose_last(5);
+    world.run_for(LEASE / 2);
+    for _ in 0..2 {
+        world.kill(B);
+        world.start_process(B);
+        world.run_for(5 * LEASE);
+    }
+    world.start_process(A);
+    world.run_for(5 * LEASE);
+    for machine in [A, B] {
+        let row = status(&world, machine);
+        assert_eq!(row.role, Role::Standby);
+        assert!(row.problems[0].contains("the broker has lost entries"), "{row:?}");
+    }
+    assert!(status(&world, B).incomplete);
 }
