@@ -80,7 +80,10 @@ impl ChangedCopies {
         found.retain(|it| self.is_journaled(it));
         let discarded = self.discard(&found).await?;
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
-        let is_rewrite = |(record, _): &(Record, Bytes)| matches!(record, Record::Hold(key, hold) if places.contains(&(hold.due_ms, *key)));
+        let is_rewrite = |(record, _): &(Record, Bytes)| match record {
+            Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
+            Record::Tombstone(..) | Record::Overrides(_) => false,
+        };
         // It would follow the messages with the same due time that a pass has not reached.
         ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");
         // Only now, because a request may have withdrawn one of these messages first.

@@ -14,12 +14,12 @@ use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
-use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The peer is asked this often whether it still has the copies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// A peer that returns must get the copies soon, because this disk may be replaced next.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A growing file is sent whole, so the pause is this many times as long as the last round.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -49,7 +49,6 @@ impl SavedFiles {
         let mut replicator = Replicator::default();
         let mut last_state = None;
         let mut next_round = Instant::now();
-        let mut backoff = RETRY_BACKOFF;
         let mut problem = None;
         loop {
             sleep(POLL_INTERVAL).await;
@@ -72,12 +71,8 @@ impl SavedFiles {
                 tracing::warn!(cause, "saved files are only on this disk");
             }
             problem = cause;
-            if problem.is_none() && replicator.has_cleared_all(&self) {
-                backoff.reset();
-                next_round = Instant::now() + CHECK_INTERVAL;
-            } else {
-                next_round = Instant::now() + backoff.next();
-            }
+            let is_settled = problem.is_none() && replicator.has_cleared_all(&self);
+            next_round = Instant::now() + if is_settled { CHECK_INTERVAL } else { RETRY_INTERVAL };
             sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
         }
     }

@@ -26,7 +26,7 @@ use crate::clock::{Clock, EpochMs, SystemClock};
 
 const SHAPE: Shape = Shape { connections: 4, window: 256 };
 const PROBES: usize = 100;
-/// At least this many messages are cancelled, and more until the standby reports itself as the owner.
+/// More are cancelled until the standby reports itself as the owner.
 const MIN_CANCELS: usize = 200;
 const PROBE_DELAY_MS: EpochMs = 3_000;
 /// The owner is killed this long before the probes are due.
@@ -97,8 +97,8 @@ fn fill(backlog: &Testbed, body: usize, standby: &mut JournalProxy) -> anyhow::R
 }
 
 /// Cancels scattered messages one after the other. Returns when each cancel was confirmed, and when
-/// the standby became the owner. A cancel counts as the message's arrival, so one that is still held
-/// afterwards counts twice.
+/// the standby became the owner. A cancel counts as the message's arrival, so one that is still
+/// held afterwards counts twice.
 fn cancel_during_takeover(
     ledger: &TimingLedger,
     standby: &mut JournalProxy,
