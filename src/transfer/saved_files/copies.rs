@@ -24,6 +24,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A running peer that an operator has removed is a member again before this time is over.
 const ADOPTION_DELAY: Duration = Duration::from_secs(4);
 
+/// The end of a copy that the new version lacks. The peer may run on a backup from when the file
+/// was still growing.
+fn lost_lines<'a>(old: &'a [u8], new: &[u8]) -> &'a [u8] {
+    if old.len() <= new.len() || !old.starts_with(new) {
+        return &[];
+    }
+    &old[memchr::memrchr(b'\n', new).map_or(0, |at| at + 1)..]
+}
+
+fn report_adoption(path: &Path, store: &str) {
+    tracing::warn!(
+        file = %path.display(),
+        store,
+        "took over saved messages that a peer no longer has; check whether they were handled there"
+    );
+}
+
 impl SavedFiles {
     fn copies_dir(&self, store: &str) -> Result<PathBuf, TransferError> {
         match u64::from_str_radix(store, 16) {
@@ -49,9 +66,9 @@ impl SavedFiles {
                 Err(err) if err.kind() == ErrorKind::NotFound => Vec::new(),
                 old => old?,
             };
-            // The peer may run on a backup from when the file was still growing.
-            if let Some(lost) = old.strip_prefix(&contents[..]).filter(|it| it.contains(&b'{')) {
-                this.add(kind, stem, lost)?;
+            let lost = lost_lines(&old, &contents);
+            if !lost.trim_ascii().is_empty() {
+                report_adoption(&this.add(kind, stem, lost)?, &store);
             }
             this.write(&dir, &name, &contents)
         })
@@ -135,11 +152,21 @@ impl SavedFiles {
         let source = path_of(root, file);
         let stem = stem_of(&file.name).unwrap_or("peer");
         let path = self.add(file.kind, stem, &access::read(&source)?)?;
-        tracing::warn!(
-            file = %path.display(),
-            store,
-            "took over a file that a peer no longer has; check whether it was handled there"
-        );
+        report_adoption(&path, store);
         self.remove(&source)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whole_lines_that_a_shortened_file_lacks_are_lost() {
+        for (new, lost) in
+            [("one\n", "two\n"), ("one\ntw", "two\n"), ("one\ntwo\n", ""), ("two\n", "")]
+        {
+            assert_eq!(lost_lines(b"one\ntwo\n", new.as_bytes()), lost.as_bytes(), "{new:?}");
+        }
     }
 }

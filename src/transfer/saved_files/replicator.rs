@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A peer that returns must get the copies soon, because this disk may be replaced next.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A growing file is sent whole, so the pause is this many times as long as the last round.
+/// A growing file is sent whole, so the pause is this many times as long as the last uploads.
 const PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// A round ends after this many files have failed. The peer's disk may be full.
@@ -36,6 +36,7 @@ struct Replicator {
     sent: Versions,
     /// The peers that are known to have no copies.
     cleared: BTreeSet<String>,
+    upload_time: Duration,
 }
 
 fn version_of(path: &Path) -> io::Result<Version> {
@@ -57,8 +58,7 @@ impl SavedFiles {
             let Some(listed) = listed.ok().and_then(Result::transpose) else { continue };
             let stores = Vec::from_iter(self.peers.members.all().into_keys());
             let state = Some((listed.as_ref().ok().cloned(), stores));
-            let started = Instant::now();
-            if state == last_state && started < next_round {
+            if state == last_state && Instant::now() < next_round {
                 continue;
             }
             last_state = state;
@@ -73,7 +73,8 @@ impl SavedFiles {
             problem = cause;
             let is_settled = problem.is_none() && replicator.has_cleared_all(&self);
             next_round = Instant::now() + if is_settled { CHECK_INTERVAL } else { RETRY_INTERVAL };
-            sleep((started.elapsed() * PAUSE_FACTOR).min(MAX_PAUSE)).await;
+            sleep((std::mem::take(&mut replicator.upload_time) * PAUSE_FACTOR).min(MAX_PAUSE))
+                .await;
         }
     }
 
@@ -163,6 +164,7 @@ impl Replicator {
         target: &TargetClient,
         files: &Versions,
     ) -> anyhow::Result<()> {
+        let started = Instant::now();
         let mut errors = Vec::new();
         for (file, version) in files {
             if self.sent.contains_key(file) || errors.len() == MAX_FAILURES {
@@ -173,6 +175,7 @@ impl Replicator {
                 Err(err) => errors.push(err.context(file.name.clone())),
             }
         }
+        self.upload_time = started.elapsed();
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 }
