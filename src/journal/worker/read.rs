@@ -15,7 +15,8 @@ use crate::journal::view::LastEntry;
 /// The most that brokers return.
 const PULL_COUNT: u64 = 32;
 const READ_AHEAD_ENTRIES: usize = 1_024;
-const READ_AHEAD_BYTES: usize = 2 << 20;
+/// Larger batches raise the memory that the allocator keeps.
+const READ_AHEAD_BYTES: usize = 512 << 10;
 /// A broker indexes an entry shortly after it has acknowledged it.
 pub(super) const INDEX_LAG: Duration = Duration::from_secs(1);
 const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(5);
