@@ -123,6 +123,8 @@ struct Claim {
     /// The messages whose tombstones were read back. The outbox may have them too, if a response
     /// was lost or a cancel was resumed.
     journaled_completions: HashSet<TimerId>,
+    /// [`OwnerState::log_limit`] before a removal announced a refill.
+    limit_before_announcement: Option<u64>,
     load: Option<load::Load>,
     /// Set while the copies are kept for the time after this claim.
     next_standby: Option<copy_before_removal::NextStandby>,
@@ -168,6 +170,7 @@ impl Claim {
             rewrite_progress: rewrite::RewriteProgress::default(),
             diverged_at: None,
             journaled_completions: HashSet::new(),
+            limit_before_announcement: None,
             load: None,
             next_standby: None,
             dropped_copies: Standby::default(),

@@ -12,7 +12,8 @@ use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
 impl Worker {
-    /// Returns whether changes are missing. If so, no proxy claims the queue without force.
+    /// Returns whether changes are missing. If this directory has written the last entry, a refill
+    /// announcement then keeps every proxy from claiming the queue without force.
     pub(super) async fn report_lost_changes(
         &mut self,
         claim: &mut Claim,
@@ -35,6 +36,8 @@ impl Worker {
             // So that a restart finds the same result.
             claim.state.needs_reset = true;
             self.save(claim).await?;
+            // The announcement registers this process, although it journals no message.
+            claim.limit_before_announcement.get_or_insert(claim.state.log_limit());
             self.announce_refill(claim, connection).await?;
             *tail = self.read_tail(connection).await?;
         }

@@ -120,7 +120,7 @@ impl Worker {
             None => Knowledge::Forgotten,
         };
         // Later messages of this directory's proxy were never sent to the queue.
-        let limit = state.log_limit();
+        let limit = claim.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
         self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));

@@ -190,3 +190,23 @@ fn a_change_that_is_lost_during_a_deferred_load_blocks_every_takeover() {
     }
     assert!(status(&world, B).incomplete);
 }
+
+#[test]
+fn a_send_after_a_restart_stays_although_an_earlier_load_has_lost_changes() {
+    let mut world = pair_on(Replication::None);
+    world.allows_set_aside = true;
+    world.kill(A);
+    world.kill(B);
+    // As after a crash during a load, with entries that the broker has lost.
+    for state in world.machines[A].directory.lock().states.values_mut() {
+        state.is_loaded = false;
+        state.needs_reset = true;
+    }
+    let until = world.now() + LEASE;
+    world.shared.state.lock().broker(BROKER).restart(until);
+    world.start_process(A);
+    let index = world.process(A).enter(|app| app.send(BROKER, HOUR_MS, 100));
+    world.run_for(5 * LEASE);
+    assert_eq!(world.outcome().set_aside, MESSAGES as u64);
+    assert!(find(&world, A, index).is_some());
+}
