@@ -119,7 +119,9 @@ pub(super) struct Outbox {
     buffered_from: u64,
     /// After the last record that the store has reported.
     stored_end: u64,
-    /// Whether that includes the records of earlier processes.
+    /// After the last reschedule among them.
+    pub(super) rescheduled_end: u64,
+    /// Whether `stored_end` includes the records of earlier processes.
     is_recovered: bool,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
@@ -212,6 +214,7 @@ impl Outbox {
         self.track_stored(records);
         // A backfill passes a replaced record without appending it.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
+            self.rescheduled_end = record.lsn.0 + 1;
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
                 waiter.lsn = record.lsn.0;
             }

@@ -93,6 +93,13 @@ pub(super) struct ProcessRecord {
     pub(super) lock: Option<String>,
 }
 
+impl ProcessRecord {
+    /// Two such processes cannot run at the same time.
+    pub(super) fn has_same_lock(&self, other: &Self) -> bool {
+        self.lock.is_some() && self.lock == other.lock
+    }
+}
+
 impl OwnerState {
     pub(super) fn read_all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();

@@ -110,6 +110,8 @@ struct Claim {
     saving: Option<JoinHandle<()>>,
     /// Whether the saved state names this process.
     is_process_saved: bool,
+    /// The saved state covers at least the records before this log position.
+    saved_end: u64,
     /// Another proxy may have a lease although the last entry is this directory's.
     must_wait: bool,
     /// Set if the queue has lost all entries, and they may have included another proxy's claim.
@@ -164,6 +166,7 @@ impl Claim {
             state,
             saving: None,
             is_process_saved: false,
+            saved_end: 0,
             must_wait: false,
             successor: None,
             refill_base: None,
@@ -371,7 +374,9 @@ impl Worker {
 
     async fn save(&self, claim: &mut Claim) -> anyhow::Result<()> {
         claim.finish_saving().await;
-        self.save_task(claim, Urgency::Required).await
+        self.save_task(claim, Urgency::Required).await?;
+        claim.saved_end = self.view.header().map_or(0, |header| header.coverage.end);
+        Ok(())
     }
 
     async fn save_if_possible(&self, claim: &mut Claim) {

@@ -3,16 +3,36 @@
 
 use std::time::Duration;
 
-use super::read::QueueTail;
-use super::{Claim, Worker};
+use anyhow::ensure;
+use tokio::time::sleep;
+
+use super::read::{INDEX_LAG, QueueTail};
+use super::{Claim, POLL_INTERVAL, Worker};
 use crate::api::journal::Replication;
 use crate::clock::since_boot;
-use crate::journal::header::EntryHeader;
+use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
 impl Worker {
-    /// Returns whether changes are missing. If this directory has written the last entry, a refill
+    /// Saves the position if the last entry may confirm a reschedule. If the broker lost that entry
+    /// unnoticed, the next load would restore the old due time.
+    pub(super) async fn save_reschedules(
+        &self,
+        claim: &mut Claim,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        let appended_end = self.view.header().map_or(0, |header| header.coverage.end);
+        let rescheduled_end = self.queue.outbox.lock().rescheduled_end;
+        let is_at_risk = connection.facts().replication == Replication::None
+            && rescheduled_end.min(appended_end) > claim.saved_end;
+        if is_at_risk {
+            self.save(claim).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether changes are missing. Unless another proxy has written since, a refill
     /// announcement then keeps every proxy from claiming the queue without force.
     pub(super) async fn report_lost_changes(
         &mut self,
@@ -20,10 +40,9 @@ impl Worker {
         connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
-        let replication = connection.facts().replication;
-        let last =
-            tail.last.clone().filter(|it| self.lacks_changes(claim, &it.header, replication));
-        let Some(last) = last else { return Ok(false) };
+        let Some(last) = self.await_evidence(claim, connection, tail).await? else {
+            return Ok(false);
+        };
         self.record_loss().await?;
         if let Some(next) = &mut claim.next_standby {
             next.distrust(tail.max);
@@ -44,6 +63,60 @@ impl Worker {
         Ok(true)
     }
 
+    /// The entry that an announcement would follow, if changes are missing. Waits while they may
+    /// still become readable, or their writer may be the running original of this directory.
+    async fn await_evidence(
+        &self,
+        claim: &Claim,
+        connection: &Connection,
+        tail: &mut QueueTail,
+    ) -> anyhow::Result<Option<LastEntry>> {
+        let replication = connection.facts().replication;
+        let started = since_boot();
+        loop {
+            let last =
+                tail.last.clone().filter(|it| self.lacks_changes(claim, &it.header, replication));
+            let Some(last) = last else { return Ok(None) };
+            let last = self.lost_own_entry(claim, &last.header).unwrap_or(last);
+            let header = &last.header;
+            let may_be_running =
+                claim.is_own_entry(header) && !self.is_from_stopped_writer(claim, &last);
+            let wait = if header.is_refilling {
+                Duration::ZERO
+            } else if may_be_running {
+                takeover_timeout(header.lease())
+            } else if claim.state.needs_reset {
+                Duration::ZERO
+            } else {
+                INDEX_LAG.min(header.lease() / 5)
+            };
+            if since_boot() >= started + wait {
+                return Ok(Some(last));
+            }
+            // The removal must not go on without the result.
+            ensure!(!self.is_done(), "the proxy is stopping");
+            sleep(POLL_INTERVAL).await;
+            *tail = self.read_tail(connection).await?;
+        }
+    }
+
+    /// This directory's last entry, if the broker has lost its claim too.
+    fn lost_own_entry(&self, claim: &Claim, remaining: &EntryHeader) -> Option<LastEntry> {
+        let mut own = self.view.last.clone().unwrap_or_else(|| claim.state.last.clone());
+        // The former owner may have resumed, but the clocks are too coarse for a handback.
+        let is_earlier =
+            remaining.wall_ms < own.header.wall_ms || remaining.kind == EntryKind::Release;
+        let is_older = is_earlier && remaining.sequence < own.header.sequence;
+        if remaining.owner == claim.state.owner() || !is_older {
+            return None;
+        }
+        // A later base may be among the lost entries.
+        own.header.generation = remaining.generation;
+        own.header.base = remaining.base;
+        own.header.is_refilling = remaining.is_refilling;
+        Some(own)
+    }
+
     fn lacks_changes(&self, claim: &Claim, last: &EntryHeader, replication: Replication) -> bool {
         let state = &claim.state;
         let known = self.view.header().unwrap_or(&state.last.header);
@@ -61,8 +134,7 @@ impl Worker {
         let own = &self.context.process;
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.wall_ms));
         claim.state.writer_of(header).is_some_and(|writer| {
-            (writer.lock.is_some() && writer.lock == own.lock)
-                || age >= takeover_timeout(header.lease())
+            writer.has_same_lock(own) || age >= takeover_timeout(header.lease())
         })
     }
 }

@@ -58,6 +58,8 @@ impl Worker {
         self.report(|it| it.checked_until_ms = None);
         self.follow_unrecorded_names();
         self.register_process(claim).await?;
+        // An owner that cannot save must not append, or no standby would take over.
+        self.save_reschedules(claim, connection).await?;
         self.record_move(claim).await?;
         // A forced takeover ends with its refill, or here if it needs none.
         self.queue.skips_unreadable.fetch_and(claim.state.needs_reset, Ordering::AcqRel);
@@ -219,6 +221,7 @@ impl Worker {
             else {
                 return Ok(false);
             };
+            self.save_reschedules(claim, connection).await?;
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
             let may_deliver = session.release.is_none() && self.move_by_successor(claim).is_none();

@@ -91,6 +91,8 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<ClaimStatus> {
         let mut tail = self.read_tail(connection).await?;
+        // Before the copy too, which may outlast a standby's takeover timeout.
+        let mut lacks_changes = self.report_lost_changes(claim, connection, &mut tail).await?;
         if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
             && last.header.owner == claim.state.owner()
         {
@@ -100,7 +102,7 @@ impl Worker {
         }
         let has_other_copy =
             tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
-        let lacks_changes = self.report_lost_changes(claim, connection, &mut tail).await?;
+        lacks_changes |= self.report_lost_changes(claim, connection, &mut tail).await?;
         let state = &claim.state;
         let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
         let is_new_lineage = latest.lineage != state.last.header.lineage;
@@ -148,9 +150,13 @@ impl Worker {
         let Counts { removed, set_aside, kept } = counts;
         let journal = &self.queue.journal;
         let broker = &self.queue.broker;
+        let cause = match self.report(|it| it.was_ahead_of_directory) {
+            true => "the journal is ahead of this data directory",
+            false => "the journal is read again",
+        };
         tracing::info!(
             journal, broker, %owner, removed, set_aside, kept,
-            "the journal is ahead of this data directory; removed the messages that it covers"
+            "{cause}; removed the messages that it covers"
         );
         Ok(status)
     }

@@ -130,9 +130,7 @@ impl Worker {
         let header = self.view.header();
         let writer = header.and_then(|it| claim.state.writer_of(it));
         writer.zip(header).is_some_and(|(writer, header)| {
-            writer.id == own.id
-                || header.kind != EntryKind::Data
-                || (writer.lock.is_some() && writer.lock == own.lock)
+            writer.id == own.id || header.kind != EntryKind::Data || writer.has_same_lock(own)
         })
     }
 

@@ -81,6 +81,14 @@ impl Broker {
         }
     }
 
+    pub(super) fn end_of(&self, topic: &str) -> u64 {
+        self.bounds(topic).1
+    }
+
+    pub(super) fn lose_from(&mut self, topic: &str, offset: u64) {
+        self.queue(topic).truncate(offset);
+    }
+
     /// A broker with a full disk deletes entries of any age.
     pub(super) fn keep_last(&mut self, count: usize) {
         for queue in self.queues.values_mut() {

@@ -64,6 +64,8 @@ pub(super) struct Message {
     may_repeat: bool,
     earliest_due_ms: EpochMs,
     reschedules: u32,
+    /// One of them was confirmed.
+    is_rescheduled: bool,
     deliveries: u32,
     is_delivery_confirmed: bool,
     /// A cancel has withdrawn it, whatever it then reported.
@@ -180,9 +182,14 @@ impl Ledger {
     pub(super) fn confirm_reschedule(&mut self, index: usize, number: u32, due_ms: EpochMs) {
         tracing::debug!(index, "rescheduled");
         let message = &mut self.messages[index];
+        message.is_rescheduled = true;
         if message.reschedules == number {
             message.earliest_due_ms = due_ms;
         }
+    }
+
+    pub(super) fn has_confirmed_reschedule(&self, index: usize) -> bool {
+        self.messages[index].is_rescheduled
     }
 
     pub(super) fn set_aside(&mut self, index: usize) {

@@ -70,7 +70,7 @@ pub(super) struct Machine {
     pub(super) directory: Arc<Mutex<Directory>>,
     pub(super) process: Option<Process>,
     /// Identifies the directory's LOCK file.
-    lock: u64,
+    pub(super) lock: u64,
 }
 
 pub(super) struct World {

@@ -15,7 +15,7 @@ use crate::scenario::HOUR;
 const BACKLOG_BATCHES: usize = 640;
 /// The first page, and the messages that requests have loaded.
 const MAX_LOADED: f64 = 600.0;
-const RELOAD: &str = "the journal is ahead of this data directory";
+const RELOAD: &str = "removed the messages that it covers";
 
 impl Test {
     /// Returns the number of pending messages, once `b` has copied them.

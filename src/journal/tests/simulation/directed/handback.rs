@@ -192,6 +192,38 @@ fn a_change_that_is_lost_during_a_deferred_load_blocks_every_takeover() {
 }
 
 #[test]
+fn a_confirmed_reschedule_is_not_undone_by_a_crash_and_the_loss_of_its_entry() {
+    const TOPIC: &str = "RTP_JOURNAL_a";
+    let end_of_queue = |world: &World| world.shared.state.lock().broker(BROKER).end_of(TOPIC);
+    let cases = [(false, false), (false, true), (true, false), (true, true)];
+    let outcomes = cases.map(|(loses_claim, reboots)| {
+        let mut world = pair_on(Replication::None);
+        world.allows_set_aside = true;
+        world.kill(A);
+        world.run_for(LEASE / 2);
+        let before_claim = end_of_queue(&world);
+        await_role(&mut world, B, Role::Owner);
+        let before_reschedule = end_of_queue(&world);
+        let found = find(&world, B, 0).unwrap();
+        world.process(B).enter(|app| app.reschedule(found, 2 * HOUR_MS));
+        while !world.shared.ledger.lock().has_confirmed_reschedule(0) {
+            world.tick();
+        }
+        world.kill(B);
+        let lost_from = if loses_claim { before_claim } else { before_reschedule };
+        let now = world.now();
+        world.shared.state.lock().broker(BROKER).restart(now);
+        world.shared.state.lock().broker(BROKER).lose_from(TOPIC, lost_from);
+        world.machines[B].lock += u64::from(reboots);
+        world.start_process(B);
+        world.run_for(6 * LEASE);
+        let row = status(&world, B);
+        (row.role, row.incomplete, find(&world, B, 0).is_some())
+    });
+    assert_eq!(outcomes, [(Role::Standby, true, false); 4]);
+}
+
+#[test]
 fn a_send_after_a_restart_stays_although_an_earlier_load_has_lost_changes() {
     let mut world = pair_on(Replication::None);
     world.allows_set_aside = true;
