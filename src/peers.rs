@@ -5,6 +5,7 @@
 
 mod compat;
 mod fan_out;
+mod file_replication;
 mod members;
 mod presence;
 mod resolver;
@@ -25,12 +26,14 @@ use rand::Rng;
 use tokio::time::sleep;
 
 pub(crate) use self::fan_out::FanOut;
+use self::file_replication::FileReplication;
 pub(crate) use self::members::PeerMembers;
 use self::presence::{Announcements, MAX_VALIDITY};
 use self::resolver::Resolver;
 pub(crate) use self::responses::Responses;
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
+pub(crate) use self::survey::PeerSurvey;
 use crate::api::client::{AdminClient, ConnectionPool, Request, Response};
 use crate::api::journal::JournalScope;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
@@ -62,6 +65,7 @@ pub(crate) struct Peers {
     pub(crate) process: String,
     pub(crate) store: String,
     pub(crate) members: PeerMembers,
+    pub(crate) file_replication: FileReplication,
     own_addresses: DashSet<SocketAddr>,
     suspects: DashSet<SocketAddr>,
     /// Why each peer gave no valid response in the last synchronization.
@@ -99,6 +103,7 @@ impl Peers {
             process: new_rng().random::<u64>().to_string(),
             store: format!("{store:x}"),
             members: PeerMembers::read(disk, data_dir)?,
+            file_replication: FileReplication::default(),
             own_addresses: DashSet::new(),
             suspects: DashSet::new(),
             failures: Mutex::default(),
@@ -125,6 +130,11 @@ impl Peers {
         self.members.count() == 1 && self.suspects.is_empty()
     }
 
+    /// Whether the peer with this store has responded to its last request.
+    pub(crate) fn is_responsive(&self, store: &str) -> bool {
+        self.members.all().get(store).is_some_and(|it| !self.suspects.contains(&it.address))
+    }
+
     /// Whether this proxy or a known peer has the store with this hexadecimal id.
     pub(crate) fn reaches_store(&self, store: &str) -> bool {
         self.store == store || (self.is_enabled() && self.members.all().contains_key(store))
@@ -137,6 +147,10 @@ impl Peers {
 
     pub(crate) fn set_journal(&self, scope: ScopeSource, lease: Duration) {
         self.journal.get_or_init(|| (scope, lease));
+    }
+
+    pub(crate) fn has_journal(&self) -> bool {
+        self.journal.get().is_some()
     }
 
     /// `None` without a journal.

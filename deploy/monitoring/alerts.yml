@@ -467,14 +467,14 @@ groups:
       - alert: TimerProxyJournalUnprotected
         expr: >-
           max by (job, cluster, code, severity) (
-            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-slave-down|journal-entries-expired"}
+            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-slave-down|journal-entries-expired|saved-files-unprotected"}
           )
         for: 5m
         annotations:
           summary: "messages lack their replica in the journal ({{ $labels.code }})"
           description: >-
-            Keep the data directory until this ends. Check the broker, its slave and its retention.
-            This is expected for a while after --journal is enabled.
+            Keep the data directory until this ends. Check the broker, its slave and its retention,
+            or the peers for saved files. This is expected for a while after --journal is enabled.
           affects: *affects
       - alert: TimerProxyJournalLoss
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="journal-loss"})

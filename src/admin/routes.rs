@@ -38,7 +38,7 @@ use crate::api::problem::Problem;
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
 use crate::api::transactions::{TransactionFound, TransactionQuery};
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    EvacuateQuery, Evacuated, ExportQuery, FileCheck, HandoffResolved, HandoffStatus, ImportCheck,
     ImportChecked, ImportQuery, KeptFiles, PeerFileQuery, ResolveQuery, SavedFileList,
     SavedFileQuery,
 };
@@ -187,6 +187,9 @@ fn transfer_routes() -> Vec<Route> {
             .body::<SavedFileList>()
             .returns::<KeptFiles>()
             .limits(BodyLimits::COPIES),
+        Route::new(Get, path::PEER_FILES, transfer::check_files)
+            .named("checkPeerFiles", "between proxies: wait until the saved files have a copy")
+            .returns::<FileCheck>(),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")
             .query::<EvacuateQuery>()

@@ -65,6 +65,8 @@ pub(crate) struct PeerFileQuery {
     #[param(inline)]
     pub(crate) kind: SavedKind,
     pub(crate) name: String,
+    /// Set to append the body to a copy of this length.
+    pub(crate) offset: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -85,6 +87,12 @@ pub(crate) struct SavedFileList {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct KeptFiles {
     pub(crate) files: BTreeSet<SavedFile>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FileCheck {
+    /// Set if this disk may have the only copy of a saved file.
+    pub(crate) problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

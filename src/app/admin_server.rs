@@ -104,7 +104,7 @@ impl App {
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
         }
-        if peers.is_enabled() && context.journal.is_some() {
+        if peers.has_journal() {
             self.tasks.spawn(Arc::clone(&files).replicate().map(Ok));
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));

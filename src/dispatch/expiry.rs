@@ -19,6 +19,9 @@ pub(crate) trait Expirer: Send + Sync {
     /// Returns when the messages are durable in a file.
     fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>>;
 
+    /// Returns when the messages that were saved before the call may complete.
+    fn replicate(&self) -> BoxFuture<'static, ()>;
+
     /// Completes a saved message, which no lane has any more. `maybe_sent`: an attempt of this
     /// process got no response. Must not block.
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool);
@@ -71,6 +74,10 @@ impl ExpiryCheck {
             results.insert(lsn, Err(outcome));
         }
         Self(results)
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.0.values().any(|it| matches!(it, Err(SendOutcome::Expired(_))))
     }
 
     /// The last time at which the message may be sent, or the outcome of its job if that has passed.

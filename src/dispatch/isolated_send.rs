@@ -54,6 +54,9 @@ impl<S: Source> IsolatedSend<S> {
         let permits = [job.permit.as_ref().map(|guard| guard.permit())];
         let mut expiry =
             ExpiryCheck::run(self.expirer.as_deref(), &held, &permits, &*self.clock).await;
+        if let Some(expirer) = self.expirer.as_ref().filter(|_| expiry.has_expired()) {
+            expirer.replicate().await;
+        }
         job.deadline_ms = match expiry.take(job.attempt.due.lsn) {
             Ok(deadline_ms) => deadline_ms,
             Err(outcome) => return Ok(IsolatedResult { job, outcome, batch_rejected_by: None }),

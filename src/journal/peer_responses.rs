@@ -1,24 +1,27 @@
 //! What a directory that has never been ready knows about its peers.
 
+use std::collections::BTreeMap;
+
 use crate::api::journal::JournalQueue;
 
 #[derive(Debug)]
 pub(super) struct PeerResponses {
     pub(super) queues: Vec<JournalQueue>,
+    /// By the peer's name: why its disk may have the only copy of a saved file.
+    pub(super) file_problems: BTreeMap<String, Option<String>>,
+    /// A peer that may be running on a disk that is about to be replaced, and has not responded.
+    pub(super) unchecked: Option<String>,
     /// A peer that may have messages, and has not told of them.
     pub(super) silent: Option<String>,
 }
 
 impl PeerResponses {
     /// A peer that has stopped responding still has what it has told of.
-    pub(super) fn new(
-        mut queues: Vec<JournalQueue>,
-        silent: Option<String>,
-        earlier: Option<Self>,
-    ) -> Self {
-        let mut earlier = earlier.map(|it| it.queues).unwrap_or_default();
-        earlier.retain(|old| queues.iter().all(|row| row.name != old.name));
-        queues.extend(earlier);
-        Self { queues, silent }
+    pub(super) fn add_earlier(&mut self, mut earlier: Self) {
+        earlier.queues.retain(|old| self.queues.iter().all(|row| row.name != old.name));
+        self.queues.extend(earlier.queues);
+        for (peer, problem) in earlier.file_problems {
+            self.file_problems.entry(peer).or_insert(problem);
+        }
     }
 }

@@ -13,6 +13,7 @@ use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalQueue, Role};
 use crate::dispatch::overrides::Listing;
+use crate::peers::PeerSurvey;
 use crate::store::LaneKey;
 
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,7 +48,7 @@ impl Journal {
             return false;
         }
         // Before the queues, because a peer may tell of further ones.
-        let awaits_peers = self.awaits_survey();
+        let awaits_peers = self.awaits_survey() || self.explain_file_wait().is_some();
         let masters = self.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
@@ -72,16 +73,36 @@ impl Journal {
             && self.peer_responses.lock().is_none()
     }
 
+    /// Set while a peer may have the only copy of a saved file, and this directory is new.
+    pub(crate) fn explain_file_wait(&self) -> Option<String> {
+        if !self.is_new() || self.skips_file_wait.load(Ordering::Acquire) {
+            return None;
+        }
+        let responses = self.peer_responses.lock();
+        let responses = responses.as_ref()?;
+        let mut problems = responses.file_problems.iter();
+        let problem = problems.find_map(|(peer, cause)| Some((peer, cause.as_deref()?)));
+        let silence = responses.unchecked.as_ref().map(|peer| (peer, "it does not respond"));
+        let (peer, cause) = problem.or(silence)?;
+        Some(format!(
+            "the peer {peer} may have the only copy of a saved file: {cause}. Keep its data \
+             directory. This new proxy is not ready until that ends, unless \
+             you run `journal --force-takeover {}`",
+            self.context.settings.name
+        ))
+    }
+
     /// Returns once the directory has been ready.
     pub(super) async fn survey_peers(self: Arc<Self>) {
         let parts = &self.context.parts;
+        let waits_for_peers = self.context.settings.waits_for_peers;
         while self.is_new() && parts.peers.is_enabled() {
             let survey = parts.peers.survey().await;
             // The synchronization with the peers reports the error.
             if parts.overrides.merge(&survey.overrides).await.is_ok() {
                 // The first proxy of an installation finds its peers stopped.
                 let stopped = survey.stopped.first();
-                let stopped = stopped.filter(|_| self.context.settings.waits_for_peers);
+                let stopped = stopped.filter(|_| waits_for_peers);
                 let silent = survey.silent.first().or(stopped).cloned();
                 let is_followed = |row: &&JournalQueue| {
                     has_messages(row)
@@ -93,8 +114,13 @@ impl Journal {
                 }
                 let is_complete = survey.silent.is_empty() && survey.stopped.is_empty();
                 let mut responses = self.peer_responses.lock();
-                let earlier = responses.take().filter(|_| !is_complete);
-                *responses = Some(PeerResponses::new(survey.queues, silent, earlier));
+                let unchecked = survey.silent.first().filter(|_| waits_for_peers).cloned();
+                let PeerSurvey { queues, file_problems, .. } = survey;
+                let mut current = PeerResponses { queues, file_problems, unchecked, silent };
+                if let Some(earlier) = responses.take().filter(|_| !is_complete) {
+                    current.add_earlier(earlier);
+                }
+                *responses = Some(current);
             }
             sleep(SURVEY_INTERVAL).await;
         }

@@ -39,6 +39,8 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     /// `None` until the peers have been asked.
     pub(super) peer_responses: Mutex<Option<PeerResponses>>,
+    /// The proxy may become ready although a peer's saved files have no copy.
+    pub(super) skips_file_wait: AtomicBool,
     pub(super) has_set_aside_files: AtomicBool,
     /// What this has added to the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
@@ -53,6 +55,7 @@ impl Journal {
             queues,
             has_started: false.into(),
             peer_responses: Mutex::default(),
+            skips_file_wait: false.into(),
             has_set_aside_files: false.into(),
             reported_unloaded: AtomicI64::new(0),
             orphans: Mutex::default(),

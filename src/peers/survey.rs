@@ -1,18 +1,22 @@
-//! Asks the peers which journal queues they have, and tells a stopped peer from a silent one.
+//! Asks the peers which journal queues and saved files they have, and tells a stopped peer from a silent one.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use serde::Deserialize;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
+use super::file_replication::ROUND_TIMEOUT;
 use super::resolver::DNS_TIMEOUT;
 use super::sync::read_overrides;
-use super::{Peers, SHORT_TIMEOUT};
-use crate::api::client::Request;
+use super::{FanOut, Peers, SHORT_TIMEOUT};
+use crate::api::client::{Request, Response};
 use crate::api::journal::{JournalQueue, JournalScope, Journals};
-use crate::api::path;
+use crate::api::transfer::FileCheck;
+use crate::api::{header, path};
 use crate::dispatch::overrides::Overrides;
 
 #[derive(Debug, Default)]
@@ -20,6 +24,8 @@ pub(crate) struct PeerSurvey {
     /// They have the roster.
     pub(crate) overrides: Vec<Overrides>,
     pub(crate) queues: Vec<JournalQueue>,
+    /// By the name of each peer with a journal: why its disk may have a file's only copy.
+    pub(crate) file_problems: BTreeMap<String, Option<String>>,
     /// The peers that gave no valid response, and may be running.
     pub(crate) silent: Vec<String>,
     /// The peers whose port is closed, or whose name does not resolve.
@@ -32,20 +38,27 @@ impl Peers {
         let (overrides, errors) = read_overrides(&mut fan_out).await;
         let silent = errors.into_keys().collect();
         let mut survey = PeerSurvey { overrides, silent, ..PeerSurvey::default() };
+        let mut names = BTreeMap::new();
         for (peer, response) in fan_out.send(|_| Request::get(path::JOURNAL)).await {
             match response.json::<Journals>() {
-                Ok(body) => survey.queues.extend(body.journals),
+                Ok(body) => {
+                    survey.queues.extend(body.journals);
+                    let scope = response.header(header::JOURNAL);
+                    let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
+                    names.extend(scope.map(|scope| (peer, scope.name)));
+                }
                 // Release 89519ed has no journal.
                 Err(problem) if problem.is_not_found() => {}
                 Err(_) => survey.silent.push(peer),
             }
         }
-        let mut unanswered = Vec::from_iter(fan_out.unanswered());
+        let mut unanswered = Vec::from_iter(fan_out.unanswered().clone());
         unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
+        survey.file_problems = check_files(fan_out, names).await;
         let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
         for (peer, is_stopped) in unanswered.into_iter().zip(states) {
             let list = if is_stopped { &mut survey.stopped } else { &mut survey.silent };
-            list.push(peer.clone());
+            list.push(peer);
         }
         survey
     }
@@ -56,6 +69,48 @@ impl Peers {
         let members = self.members.all();
         let mut named = members.iter().filter(|(store, it)| it.is_called(store, peer)).peekable();
         named.peek().is_some() && named.all(|(_, it)| it.journal.iter().any(has_responded))
+    }
+}
+
+/// Makes the peers copy their saved files now. `names` has those to report on, by address.
+async fn check_files(
+    mut fan_out: FanOut,
+    names: BTreeMap<String, String>,
+) -> BTreeMap<String, Option<String>> {
+    fan_out.set_timeout(2 * ROUND_TIMEOUT);
+    let checks = fan_out.send(|_| Request::get(path::PEER_FILES)).await;
+    let mut problems = BTreeMap::new();
+    let mut earlier_releases = Vec::new();
+    for (peer, response) in checks.into_iter().filter(|(peer, _)| names.contains_key(peer)) {
+        match response.json::<FileCheck>() {
+            Ok(check) => drop(problems.insert(peer, check.problem)),
+            Err(problem) if problem.is_not_found() => earlier_releases.push(peer),
+            Err(problem) => drop(problems.insert(peer, Some(problem.to_string()))),
+        }
+    }
+    if !earlier_releases.is_empty() {
+        let mut statuses = fan_out.send(|_| Request::get(path::STATUS)).await;
+        statuses.retain(|(peer, _)| earlier_releases.contains(peer));
+        problems.extend(statuses.into_iter().map(|(peer, it)| (peer, set_aside_warning(&it))));
+    }
+    let silence = || Some("it has stopped responding".to_owned());
+    let with_problem = |(peer, name)| (name, problems.remove(&peer).unwrap_or_else(silence));
+    names.into_iter().map(with_problem).collect()
+}
+
+/// Release 0cd96f6 makes no copies, and tells of its files only in the status.
+fn set_aside_warning(status: &Response) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Status {
+        #[serde(default)]
+        warnings: Vec<String>,
+    }
+    match status.json::<Status>() {
+        Ok(Status { warnings }) => {
+            let has_files = warnings.iter().any(|it| it.contains("journal/set-aside has messages"));
+            has_files.then(|| "its release does not copy journal/set-aside/".to_owned())
+        }
+        Err(problem) => Some(problem.to_string()),
     }
 }
 

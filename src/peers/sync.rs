@@ -85,7 +85,8 @@ impl Peers {
         Merged { body, unanswered, problems }
     }
 
-    /// One for each peer that gave no valid response in the last round.
+    /// One for each peer that gave no valid response in the last round, and one for saved files
+    /// that no peer has.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let members = self.members.all();
         let condition = |(peer, cause): (&String, &String)| {
@@ -95,7 +96,9 @@ impl Peers {
                 ConditionParams { peer: Some(peer.clone()), journal, ..Default::default() };
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
-        self.failures.lock().iter().map(condition).collect()
+        let mut all: Vec<_> = self.failures.lock().iter().map(condition).collect();
+        all.extend(self.saved_files_condition());
+        all
     }
 
     fn log_sync_error(&self, cause: &str) {

@@ -16,6 +16,7 @@ use super::{TimerService, export_format};
 use crate::clock::EpochMs;
 use crate::dispatch::expiry::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
+use crate::peers::Peers;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
@@ -37,16 +38,22 @@ impl TimerService {
 
 pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
+    peers: Arc<Peers>,
     files: Arc<Mutex<ExpiredFiles>>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
 }
 
 impl ExpiryService {
-    pub(crate) fn new(timers: Arc<TimerService>, metrics: ExpiryMetrics) -> Self {
+    pub(crate) fn new(
+        timers: Arc<TimerService>,
+        peers: Arc<Peers>,
+        metrics: ExpiryMetrics,
+    ) -> Self {
         let files =
             ExpiredFiles::new(timers.store.disk().clone(), timers.settings.expired_dir.clone());
-        Self { timers, files: Arc::new(Mutex::new(files)), metrics, log: LogLimiter::default() }
+        let files = Arc::new(Mutex::new(files));
+        Self { timers, peers, files, metrics, log: LogLimiter::default() }
     }
 
     /// Follows the operator's deletions. Never returns.
@@ -123,6 +130,11 @@ impl Expirer for ExpiryService {
             saved.map_err(|err| err.to_string())
         };
         save.boxed()
+    }
+
+    fn replicate(&self) -> BoxFuture<'static, ()> {
+        let peers = Arc::clone(&self.peers);
+        async move { peers.copy_saved_files().await }.boxed()
     }
 
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool) {

@@ -177,6 +177,15 @@ fn marks(keys: &str) -> &str {
     keys.find(Mark::PREFIX).map_or("", |at| &keys[at..])
 }
 
+/// Removes a last line that a crash has left unfinished.
+pub(crate) fn without_torn_line(text: &[u8]) -> &[u8] {
+    let (lines, rest) = text.split_at(memchr::memrchr(b'\n', text).map_or(0, |at| at + 1));
+    // An editor may have changed the encoding, or dropped the last line break.
+    let is_utf16 = matches!(text.first(), Some(0xFE | 0xFF));
+    let is_whole = serde_json::from_slice::<serde::de::IgnoredAny>(rest).is_ok();
+    if is_utf16 || is_whole { text } else { lines }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

@@ -10,14 +10,15 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context;
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
-use super::target::{EvacuationTarget, TargetClient};
+use super::target::TargetClient;
+use crate::api::client::Request;
 use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
+use crate::api::{header, path};
 use crate::disk::access;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
@@ -103,6 +104,16 @@ impl SavedFiles {
         self.accept(name, move |this, stem| this.add(file.kind, stem, &contents)).await
     }
 
+    /// Fails if this disk may have the only copy of a file, of this proxy or of a peer.
+    pub(crate) async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
+        if !self.peers.has_journal() {
+            return Ok(());
+        }
+        // First, because a copy that is taken over becomes one of this proxy's files.
+        Arc::clone(&self).check_owners().await?;
+        self.peers.file_replication.check().await.map_err(anyhow::Error::msg)
+    }
+
     /// Calls `write` with the stem of `name`, if a peer's file can be written now.
     async fn accept(
         self: Arc<Self>,
@@ -152,9 +163,13 @@ impl SavedFiles {
     }
 
     async fn connect(&self, store: &String) -> anyhow::Result<TargetClient> {
-        let member = self.peers.members.all().remove(store).context("the peer has left")?;
-        let to = EvacuationTarget { name: member.name, token: None };
-        TargetClient::connect(&self.peers, &to, Some(store)).await.context(to.name)
+        TargetClient::connect_to_peer(&self.peers, store).await
+    }
+
+    /// Those of the peers that respond. This also finds a peer that has a new directory.
+    async fn running_stores(&self) -> BTreeSet<String> {
+        let responses = self.peers.fan_out().send(|_| Request::get(path::LIVE)).await;
+        responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect()
     }
 
     /// The keeper comes first.

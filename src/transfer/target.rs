@@ -57,12 +57,28 @@ impl TargetClient {
         let member = store.and_then(|store| peers.members.all().remove(store));
         clients.extend(member.map(|it| peers.client(it.address, &it.name)));
         clients.dedup_by_key(|client| client.address);
+        Self::connect_to_first(peers, clients, to.token.as_ref(), store).await
+    }
+
+    /// Tries only the address at which the peer has last responded.
+    pub(super) async fn connect_to_peer(peers: &Peers, store: &String) -> anyhow::Result<Self> {
+        let member = peers.members.all().remove(store).context("the peer has left")?;
+        let client = peers.client(member.address, &member.name);
+        Self::connect_to_first(peers, vec![client], None, Some(store)).await.context(member.address)
+    }
+
+    async fn connect_to_first(
+        peers: &Peers,
+        clients: Vec<AdminClient>,
+        token: Option<&String>,
+        store: Option<&String>,
+    ) -> anyhow::Result<Self> {
         let mut error = anyhow!("the name does not resolve");
         for client in clients {
             match identify(&client).await {
                 Ok(live) if store.is_none_or(|_| store == live.header(header::STORE).as_ref()) => {
                     let is_exact = live.header(header::EXACT_HEADERS).is_some();
-                    let token = to.token.clone().or_else(|| peers.own_token());
+                    let token = token.cloned().or_else(|| peers.own_token());
                     return Ok(Self {
                         client,
                         token,
@@ -101,7 +117,7 @@ impl TargetClient {
     ) -> Option<String> {
         let no_journal =
             "the target runs without --journal, so the messages now depend on its disk";
-        let lacks_journal = peers.journal_scope().is_some() && !self.has_journal;
+        let lacks_journal = peers.has_journal() && !self.has_journal;
         let name_target = overrides.name_targets.get(self.store.as_ref().unwrap_or(&to.name));
         let mut warnings = Vec::from_iter(lacks_journal.then(|| no_journal.to_owned()));
         warnings.extend(name_target.map(|address| explain_name_target(address)));
@@ -151,14 +167,15 @@ impl TargetClient {
         self.upload(Request::new(Method::POST, path::IMPORT_FILE).query(&query), contents).await
     }
 
-    /// The file remains that of `store`.
+    /// The file remains that of `store`. With an `offset`, the contents are appended to the copy.
     pub(super) async fn put_copy(
         &self,
         store: &str,
-        file: SavedFile,
+        SavedFile { kind, name }: SavedFile,
+        offset: Option<u64>,
         contents: Vec<u8>,
     ) -> anyhow::Result<()> {
-        let query = PeerFileQuery { store: store.to_owned(), kind: file.kind, name: file.name };
+        let query = PeerFileQuery { store: store.to_owned(), kind, name, offset };
         self.upload(Request::new(Method::PUT, path::PEER_FILE).query(&query), contents).await
     }
 

@@ -232,6 +232,11 @@ impl Group {
         }
     }
 
+    fn waits_for_journal(&self, at: Side) -> bool {
+        let ready = raw_http::request(&self.members[at].endpoint.admin, "GET", "/ready", "");
+        ready.unwrap().json()["missing"].to_string().contains("journal")
+    }
+
     fn logs(&self) -> String {
         let log = |(name, member): (&&str, &Member)| {
             let text = std::fs::read_to_string(&member.settings.log).unwrap_or_default();

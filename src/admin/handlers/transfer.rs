@@ -13,7 +13,7 @@ use super::Api;
 use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
 use crate::api::problem::Problem;
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    EvacuateQuery, Evacuated, ExportQuery, FileCheck, HandoffResolved, HandoffStatus, ImportCheck,
     ImportChecked, ImportQuery, KeptFiles, ResolveQuery,
 };
 use crate::api::{NoQuery, header};
@@ -135,6 +135,11 @@ pub(crate) async fn peer_file(
 pub(crate) async fn peer_files(State(api): Api, body: Bytes) -> Result<Json<KeptFiles>, Problem> {
     let list = parse_body(&body, r#"{"store": "1f", "keep": [], "delete": []}"#)?;
     Ok(Json(KeptFiles { files: Arc::clone(&api.saved_files).apply_list(list).await? }))
+}
+
+pub(crate) async fn check_files(State(api): Api) -> Json<FileCheck> {
+    let result = Arc::clone(&api.saved_files).check_copies().await;
+    Json(FileCheck { problem: result.err().map(|err| format!("{err:#}")) })
 }
 
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {

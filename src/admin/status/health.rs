@@ -127,11 +127,14 @@ impl StatusService {
         let mut all = present([
             (ConditionCode::Starting, !has(Latch::Ports) || !has(Latch::Recovered)),
             (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),
-            (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),
             (ConditionCode::NoNameServer, !has(Latch::NameServer)),
             (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
             (ConditionCode::TooManyClients, has_rejected_clients),
         ]);
+        if let Some(journal) = self.journal.as_ref().filter(|it| it.is_starting()) {
+            let detail = journal.explain_file_wait().unwrap_or_default();
+            all.push(ConditionCode::JournalStarting.condition().with_detail(detail));
+        }
         if let Some(problem) = self.nameservers.list_problem() {
             all.push(ConditionCode::AddressServer.condition().with_detail(problem));
         }

@@ -6,11 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
-
 use crate::clock::{EpochMs, since_boot};
 use crate::config::times::stamp;
 use crate::disk::{Disk, access};
+use crate::timers::export_format::without_torn_line;
 
 const MAX_AGE: Duration = Duration::from_secs(60);
 const MAX_BYTES: u64 = 64 << 20;
@@ -117,11 +116,8 @@ impl ExpiredFiles {
             return Ok(());
         }
         let text = std::fs::read(path)?;
-        let (lines, rest) = text.split_at(memchr::memrchr(b'\n', &text).map_or(0, |at| at + 1));
-        // An editor may have changed the encoding, or dropped the last line break.
-        if matches!(text.first(), Some(0xFE | 0xFF))
-            || serde_json::from_slice::<IgnoredAny>(rest).is_ok()
-        {
+        let lines = without_torn_line(&text);
+        if lines.len() == text.len() {
             return Ok(());
         }
         tracing::warn!(file = %path.display(), "removing a line that a crash has left unfinished");

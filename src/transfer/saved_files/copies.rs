@@ -2,12 +2,13 @@
 //! its own files once that data directory is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::DirEntry;
+use std::fs::{DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -17,6 +18,7 @@ use crate::api::transfer::{PeerFileQuery, SavedFile, SavedFileList};
 use crate::clock::since_boot;
 use crate::disk::access;
 use crate::store::HoldError;
+use crate::timers::export_format::without_torn_line;
 use crate::transfer::TransferError;
 
 const COPIES_DIR: &str = "peer-files";
@@ -52,7 +54,7 @@ impl SavedFiles {
     /// Returns when the copy is durable.
     pub(crate) async fn receive_copy(
         self: Arc<Self>,
-        PeerFileQuery { store, kind, name }: PeerFileQuery,
+        PeerFileQuery { store, kind, name, offset }: PeerFileQuery,
         contents: Bytes,
     ) -> Result<(), TransferError> {
         let root = self.copies_dir(&store)?;
@@ -62,17 +64,32 @@ impl SavedFiles {
         }
         let dir = root.join(dir_of(kind));
         self.accept(name.clone(), move |this, stem| {
+            if let Some(offset) = offset {
+                return this.append(dir.join(&name), offset, &contents);
+            }
             let old = match access::read(&dir.join(&name)) {
                 Err(err) if err.kind() == ErrorKind::NotFound => Vec::new(),
                 old => old?,
             };
-            let lost = lost_lines(&old, &contents);
+            let lost = lost_lines(without_torn_line(&old), &contents);
             if !lost.trim_ascii().is_empty() {
                 report_adoption(&this.add(kind, stem, lost)?, &store);
             }
             this.write(&dir, &name, &contents)
         })
         .await
+    }
+
+    /// After an error, the peer sends the whole file.
+    fn append(&self, path: PathBuf, offset: u64, lines: &[u8]) -> io::Result<PathBuf> {
+        let file = File::options().write(true).open(&path)?;
+        if file.metadata()?.len() != offset {
+            return Err(io::Error::other("the copy has another length"));
+        }
+        let disk = self.store.disk();
+        disk.write_at(&file, &path, lines, offset)?;
+        disk.sync(&file, &path)?;
+        Ok(path)
     }
 
     /// Returns the copies that remain.
@@ -105,6 +122,47 @@ impl SavedFiles {
         };
         let of_entry = |it: DirEntry| (it.file_name().to_string_lossy().into(), it.path());
         entries.map(|entry| entry.map(of_entry)).collect()
+    }
+
+    /// Fails if a store with copies here does not respond, unless its proxy does so with another
+    /// directory. Those copies are taken over now, because that proxy waits for it.
+    pub(super) async fn check_owners(self: Arc<Self>) -> anyhow::Result<()> {
+        let this = Arc::clone(&self);
+        let mut stores = spawn_blocking(move || this.stores_with_files()).await??;
+        if stores.is_empty() {
+            return Ok(());
+        }
+        let running = self.running_stores().await;
+        stores.retain(|(store, _)| !running.contains(store));
+        let members = self.peers.members.all();
+        let name_of = |store: &String| members.get(store)?.journal.as_ref();
+        for (store, root) in stores {
+            let is_replaced =
+                running.iter().filter_map(name_of).any(|it| Some(it) == name_of(&store));
+            ensure!(
+                is_replaced,
+                "it has copies from the store {store}, which does not respond; start that proxy, \
+                 or run `peers --remove {store}`"
+            );
+            let this = Arc::clone(&self);
+            let adopt = move || {
+                ensure!(!*this.is_closed.lock(), "the proxy is stopping");
+                Ok(this.adopt_all(&store, &root)?)
+            };
+            spawn_blocking(adopt).await??;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::copied_stores`], without the empty directories.
+    fn stores_with_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
+        let mut stores = Vec::new();
+        for (store, root) in self.copied_stores()? {
+            if !list(&root)?.is_empty() {
+                stores.push((store, root));
+            }
+        }
+        Ok(stores)
     }
 
     /// Takes over the files of the peers that have left, or have a new directory. Never returns.
@@ -151,7 +209,8 @@ impl SavedFiles {
         let _guard = self.is_closed.lock();
         let source = path_of(root, file);
         let stem = stem_of(&file.name).unwrap_or("peer");
-        let path = self.add(file.kind, stem, &access::read(&source)?)?;
+        // A crash may have interrupted an append.
+        let path = self.add(file.kind, stem, without_torn_line(&access::read(&source)?))?;
         report_adoption(&path, store);
         self.remove(&source)
     }

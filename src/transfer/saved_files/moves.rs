@@ -9,9 +9,7 @@ use anyhow::{Context, anyhow};
 use tokio::task::spawn_blocking;
 
 use super::{SavedFiles, list, path_of};
-use crate::api::client::Request;
 use crate::api::transfer::SavedFile;
-use crate::api::{header, path};
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
 
@@ -30,10 +28,7 @@ impl SavedFiles {
         if sources.iter().all(|it| it.files.is_empty()) && self.known.lock().is_empty() {
             return Ok(());
         }
-        // This also shows that a peer has started on a new directory.
-        let responses = self.peers.fan_out().send(|_| Request::get(path::LIVE)).await;
-        let running: BTreeSet<_> =
-            responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect();
+        let running = self.running_stores().await;
         let mut sources = Arc::clone(&self).close_and_list(running.clone()).await?;
         let mut cause = anyhow!("no peer responds");
         let mut targets = Vec::new();
@@ -120,7 +115,7 @@ impl SavedFiles {
         let source = path.to_owned();
         let contents = spawn_blocking(move || access::read(&source)).await??;
         let sent = match store {
-            Some(store) => target.put_copy(store, file.clone(), contents).await,
+            Some(store) => target.put_copy(store, file.clone(), None, contents).await,
             None => target.import_file(file.clone(), contents).await,
         };
         sent.context("the peer may have it too")?;

@@ -6,23 +6,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
 
+/// How soon an operator's changes are noticed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The peer is asked this often whether it still has the copies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Each round opens several connections.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// A peer that returns must get the copies soon, because this disk may be replaced next.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A growing file is sent whole, so the pause is this many times as long as the last uploads.
-const PAUSE_FACTOR: u32 = 4;
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// After a failure, the pause also lasts as long as the round, up to this time.
+const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(3);
+/// A silent peer delays the next round whenever it is asked to delete its copies.
+const CLEAR_INTERVAL: Duration = Duration::from_secs(2);
 /// A round ends after this many files have failed. The peer's disk may be full.
 const MAX_FAILURES: usize = 8;
 
@@ -30,13 +35,25 @@ const MAX_FAILURES: usize = 8;
 type Version = (u64, SystemTime);
 type Versions = BTreeMap<SavedFile, Version>;
 
-#[derive(Default)]
+/// What a peer has of a file.
+#[derive(Clone, Copy)]
+struct Sent {
+    version: Version,
+    len: usize,
+    hash: u64,
+}
+
+type SentFiles = BTreeMap<SavedFile, Sent>;
+
 struct Replicator {
-    /// What the keeper has got.
-    sent: Versions,
+    saved: Arc<SavedFiles>,
+    /// By store.
+    sent: BTreeMap<String, SentFiles>,
     /// The peers that are known to have no copies.
     cleared: BTreeSet<String>,
-    upload_time: Duration,
+    next_clear: Instant,
+    /// The files and the peers of the last round, and when it ended. `None` after a failure.
+    last_round: Option<(Versions, Vec<String>, Instant)>,
 }
 
 fn version_of(path: &Path) -> io::Result<Version> {
@@ -47,42 +64,35 @@ fn version_of(path: &Path) -> io::Result<Version> {
 impl SavedFiles {
     /// Never returns.
     pub(crate) async fn replicate(self: Arc<Self>) {
-        let mut replicator = Replicator::default();
-        let mut last_state = None;
-        let mut next_round = Instant::now();
-        let mut problem = None;
+        let progress = &self.peers.file_replication;
+        let mut replicator = Replicator {
+            saved: Arc::clone(&self),
+            sent: BTreeMap::new(),
+            cleared: BTreeSet::new(),
+            next_clear: Instant::now(),
+            last_round: None,
+        };
         loop {
-            sleep(POLL_INTERVAL).await;
-            let this = Arc::clone(&self);
-            let listed = spawn_blocking(move || this.versions()).await;
-            let Some(listed) = listed.ok().and_then(Result::transpose) else { continue };
-            let stores = Vec::from_iter(self.peers.members.all().into_keys());
-            let state = Some((listed.as_ref().ok().cloned(), stores));
-            if state == last_state && Instant::now() < next_round {
-                continue;
-            }
-            last_state = state;
-            let result = match listed {
-                Ok(files) => replicator.run_round(&self, &files).await,
-                Err(err) => Err(err.into()),
-            };
-            let cause = result.err().map(|err| format!("{err:#}"));
-            if let Some(cause) = cause.as_ref().filter(|_| cause != problem) {
+            drop(timeout(POLL_INTERVAL, progress.requested()).await);
+            let started = Instant::now();
+            let round = progress.begin_round();
+            let problem = replicator.run_round(round.is_requested).await.err();
+            let problem = problem.map(|err| format!("{err:#}"));
+            if let Some(cause) = problem.as_ref().filter(|_| problem != progress.problem()) {
                 tracing::warn!(cause, "saved files are only on this disk");
             }
-            problem = cause;
-            let is_settled = problem.is_none() && replicator.has_cleared_all(&self);
-            next_round = Instant::now() + if is_settled { CHECK_INTERVAL } else { RETRY_INTERVAL };
-            sleep((std::mem::take(&mut replicator.upload_time) * PAUSE_FACTOR).min(MAX_PAUSE))
-                .await;
+            let pause = match problem {
+                Some(_) => RETRY_INTERVAL + started.elapsed().min(MAX_FAILURE_PAUSE),
+                None => MIN_PAUSE,
+            };
+            progress.end_round(round, problem);
+            replicator.clear_others().await;
+            sleep(pause).await;
         }
     }
 
-    /// `None` once the proxy is stopping. May block.
-    fn versions(&self) -> io::Result<Option<Versions>> {
-        if *self.is_closed.lock() {
-            return Ok(None);
-        }
+    /// Also returns whether the proxy is stopping. May block.
+    fn versions(&self) -> io::Result<(Versions, bool)> {
         let mut versions = Versions::new();
         for file in list(&self.data_dir)? {
             match version_of(&path_of(&self.data_dir, &file)) {
@@ -91,110 +101,157 @@ impl SavedFiles {
             }
         }
         self.known.lock().extend(versions.keys().cloned());
-        Ok(Some(versions))
+        Ok((versions, *self.is_closed.lock()))
     }
 }
 
 impl Replicator {
-    /// Fails unless a peer has all files. The others lose their copies only after that.
-    async fn run_round(&mut self, saved: &SavedFiles, files: &Versions) -> anyhow::Result<()> {
-        let stores = saved.by_preference(saved.peers.members.all().into_keys());
-        let known = saved.known.lock().clone();
-        if files.is_empty() {
-            *saved.keeper.lock() = None;
+    /// Fails unless a peer has all files. Asks it only if that `is_requested`, or may have changed.
+    async fn run_round(&mut self, is_requested: bool) -> anyhow::Result<()> {
+        let previous = self.last_round.take();
+        let saved = Arc::clone(&self.saved);
+        let (files, is_stopping) = spawn_blocking(move || saved.versions()).await??;
+        if is_stopping {
+            ensure!(files.is_empty(), "the proxy is stopping");
+            return Ok(());
+        }
+        let stores = Vec::from_iter(self.saved.peers.members.all().into_keys());
+        let is_unchanged = previous.as_ref().is_some_and(|(old_files, old_stores, ended)| {
+            (old_files, old_stores) == (&files, &stores) && ended.elapsed() < CHECK_INTERVAL
+        });
+        let keeper = self.saved.keeper.lock().clone();
+        let is_keeper_up = keeper.as_ref().is_none_or(|it| self.saved.peers.is_responsive(it));
+        self.sent.retain(|store, _| stores.contains(store));
+        if is_unchanged && is_keeper_up && !is_requested {
+            self.last_round = previous;
+            return Ok(());
+        } else if files.is_empty() {
+            *self.saved.keeper.lock() = None;
         } else {
-            let target = self.find_keeper(saved, &stores, files, &known).await?;
-            self.copy_all(saved, &target, files).await?;
+            let first = keeper.filter(|_| previous.is_some() && is_keeper_up);
+            let keeper = self.copy_to_any(first, &files).await?;
+            *self.saved.keeper.lock() = Some(keeper);
         }
-        let keeper = saved.keeper.lock().clone();
-        for store in stores.into_iter().filter(|store| Some(store) != keeper.as_ref()) {
-            let clear =
-                async { saved.connect(&store).await?.put_file_list([].into(), &known).await };
-            if !self.cleared.contains(&store) && clear.await.is_ok() {
-                self.cleared.insert(store);
-            }
-        }
-        if self.has_cleared_all(saved) {
-            saved.known.lock().retain(|file| files.contains_key(file) || !known.contains(file));
-        }
+        self.last_round = Some((files, stores, Instant::now()));
         Ok(())
     }
 
-    fn has_cleared_all(&self, saved: &SavedFiles) -> bool {
+    /// The other peers lose their copies only once the keeper has all files.
+    async fn clear_others(&mut self) {
+        let Some((files, ..)) = &self.last_round else { return };
+        let saved = &self.saved;
         let keeper = saved.keeper.lock().clone();
-        let mut stores = saved.peers.members.all().into_keys();
-        stores.all(|store| self.cleared.contains(&store) || keeper == Some(store))
+        let mut others = BTreeSet::from_iter(saved.peers.members.all().into_keys());
+        others.retain(|store| !self.cleared.contains(store) && Some(store) != keeper.as_ref());
+        let known = saved.known.lock().clone();
+        if others.is_empty() {
+            saved.known.lock().retain(|file| files.contains_key(file) || !known.contains(file));
+        } else if Instant::now() >= self.next_clear {
+            for store in &others & &saved.running_stores().await {
+                let clear =
+                    async { saved.connect(&store).await?.put_file_list([].into(), &known).await };
+                if clear.await.is_ok() {
+                    self.cleared.insert(store);
+                }
+            }
+            if !others.is_subset(&self.cleared) {
+                self.next_clear = Instant::now() + CLEAR_INTERVAL;
+            }
+        }
     }
 
-    /// Gives the list of the files to the first peer that takes it.
-    async fn find_keeper(
+    /// Returns the store of the peer that has taken all files. Looks for the running peers only if
+    /// `first` fails.
+    async fn copy_to_any(
         &mut self,
-        saved: &SavedFiles,
-        stores: &[String],
+        first: Option<String>,
         files: &Versions,
-        known: &BTreeSet<SavedFile>,
-    ) -> anyhow::Result<TargetClient> {
-        let mut cause = anyhow!("no peer is known");
-        for store in stores {
-            let ask = async {
-                let target = saved.connect(store).await?;
-                let kept = target.put_file_list(files.keys().cloned().collect(), known).await?;
-                anyhow::Ok((kept.context("the peer runs an earlier release")?, target))
-            };
-            let (kept, target) = match ask.await {
-                Ok(response) => response,
-                Err(err) => {
-                    cause = err;
-                    continue;
-                }
-            };
-            self.cleared.remove(store);
-            let is_same = saved.keeper.lock().replace(store.clone()).as_ref() == Some(store);
-            self.sent.retain(|file, sent| {
-                is_same && kept.contains(file) && files.get(file) == Some(sent)
-            });
-            return Ok(target);
+    ) -> anyhow::Result<String> {
+        ensure!(self.saved.peers.is_enabled(), "this proxy has no --peers");
+        let mut cause = anyhow!("no peer responds");
+        if let Some(store) = &first {
+            match self.copy_all(store, files).await {
+                Ok(()) => return Ok(store.clone()),
+                Err(err) => cause = err,
+            }
+        }
+        let mut running = self.saved.running_stores().await;
+        running.retain(|store| Some(store) != first.as_ref());
+        for store in self.saved.by_preference(running) {
+            match self.copy_all(&store, files).await {
+                Ok(()) => return Ok(store),
+                Err(err) => cause = err,
+            }
         }
         Err(cause)
     }
 
-    async fn copy_all(
-        &mut self,
-        saved: &SavedFiles,
-        target: &TargetClient,
-        files: &Versions,
-    ) -> anyhow::Result<()> {
-        let started = Instant::now();
+    async fn copy_all(&mut self, store: &String, files: &Versions) -> anyhow::Result<()> {
+        let saved = &self.saved;
+        let target = saved.connect(store).await?;
+        let known = saved.known.lock().clone();
+        let kept = target.put_file_list(files.keys().cloned().collect(), &known).await?;
+        let kept = kept.context("the peer runs an earlier release")?;
+        self.cleared.remove(store);
+        let sent = self.sent.entry(store.clone()).or_default();
+        sent.retain(|file, _| kept.contains(file));
         let mut errors = Vec::new();
         for (file, version) in files {
-            if self.sent.contains_key(file) || errors.len() == MAX_FAILURES {
-                continue;
-            }
-            match copy_one(saved, target, file, *version).await {
-                Ok(()) => drop(self.sent.insert(file.clone(), *version)),
-                Err(err) => errors.push(err.context(file.name.clone())),
+            let is_current = sent.get(file).is_some_and(|it| it.version == *version);
+            if !is_current
+                && errors.len() < MAX_FAILURES
+                && let Err(err) = saved.copy_one(&target, sent, file, *version).await
+            {
+                errors.push(err.context(file.name.clone()));
             }
         }
-        self.upload_time = started.elapsed();
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 }
 
-async fn copy_one(
-    saved: &SavedFiles,
-    target: &TargetClient,
-    file: &SavedFile,
-    listed: Version,
-) -> anyhow::Result<()> {
-    let path = path_of(&saved.data_dir, file);
-    let read = move || {
-        let mut contents = access::read(&path)?;
-        if version_of(&path)? != listed {
-            // Its last line may be unfinished. The next round sends it again.
-            contents.truncate(memchr::memrchr(b'\n', &contents).map_or(0, |at| at + 1));
+impl SavedFiles {
+    /// Sends only the new lines of a file that has grown.
+    async fn copy_one(
+        &self,
+        target: &TargetClient,
+        all_sent: &mut SentFiles,
+        file: &SavedFile,
+        version: Version,
+    ) -> anyhow::Result<()> {
+        let path = path_of(&self.data_dir, file);
+        let previous = all_sent.remove(file);
+        let read = move || {
+            let contents = read_lines(&path, version)?;
+            let is_prefix = |it: &Sent| contents.get(..it.len).map(xxh3_64) == Some(it.hash);
+            let offset = previous.filter(is_prefix).map(|it| it.len);
+            let sent = Sent { version, len: contents.len(), hash: xxh3_64(&contents) };
+            io::Result::Ok((contents, offset, sent))
+        };
+        let (contents, offset, sent) = match spawn_blocking(read).await? {
+            // An operator has sent or deleted it.
+            Err(err) if err.kind() == ErrorKind::NotFound => return Ok(()),
+            result => result?,
+        };
+        let store = &self.peers.store;
+        let put = |offset, bytes| target.put_copy(store, file.clone(), offset, bytes);
+        let is_appended = match offset {
+            Some(offset) => put(Some(offset as u64), contents[offset..].to_vec()).await.is_ok(),
+            None => false,
+        };
+        if !is_appended {
+            put(None, contents).await?;
         }
-        io::Result::Ok(contents)
-    };
-    let contents = spawn_blocking(read).await??;
-    target.put_copy(&saved.peers.store, file.clone(), contents).await
+        all_sent.insert(file.clone(), sent);
+        Ok(())
+    }
+}
+
+/// May block.
+fn read_lines(path: &Path, listed: Version) -> io::Result<Vec<u8>> {
+    let mut contents = access::read(path)?;
+    if version_of(path)? != listed {
+        // Its last line may be unfinished. The next round sends it.
+        contents.truncate(memchr::memrchr(b'\n', &contents).map_or(0, |at| at + 1));
+    }
+    Ok(contents)
 }

@@ -6,6 +6,7 @@ mod commands;
 mod expiry;
 mod modes;
 mod peers;
+mod saved_files;
 mod seeded;
 mod sender;
 mod transactions;

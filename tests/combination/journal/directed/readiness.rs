@@ -67,7 +67,7 @@ fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
     test.group.start(B);
     test.group.await_owner(B, B);
     test.group.await_problem(B, A, SILENT_PEER);
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
 
     test.group.process(A).signal(Signal::CONT);
     test.await_journal_readiness(B);
@@ -100,7 +100,7 @@ fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled()
     test.group.start(B);
     test.group.await_owner(B, B);
     test.group.await_problem(B, A, SILENT_PEER);
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
 
     test.overrule_wait(B, A);
     test.await_journal_readiness(B);
@@ -113,7 +113,7 @@ fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages
     for _ in 0..2 {
         test.group.start(B);
         test.await_status(B, "cannot copy while the broker has no master");
-        assert!(test.waits_for_journal(B));
+        assert!(test.group.waits_for_journal(B));
         test.group.crash(B);
     }
     test.group.members[B].settings.upstream = test.broker.namesrv();
@@ -147,12 +147,12 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.start(B);
     test.group.await_problem(B, B, "a peer has the messages in journal/set-aside/");
     test.group.await_pair();
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
 
     test.group.crash(A);
     // Either shows that `b` has missed its peer for longer than a survey takes.
     test.group.await_journal(B, A, |it| it["role"] == "owner" || it["unrecovered"] == true);
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
     test.group.start(A);
     test.group.await_pair();
 
@@ -175,11 +175,11 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.broker.configure(|it| it.disk_usage = 0.87);
     test.group.start_pair();
     test.group.await_problem(B, A, "has not written all of its earlier messages");
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
 
     test.group.process(A).signal(Signal::STOP);
     test.group.await_owner(B, A);
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
 
     test.group.process(A).signal(Signal::CONT);
     test.broker.configure(|it| it.disk_usage = 0.5);

@@ -12,7 +12,6 @@ use crate::cluster::from_env;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::model::{INJECTED, Model};
-use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, Setup};
 use crate::wire::request::{CONFIG, SEND};
@@ -38,15 +37,10 @@ impl Test {
         flags.push(format!("{flag}={value}"));
     }
 
-    pub(super) fn waits_for_journal(&self, at: Side) -> bool {
-        let ready = raw_http::request(&self.group.members[at].endpoint.admin, "GET", "/ready", "");
-        ready.unwrap().json()["missing"].to_string().contains("journal")
-    }
-
     /// A new directory must also have read its peers' queues to their ends.
     #[track_caller]
     pub(super) fn await_journal_readiness(&self, at: Side) {
-        let is_ready = || (!self.waits_for_journal(at)).then_some(());
+        let is_ready = || (!self.group.waits_for_journal(at)).then_some(());
         poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
     }
 
@@ -121,7 +115,7 @@ fn a_proxy_that_cannot_read_its_queue_is_not_ready() {
     test.group.use_account(A, Account::Proxy);
     test.group.start(A);
     test.group.await_problem(A, A, "are not encrypted");
-    assert!(test.waits_for_journal(A));
+    assert!(test.group.waits_for_journal(A));
     assert!(!test.status(A).contains(NOTHING_LOST));
     test.force_takeover();
     test.group.await_owner(A, A);
@@ -147,7 +141,7 @@ fn only_a_proxy_with_its_disk_is_ready_while_a_broker_is_down() {
         test.broker.inject(&[CONFIG], fault);
         test.group.start(A);
         test.await_queue(A, "broker-a", |it| !has_no_problems(it));
-        assert_eq!(test.waits_for_journal(A), waits, "{has_disk} {fault:?}");
+        assert_eq!(test.group.waits_for_journal(A), waits, "{has_disk} {fault:?}");
         assert_eq!(test.status(A).contains(NOTHING_LOST), has_disk, "{fault:?}");
     }
 }

@@ -109,10 +109,10 @@ fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
     test.group.start(B);
     test.group.await_owner(B, B);
     test.group.await_problem(B, A, "this standby lacks messages");
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
     test.broker.inject(&[PULL], Fault::Reject(BUSY));
     test.group.await_problem(B, A, INJECTED);
-    assert!(test.waits_for_journal(B));
+    assert!(test.group.waits_for_journal(B));
     test.broker.heal();
 
     test.broker.configure(|it| it.disk_usage = 0.5);

@@ -1,7 +1,6 @@
 //! Messages that are too late are saved to a file.
 
 use std::fs;
-use std::path::PathBuf;
 
 use super::sender::{DUE, named, unnamed, with_expiry};
 use super::{NAME, Test};
@@ -21,24 +20,12 @@ fn await_lateness(message: &Record, lateness_ms: i64) {
 }
 
 impl Test {
-    fn saved(&self, at: Side) -> String {
+    pub(super) fn saved(&self, at: Side) -> String {
         self.expired_files(at).iter().map(|file| fs::read_to_string(file).unwrap()).collect()
     }
 
-    /// Waits for the copies that `at` has of its peer's expired files.
-    fn await_copies(&self, at: Side, is_expected: impl Fn(&str) -> bool) {
-        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        let copies = || -> String {
-            let stores = entries(self.group.data_dir(at).join("peer-files"));
-            let files = stores.flat_map(|store| entries(store.path().join("expired")));
-            let files = files.filter(|it| it.path().extension().is_some_and(|it| it == "jsonl"));
-            files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
-        };
-        poll_until(TIMEOUT, copies, || is_expected(&copies()).then_some(()));
-    }
-
     /// A message that is too late when it is sent.
-    fn expire(&mut self, at: Side) -> Record {
+    pub(super) fn expire(&mut self, at: Side) -> Record {
         let message = with_expiry(named(NAME, "replace", -HOUR), 1_000);
         self.accept(at, &message);
         message
@@ -129,79 +116,4 @@ fn a_standby_knows_the_expiry_of_a_message_and_which_have_expired() {
     assert_eq!(test.state(B, &earlier), "expired");
     assert!(test.saved(B).contains(late.key()) && !test.saved(B).contains(earlier.key()));
     test.finish(&[]);
-}
-
-#[test]
-fn expired_files_survive_a_rolling_update_on_empty_disks() {
-    let mut test = Test::journal_pair();
-    let late = [A, B].map(|side| {
-        let message = test.expire(side);
-        test.await_state(side, &message, "expired");
-        message
-    });
-    for side in [A, B] {
-        test.group.stop(side);
-        assert_eq!(test.expired_files(side), Vec::<PathBuf>::new());
-        test.group.lose(side);
-        test.start(side);
-        test.group.await_pair();
-    }
-    for file in test.expired_files(A) {
-        test.expect_exit(A, &["send", "--from", file.to_str().unwrap()], 0);
-    }
-    test.finish(&[&late[0], &late[1]]);
-}
-
-#[test]
-fn an_expired_file_stays_if_no_peer_takes_it() {
-    let mut test = Test::journal_pair();
-    let late = test.expire(A);
-    test.await_state(A, &late, "expired");
-    for query in ["kind=expired&name=../FORMAT.jsonl", "kind=timerlog&name=a.jsonl"] {
-        let response = test.group.api(B, "POST", &format!("import/file?{query}"), "{}\n");
-        assert!(matches!(response.status, 400 | 409), "{response:?}");
-    }
-    test.group.crash(B);
-    test.group.stop(A);
-    assert!(test.saved(A).contains(late.key()));
-    assert!(test.group.logs().contains("keep this data directory"));
-}
-
-#[test]
-fn expired_files_survive_the_loss_of_their_disk_unless_they_were_deleted() {
-    let mut test = Test::journal_pair();
-    let deleted = test.expire(A);
-    test.await_copies(B, |it| it.contains(deleted.key()));
-    fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
-    test.await_copies(B, str::is_empty);
-
-    let late = test.expire(A);
-    test.await_copies(B, |it| it.contains(late.key()));
-    assert_eq!(test.saved(B), "", "a copy needs no decision");
-    for store in ["..", "1f"] {
-        let path = format!("peers/file?kind=expired&name=a.jsonl&store={store}");
-        assert_eq!(test.group.api(B, "PUT", &path, "{}\n").status, 409);
-    }
-
-    test.group.lose(A);
-    test.start(A);
-    test.group.await_pair();
-    test.await_copies(A, |it| it.contains(late.key()));
-    for file in test.expired_files(B) {
-        test.expect_exit(B, &["send", "--from", file.to_str().unwrap()], 0);
-    }
-    test.await_copies(A, str::is_empty);
-    test.finish(&[&late]);
-}
-
-#[test]
-fn a_peer_takes_over_a_file_that_a_restored_directory_lacks() {
-    let mut test = Test::journal_pair();
-    let late = test.expire(A);
-    test.await_copies(B, |it| it.contains(late.key()));
-    test.group.crash(A);
-    fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
-    test.start(A);
-    let is_taken_over = || test.saved(B).contains(late.key()).then_some(());
-    poll_until(TIMEOUT, || test.group.logs(), is_taken_over);
 }
