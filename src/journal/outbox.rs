@@ -2,6 +2,7 @@
 //! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
 
 mod absence;
+mod acknowledgments;
 mod tracking;
 
 use std::collections::VecDeque;
@@ -460,36 +461,6 @@ impl Outbox {
         });
         batch.end = first_remaining.unwrap_or(self.stored_end).max(end);
         Some(batch)
-    }
-
-    /// Takes effect with the next confirmation.
-    pub(super) fn limit_due_times(&mut self, until_ms: EpochMs) {
-        self.due_limit_ms = Some(until_ms);
-    }
-
-    pub(super) fn confirm(&mut self, ack: &Acknowledgment) {
-        assert!(ack.last_number <= self.last_number, "only changes in the outbox are confirmed");
-        self.cancels.confirm(ack.last_number, since_boot());
-        while let Some(change) = self.changes.pop_front_if(|it| it.number <= ack.last_number) {
-            self.buffered_bytes -= change.records.len();
-            match change.kind {
-                ChangeKind::Completion { then, .. } => then(Replicated::Done),
-                ChangeKind::Holds { rescheduled_ms: None, .. } => {}
-                ChangeKind::Holds { .. } => drop(self.rescheduled_ms.pop_front()),
-            }
-        }
-        if ack.coverage.start != self.replicated.start {
-            self.replicated = Coverage::default();
-        }
-        self.coverage = ack.coverage;
-        self.lease = ack.lease;
-        self.is_stalled = false;
-        self.code = ack.code.unwrap_or(self.code);
-        if ack.code == Some(0) {
-            self.replicated = ack.coverage;
-        }
-        self.update_permit();
-        self.notify_waiters();
     }
 }
 

@@ -108,7 +108,7 @@ struct Standby {
 struct Claim {
     state: OwnerState,
     saving: Option<JoinHandle<()>>,
-    /// Whether the saved state names this process.
+    /// Whether the saved state names this process, and no save is owed before the next append.
     is_process_saved: bool,
     /// The saved state covers at least the records before this log position.
     saved_end: u64,

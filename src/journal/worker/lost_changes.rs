@@ -16,20 +16,26 @@ use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
 impl Worker {
     /// Saves the position if the last entry may confirm a reschedule. If the broker lost that entry
-    /// unnoticed, the next load would restore the old due time.
+    /// unnoticed, the next load would restore the old due time. `last_number` is its last change.
     pub(super) async fn save_reschedules(
         &self,
         claim: &mut Claim,
         connection: &Connection,
+        last_number: u64,
     ) -> anyhow::Result<()> {
         let appended_end = self.view.header().map_or(0, |header| header.coverage.end);
         let rescheduled_end = self.queue.outbox.lock().rescheduled_end;
         let is_at_risk = connection.facts().replication == Replication::None
             && rescheduled_end.min(appended_end) > claim.saved_end;
-        if is_at_risk {
-            self.save(claim).await?;
+        if !is_at_risk {
+            return Ok(());
         }
-        Ok(())
+        // A restart does not read the tombstones before the saved position.
+        self.queue.outbox.lock().complete_changes(last_number);
+        let saved = self.save(claim).await;
+        // An owner that cannot save must not append either, or no standby would take over.
+        claim.is_process_saved = saved.is_ok();
+        saved
     }
 
     /// Returns whether changes are missing. Unless another proxy has written since, a refill

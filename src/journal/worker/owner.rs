@@ -58,8 +58,6 @@ impl Worker {
         self.report(|it| it.checked_until_ms = None);
         self.follow_unrecorded_names();
         self.register_process(claim).await?;
-        // An owner that cannot save must not append, or no standby would take over.
-        self.save_reschedules(claim, connection).await?;
         self.record_move(claim).await?;
         // A forced takeover ends with its refill, or here if it needs none.
         self.queue.skips_unreadable.fetch_and(claim.state.needs_reset, Ordering::AcqRel);
@@ -221,14 +219,15 @@ impl Worker {
             else {
                 return Ok(false);
             };
-            self.save_reschedules(claim, connection).await?;
+            let last_number = if is_last_part { batch.last_number } else { 0 };
+            self.save_reschedules(claim, connection, last_number).await?;
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
             let may_deliver = session.release.is_none() && self.move_by_successor(claim).is_none();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
-                last_number: if is_last_part { batch.last_number } else { 0 },
+                last_number,
                 code: wait.then_some(appended.code),
                 lease: may_deliver.then_some(appended.sent + lease),
             });

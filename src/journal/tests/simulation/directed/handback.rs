@@ -224,6 +224,25 @@ fn a_confirmed_reschedule_is_not_undone_by_a_crash_and_the_loss_of_its_entry() {
 }
 
 #[test]
+fn a_crash_after_a_reschedule_restores_no_message_of_the_same_entry() {
+    for ticks in 1..12 {
+        let mut world = pair_on(Replication::None);
+        let [rescheduled, cancelled] = [0, 1].map(|index| find(&world, A, index).unwrap());
+        world.process(A).enter(|app| {
+            app.send(BROKER, 0, 100);
+            app.reschedule(rescheduled, 2 * HOUR_MS);
+            app.cancel(cancelled);
+        });
+        world.run_for(ticks * TICK);
+        world.kill(A);
+        world.start_process(A);
+        world.settle();
+        assert_eq!(status(&world, B).copies, stored(&world, A).len() as u64, "{ticks}");
+        assert_nothing_lost(&world);
+    }
+}
+
+#[test]
 fn a_send_after_a_restart_stays_although_an_earlier_load_has_lost_changes() {
     let mut world = pair_on(Replication::None);
     world.allows_set_aside = true;
