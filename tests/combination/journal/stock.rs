@@ -14,6 +14,9 @@ use crate::scenario::Kind;
 use crate::stock::{ONE_CLUSTER, read_topic};
 use crate::wire::response::OK;
 
+/// Release 0cd96f6 repeats 45 to 75 in twenty losses.
+const MAX_REPEATED_COMMITS: usize = 10;
+
 /// A machine is lost once it has this many pending messages.
 const PENDING: u64 = 25;
 
@@ -77,6 +80,9 @@ fn lose_machines(name: &str, start: fn(&[&str]) -> ReplicaGroup, losses: usize) 
         report.publish(&format!("journal-{name}"), losses);
     }
     assert!(report.violations.is_empty());
+    let repeats = ["duplicates: repeated commit", "duplicates: simultaneous commits"];
+    let repeats: usize = repeats.iter().filter_map(|it| report.coverage.get(*it)).sum();
+    assert!(repeats <= MAX_REPEATED_COMMITS, "{repeats} transactions were repeated");
     for event in ["delivered: Half", "delivered: Single", "withheld: Cancelled"] {
         assert!(report.coverage.contains_key(event), "{event}");
     }

@@ -103,6 +103,16 @@ fn a_full_standby_drops_its_copies_once_the_owner_has_replaced_them() {
     assert_nothing_lost(&world);
 }
 
+#[test]
+fn a_standby_reclaims_space_once_after_each_compaction_pass() {
+    let mut world = pair_with(10);
+    let reclaims = |world: &World| world.machines[B].directory.lock().reclaims;
+    let before = reclaims(&world);
+    world.process(A).app.journal.compact("a").unwrap();
+    world.run_for(4 * LEASE);
+    assert_eq!(reclaims(&world), before + 1);
+}
+
 /// Kills `a`, and runs until `b` can search its messages.
 fn start_takeover(world: &mut World) {
     world.kill(A);

@@ -37,6 +37,8 @@ pub(super) struct Directory {
     pub(super) overrides: Overrides,
     /// The last flush of any table of each queue, even if that table was dropped later.
     pub(super) tables: BTreeMap<String, Entries>,
+    /// How often the space of a table was reclaimed.
+    pub(super) reclaims: u64,
 }
 
 impl Directory {
@@ -217,6 +219,7 @@ impl Table for MemoryTable {
     }
 
     fn reclaim(&self, _: u64) -> anyhow::Result<()> {
+        self.directory.lock().reclaims += 1;
         Ok(())
     }
 }
