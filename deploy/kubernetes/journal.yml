@@ -7,6 +7,7 @@
 # Run commands in a pod: kubectl exec timer-proxy-0 -- rocketmq-timer-proxy journal
 # A rolling update stops at a pod that cannot recover its journal, for example because the update
 # adds an account. Roll it back, and do not delete the other pod: it has the messages.
+# A new pod is also not ready while the other one does not respond, or has saved files without a copy.
 # Never retire the journal of a pod that you keep: its messages would be lost with the pod.
 apiVersion: v1
 kind: Secret

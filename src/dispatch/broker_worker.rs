@@ -21,7 +21,7 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
-use super::expiry::{Expirer, ExpiryCheck};
+use super::expiry::{Expirer, ExpiryCheck, await_copies};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
@@ -247,9 +247,10 @@ impl<S: Source> BrokerWorker<S> {
         })
     }
 
-    /// Returns the jobs once they may complete. The other messages do not wait for that.
+    /// Returns the jobs once they may complete. They count as requests in flight until then.
     fn replicate(&self, expired: ExpiredJobs) -> Option<Task<ExpiredJobs>> {
-        let replicated = self.expirer.as_ref().filter(|_| !expired.is_empty())?.replicate();
+        let expirer = self.expirer.as_deref().filter(|_| !expired.is_empty())?;
+        let replicated = await_copies(expirer, &self.stopping);
         Some(Box::pin(async move {
             replicated.await;
             expired

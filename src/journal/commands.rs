@@ -180,9 +180,7 @@ impl Journal {
     /// not seen what they find.
     pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
         let queues = self.named(name)?;
-        let is_own = name == self.context.settings.name;
-        let mut has_effect = is_own && self.explain_file_wait().is_some();
-        self.skips_file_wait.fetch_or(has_effect, Ordering::AcqRel);
+        let mut has_effect = self.skip_file_wait(name);
         for queue in &queues {
             let ends_wait = self.copies_wait(queue).is_some_and(|it| it != CopiesWait::Reading);
             let had_ended_wait = queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);

@@ -82,7 +82,7 @@ impl Journal {
         let responses = responses.as_ref()?;
         let mut problems = responses.file_problems.iter();
         let problem = problems.find_map(|(peer, cause)| Some((peer, cause.as_deref()?)));
-        let silence = responses.unchecked.as_ref().map(|peer| (peer, "it does not respond"));
+        let silence = responses.unchecked.as_ref().map(|peer| (peer, "it gives no valid response"));
         let (peer, cause) = problem.or(silence)?;
         Some(format!(
             "the peer {peer} may have the only copy of a saved file: {cause}. Keep its data \
@@ -90,6 +90,18 @@ impl Journal {
              you run `journal --force-takeover {}`",
             self.context.settings.name
         ))
+    }
+
+    /// Ends that wait if it may be for the proxy with this name, or that is this proxy.
+    pub(super) fn skip_file_wait(&self, name: &str) -> bool {
+        let may_wait_for = |it: &PeerResponses| {
+            it.unchecked.is_some() || it.file_problems.get(name).is_some_and(Option::is_some)
+        };
+        let is_named = name == self.context.settings.name
+            || self.peer_responses.lock().as_ref().is_some_and(may_wait_for);
+        let is_skipped = is_named && self.explain_file_wait().is_some();
+        self.skips_file_wait.fetch_or(is_skipped, Ordering::AcqRel);
+        is_skipped
     }
 
     /// Returns once the directory has been ready.
@@ -114,7 +126,7 @@ impl Journal {
                 }
                 let is_complete = survey.silent.is_empty() && survey.stopped.is_empty();
                 let mut responses = self.peer_responses.lock();
-                let unchecked = survey.silent.first().filter(|_| waits_for_peers).cloned();
+                let unchecked = silent.clone().filter(|_| waits_for_peers);
                 let PeerSurvey { queues, file_problems, .. } = survey;
                 let mut current = PeerResponses { queues, file_problems, unchecked, silent };
                 if let Some(earlier) = responses.take().filter(|_| !is_complete) {
