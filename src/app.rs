@@ -74,7 +74,7 @@ const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. SIGHUP reloads its
-/// files. Also accepts a [`Config`](crate::config::Config).
+/// files. Also accepts a [`Config`].
 pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     run_until(Signals::listen()?, settings, clock).await
 }

@@ -6,7 +6,7 @@
 //!              both paths record each message's timestamps in the ledger
 //! ```
 //!
-//! `scenarios` implements each [`Part`], and [`report`] formats the results. A *subject* is a
+//! `scenarios` implements each [`Part`], and `report` formats the results. A *subject* is a
 //! system under test, a *case* is one workload, and a *slice* is one run of one subject. Subjects
 //! run alternately, and ratios are computed per run. The proxy runs as a [`child`] process, so that
 //! it can be killed and its CPU time and memory exclude the load generator's.

@@ -44,7 +44,7 @@
 //! - `net`: accepting connections, TCP and TLS streams, and connection resets.
 //! - [`config`], [`clock`], [`disk`], [`metrics`], [`shutdown`], `sync` and `util`: basic services.
 //!
-//! [`offline`], [`budget`] and [`log_limiter`] are re-exports for backward compatibility.
+//! [`offline`], [`budget`] and [`quiet`] are re-exports for backward compatibility.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 

@@ -71,7 +71,7 @@ pub(super) fn time(text: &str) -> Result<String, Invalid> {
     parse_time(text, 0).map(|_| text.to_owned())
 }
 
-/// Like [`time`], but rejects negative durations.
+/// Like [`time()`], but rejects negative durations.
 pub(super) fn delay(text: &str) -> Result<String, Invalid> {
     if text.trim_start().starts_with('-') {
         Err(Invalid("a delay cannot be negative".to_owned()))

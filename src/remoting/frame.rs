@@ -156,7 +156,7 @@ impl Prefix {
 /// HTTP/2 preface (a gRPC client?)", "a TLS handshake" or "a PROXY protocol header".
 ///
 /// Four bytes are enough, the same number that [`Prefix::parse`] needs to reject them. Each known
-/// prefix decodes to a length above [`MAX_FRAME_LIMIT`], so a valid frame is never misidentified.
+/// prefix decodes to a length above `MAX_FRAME_LIMIT`, so a valid frame is never misidentified.
 pub fn foreign_protocol(first: &[u8]) -> Option<&'static str> {
     if first.starts_with(&[TLS_HANDSHAKE]) {
         return Some("a TLS handshake");

@@ -377,7 +377,7 @@ impl Store {
         self.shared.finder.key_index.has_failed()
     }
 
-    /// Records a delivery in the history, for [`Store::closed`].
+    /// Records a delivery in the history, for [`Store::ended`].
     pub fn delivered(&self, identity: &Identity) {
         self.shared.history.record(identity, Completion::Delivered);
     }
@@ -391,7 +391,7 @@ impl Store {
             .map(|record| record.ending.into()))
     }
 
-    /// Like [`Store::closed`] for up to `limit` messages, most recently completed first. `key` is
+    /// Like [`Store::ended`] for up to `limit` messages, most recently completed first. `key` is
     /// matched against the unique key and, within `topic`, against the message keys.
     pub async fn ended_key(
         &self,

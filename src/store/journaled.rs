@@ -71,7 +71,7 @@ impl Store {
         unloaded.total() + stored.unwrap_or_else(|| self.pending())
     }
 
-    /// Counts the pending messages by [`LaneKey::broker`], and those for which `select` is true.
+    /// Counts the pending messages by their lane's broker, and those for which `select` is true.
     pub(crate) async fn totals_by_broker(
         &self,
         select: impl Fn(&str, Lsn) -> bool + Send + 'static,

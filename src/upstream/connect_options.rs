@@ -10,7 +10,7 @@ use crate::net::tls::UpstreamConnector;
 pub(crate) struct ConnectOptions {
     /// `None` means plaintext.
     pub(crate) tls: Option<Arc<UpstreamConnector>>,
-    /// Used by [`super::client::Client::signed`].
+    /// Used by [`super::client::Client::sign`].
     pub(crate) account: Option<Arc<ProxyAccount>>,
 }
 

@@ -53,7 +53,7 @@ pub fn watch(
     watch_from(saved, file, nameservers, settings.every)
 }
 
-/// Like [`watch`], but fails if the file cannot be read.
+/// Like [`watch()`], but fails if the file cannot be read.
 pub(crate) fn try_watch(
     disk: Disk,
     nameservers: NameServers,

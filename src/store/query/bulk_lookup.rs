@@ -56,7 +56,7 @@ impl BulkQuery {
 }
 
 impl Finder {
-    /// The bulk form of [`Finder::find`] and [`Finder::find_key`]. Returns each message with the
+    /// The bulk form of [`Finder::find`] and of a lookup by key. Returns each message with the
     /// positions of the `names` that it matches. `ids` contains the names that parse as ids. Fails
     /// if more than `limit` messages match, including completed ones.
     pub(in crate::store) async fn find_all(
