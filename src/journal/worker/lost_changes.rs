@@ -14,22 +14,29 @@ use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
+/// Whether a later owner has got fewer records of this directory than it has saved as journaled.
+fn lacks_records(claim: &Claim, last: &EntryHeader) -> bool {
+    let saved = &claim.state.last.header;
+    last.owner != saved.owner
+        && last.coverage_of(saved.owner).is_none_or(|it| it.end < saved.coverage.end)
+}
+
 impl Worker {
-    /// Saves the position if the last entry may confirm a reschedule. If the broker lost that entry
-    /// unnoticed, the next load would restore the old due time. `last_number` is its last change.
-    pub(super) async fn save_reschedules(
-        &self,
-        claim: &mut Claim,
-        connection: &Connection,
-        last_number: u64,
-    ) -> anyhow::Result<()> {
+    /// Whether the last entry may confirm a reschedule that the broker can lose unnoticed. The next
+    /// load would then restore the old due time.
+    pub(super) fn has_unsaved_reschedule(&self, claim: &Claim, connection: &Connection) -> bool {
         let appended_end = self.view.header().map_or(0, |header| header.coverage.end);
         let rescheduled_end = self.queue.outbox.lock().rescheduled_end;
-        let is_at_risk = connection.facts().replication == Replication::None
-            && rescheduled_end.min(appended_end) > claim.saved_end;
-        if !is_at_risk {
-            return Ok(());
-        }
+        connection.facts().replication == Replication::None
+            && rescheduled_end.min(appended_end) > claim.saved_end
+    }
+
+    /// Call it after the last part of an entry, which has the changes up to `last_number`.
+    pub(super) async fn save_before_confirming(
+        &self,
+        claim: &mut Claim,
+        last_number: u64,
+    ) -> anyhow::Result<()> {
         // A restart does not read the tombstones before the saved position.
         self.queue.outbox.lock().complete_changes(last_number);
         let saved = self.save(claim).await;
@@ -79,10 +86,13 @@ impl Worker {
     ) -> anyhow::Result<Option<LastEntry>> {
         let replication = connection.facts().replication;
         let started = since_boot();
+        let mut has_waited = false;
         loop {
-            let last =
-                tail.last.clone().filter(|it| self.lacks_changes(claim, &it.header, replication));
-            let Some(last) = last else { return Ok(None) };
+            let Some(last) = tail.last.clone() else { return Ok(None) };
+            if !self.lacks_changes(claim, &last.header, replication) {
+                // Another proxy may have claimed the queue without them meanwhile.
+                return Ok(Some(last).filter(|it| has_waited && lacks_records(claim, &it.header)));
+            }
             let last = self.lost_own_entry(claim, &last.header).unwrap_or(last);
             let header = &last.header;
             let may_be_running =
@@ -102,6 +112,7 @@ impl Worker {
             // The removal must not go on without the result.
             ensure!(!self.is_done(), "the proxy is stopping");
             sleep(POLL_INTERVAL).await;
+            has_waited = true;
             *tail = self.read_tail(connection).await?;
         }
     }

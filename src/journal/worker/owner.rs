@@ -220,7 +220,13 @@ impl Worker {
                 return Ok(false);
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
-            self.save_reschedules(claim, connection, last_number).await?;
+            if self.has_unsaved_reschedule(claim, connection) {
+                if !is_last_part {
+                    // A restart in the middle of an entry would miss its tombstones.
+                    continue;
+                }
+                self.save_before_confirming(claim, last_number).await?;
+            }
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
             let may_deliver = session.release.is_none() && self.move_by_successor(claim).is_none();

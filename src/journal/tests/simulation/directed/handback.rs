@@ -225,15 +225,18 @@ fn a_confirmed_reschedule_is_not_undone_by_a_crash_and_the_loss_of_its_entry() {
 
 #[test]
 fn a_crash_after_a_reschedule_restores_no_message_of_the_same_entry() {
-    for ticks in 1..12 {
+    for ticks in 1..25 {
         let mut world = pair_on(Replication::None);
-        let [rescheduled, cancelled] = [0, 1].map(|index| find(&world, A, index).unwrap());
-        world.process(A).enter(|app| {
-            app.send(BROKER, 0, 100);
-            app.reschedule(rescheduled, 2 * HOUR_MS);
-            app.cancel(cancelled);
-        });
-        world.run_for(ticks * TICK);
+        for index in 0..ticks {
+            let [rescheduled, cancelled] = [index, index + 30].map(|it| find(&world, A, it));
+            world.process(A).enter(|app| {
+                // So that some entries have several parts.
+                app.send(BROKER, HOUR_MS, 1_000);
+                app.reschedule(rescheduled.unwrap(), 2 * HOUR_MS);
+                app.cancel(cancelled.unwrap());
+            });
+            world.tick();
+        }
         world.kill(A);
         world.start_process(A);
         world.settle();
