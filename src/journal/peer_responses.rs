@@ -9,7 +9,7 @@ pub(super) struct PeerResponses {
     pub(super) queues: Vec<JournalQueue>,
     /// By the peer's name: why its disk may have the only copy of a saved file.
     pub(super) file_problems: BTreeMap<String, Option<String>>,
-    /// The silent peer, if its disk may be replaced as soon as this proxy is ready.
+    /// A peer that has never told of its files, and may lose its disk once this proxy is ready.
     pub(super) unchecked: Option<String>,
     /// A peer that may have messages, and has not told of them.
     pub(super) silent: Option<String>,

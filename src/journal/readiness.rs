@@ -75,14 +75,16 @@ impl Journal {
 
     /// Set while a peer may have the only copy of a saved file, and this directory is new.
     pub(crate) fn explain_file_wait(&self) -> Option<String> {
-        if !self.is_new() || self.skips_file_wait.load(Ordering::Acquire) {
+        let skipped = self.skipped_file_waits.lock().clone();
+        if !self.is_new() || skipped.contains(&self.context.settings.name) {
             return None;
         }
         let responses = self.peer_responses.lock();
         let responses = responses.as_ref()?;
-        let mut problems = responses.file_problems.iter();
+        let mut problems = responses.file_problems.iter().filter(|(it, _)| !skipped.contains(*it));
         let problem = problems.find_map(|(peer, cause)| Some((peer, cause.as_deref()?)));
-        let silence = responses.unchecked.as_ref().map(|peer| (peer, "it gives no valid response"));
+        let unchecked = responses.unchecked.as_ref().filter(|_| skipped.is_empty());
+        let silence = unchecked.map(|peer| (peer, "it gives no valid response"));
         let (peer, cause) = problem.or(silence)?;
         Some(format!(
             "the peer {peer} may have the only copy of a saved file: {cause}. Keep its data \
@@ -92,7 +94,7 @@ impl Journal {
         ))
     }
 
-    /// Ends that wait if it may be for the proxy with this name, or that is this proxy.
+    /// Ends the wait for this peer and for the unchecked ones. This proxy's name stands for all.
     pub(super) fn skip_file_wait(&self, name: &str) -> bool {
         let may_wait_for = |it: &PeerResponses| {
             it.unchecked.is_some() || it.file_problems.get(name).is_some_and(Option::is_some)
@@ -100,7 +102,7 @@ impl Journal {
         let is_named = name == self.context.settings.name
             || self.peer_responses.lock().as_ref().is_some_and(may_wait_for);
         let is_skipped = is_named && self.explain_file_wait().is_some();
-        self.skips_file_wait.fetch_or(is_skipped, Ordering::AcqRel);
+        self.skipped_file_waits.lock().extend(is_skipped.then(|| name.to_owned()));
         is_skipped
     }
 
@@ -126,12 +128,17 @@ impl Journal {
                 }
                 let is_complete = survey.silent.is_empty() && survey.stopped.is_empty();
                 let mut responses = self.peer_responses.lock();
-                let unchecked = silent.clone().filter(|_| waits_for_peers);
                 let PeerSurvey { queues, file_problems, .. } = survey;
-                let mut current = PeerResponses { queues, file_problems, unchecked, silent };
+                let mut current = PeerResponses { queues, file_problems, unchecked: None, silent };
                 if let Some(earlier) = responses.take().filter(|_| !is_complete) {
                     current.add_earlier(earlier);
                 }
+                let is_checked = |peer: &String| {
+                    let name = parts.peers.members.journal_of(peer);
+                    name.is_some_and(|name| current.file_problems.contains_key(&name))
+                };
+                let mut absent = survey.silent.into_iter().chain(survey.stopped);
+                current.unchecked = absent.find(|peer| waits_for_peers && !is_checked(peer));
                 *responses = Some(current);
             }
             sleep(SURVEY_INTERVAL).await;

@@ -1,5 +1,6 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -39,8 +40,8 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     /// `None` until the peers have been asked.
     pub(super) peer_responses: Mutex<Option<PeerResponses>>,
-    /// The proxy may become ready although a peer's saved files have no copy.
-    pub(super) skips_file_wait: AtomicBool,
+    /// The names with which an operator has ended a wait for saved files.
+    pub(super) skipped_file_waits: Mutex<BTreeSet<String>>,
     pub(super) has_set_aside_files: AtomicBool,
     /// What this has added to the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
@@ -55,7 +56,7 @@ impl Journal {
             queues,
             has_started: false.into(),
             peer_responses: Mutex::default(),
-            skips_file_wait: false.into(),
+            skipped_file_waits: Mutex::default(),
             has_set_aside_files: false.into(),
             reported_unloaded: AtomicI64::new(0),
             orphans: Mutex::default(),

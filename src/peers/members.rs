@@ -90,6 +90,13 @@ impl PeerMembers {
         &represented - &others
     }
 
+    /// The name of the member that an entry of `unanswered` stands for.
+    pub(crate) fn journal_of(&self, peer: &str) -> Option<String> {
+        let state = self.lock();
+        let (_, member) = state.peers.iter().find(|(store, it)| it.is_called(store, peer))?;
+        member.journal.clone()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.lock().peers.len()
     }

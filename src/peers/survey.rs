@@ -52,9 +52,9 @@ impl Peers {
                 Err(_) => survey.silent.push(peer),
             }
         }
+        survey.file_problems = check_files(&mut fan_out, names).await;
         let mut unanswered = Vec::from_iter(fan_out.unanswered().clone());
         unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
-        survey.file_problems = check_files(fan_out, names).await;
         let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
         for (peer, is_stopped) in unanswered.into_iter().zip(states) {
             let list = if is_stopped { &mut survey.stopped } else { &mut survey.silent };
@@ -74,7 +74,7 @@ impl Peers {
 
 /// Makes the peers copy their saved files now. `names` has those to report on, by address.
 async fn check_files(
-    mut fan_out: FanOut,
+    fan_out: &mut FanOut,
     names: BTreeMap<String, String>,
 ) -> BTreeMap<String, Option<String>> {
     fan_out.set_timeout(2 * ROUND_TIMEOUT);
@@ -83,6 +83,8 @@ async fn check_files(
     let mut earlier_releases = Vec::new();
     for (peer, response) in checks.into_iter().filter(|(peer, _)| names.contains_key(peer)) {
         match response.json::<FileCheck>() {
+            // It is moving its files here.
+            Ok(check) if check.is_stopping => {}
             Ok(check) => drop(problems.insert(peer, check.problem)),
             Err(problem) if problem.is_not_found() => earlier_releases.push(peer),
             Err(problem) => drop(problems.insert(peer, Some(problem.to_string()))),
@@ -93,9 +95,7 @@ async fn check_files(
         statuses.retain(|(peer, _)| earlier_releases.contains(peer));
         problems.extend(statuses.into_iter().map(|(peer, it)| (peer, set_aside_warning(&it))));
     }
-    let silence = || Some("it has stopped responding".to_owned());
-    let with_problem = |(peer, name)| (name, problems.remove(&peer).unwrap_or_else(silence));
-    names.into_iter().map(with_problem).collect()
+    names.into_iter().filter_map(|(peer, name)| Some((name, problems.remove(&peer)?))).collect()
 }
 
 /// Release 0cd96f6 makes no copies, and tells of its files only in the status.

@@ -88,10 +88,8 @@ impl Peers {
     /// One for each peer that gave no valid response in the last round, and one for saved files
     /// that no peer has.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
-        let members = self.members.all();
         let condition = |(peer, cause): (&String, &String)| {
-            let member = members.iter().find(|(store, it)| it.is_called(store, peer));
-            let journal = member.and_then(|(_, it)| it.journal.clone());
+            let journal = self.members.journal_of(peer);
             let params =
                 ConditionParams { peer: Some(peer.clone()), journal, ..Default::default() };
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
