@@ -90,9 +90,7 @@ pub(crate) struct KeptFiles {
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
 pub(crate) struct FileCheck {
-    pub(crate) is_stopping: bool,
     /// Set if this disk may have the only copy of a saved file.
     pub(crate) problem: Option<String>,
 }

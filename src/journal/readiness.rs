@@ -130,12 +130,16 @@ impl Journal {
                 let mut responses = self.peer_responses.lock();
                 let PeerSurvey { queues, file_problems, .. } = survey;
                 let mut current = PeerResponses { queues, file_problems, unchecked: None, silent };
-                if let Some(earlier) = responses.take().filter(|_| !is_complete) {
+                let members = &parts.peers.members;
+                if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
+                    // A proxy leaves only without saved files.
+                    earlier.file_problems.retain(|name, _| !members.has_departed(name));
                     current.add_earlier(earlier);
                 }
                 let is_checked = |peer: &String| {
-                    let name = parts.peers.members.journal_of(peer);
+                    let name = members.journal_of(peer);
                     name.is_some_and(|name| current.file_problems.contains_key(&name))
+                        || members.has_departed(peer)
                 };
                 let mut absent = survey.silent.into_iter().chain(survey.stopped);
                 current.unchecked = absent.find(|peer| waits_for_peers && !is_checked(peer));

@@ -97,6 +97,16 @@ impl PeerMembers {
         member.journal.clone()
     }
 
+    /// Whether the proxy with this address, entry of `--peers` or name has stopped empty, and has
+    /// not returned.
+    pub(crate) fn has_departed(&self, peer: &str) -> bool {
+        let is_it = |it: &Member| {
+            it.address.to_string() == peer || it.name == peer || it.journal.as_deref() == Some(peer)
+        };
+        let state = self.lock();
+        state.departed.iter().any(is_it) && !state.peers.values().any(is_it)
+    }
+
     pub(super) fn count(&self) -> usize {
         self.lock().peers.len()
     }
@@ -159,6 +169,27 @@ impl PeerMembers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_peer_that_has_left_by_itself_has_departed_until_it_returns() {
+        let dir = tempfile::tempdir().unwrap();
+        let members = PeerMembers::read(&Disk::default(), dir.path()).unwrap();
+        let add = |store: &str, port| {
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            let journal = Some("a".to_owned());
+            let member = Member { address, name: "pods:1".into(), journal, checks_requests: true };
+            members.insert(store, &store.to_owned(), member);
+        };
+        let departed = || ["a", "pods:1", "127.0.0.1:1"].map(|it| members.has_departed(it));
+        add("1", 1);
+        members.remove("1", None);
+        assert_eq!(departed(), [false; 3]);
+        add("2", 1);
+        members.remove("2", Some("2".to_owned()));
+        assert_eq!(departed(), [true; 3]);
+        add("3", 2);
+        assert_eq!(departed(), [false, false, true]);
+    }
 
     #[test]
     fn an_owner_represents_an_address_only_if_it_has_every_journal_seen_there() {

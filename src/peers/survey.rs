@@ -83,8 +83,6 @@ async fn check_files(
     let mut earlier_releases = Vec::new();
     for (peer, response) in checks.into_iter().filter(|(peer, _)| names.contains_key(peer)) {
         match response.json::<FileCheck>() {
-            // It is moving its files here.
-            Ok(check) if check.is_stopping => {}
             Ok(check) => drop(problems.insert(peer, check.problem)),
             Err(problem) if problem.is_not_found() => earlier_releases.push(peer),
             Err(problem) => drop(problems.insert(peer, Some(problem.to_string()))),

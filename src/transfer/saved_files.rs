@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::TransferError;
 use super::target::TargetClient;
 use crate::api::client::Request;
-use crate::api::transfer::{FileCheck, SavedFile, SavedFileQuery, SavedKind};
+use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::api::{header, path};
 use crate::disk::access;
 use crate::peers::Peers;
@@ -104,16 +104,8 @@ impl SavedFiles {
         self.accept(name, move |this, stem| this.add(file.kind, stem, &contents)).await
     }
 
-    /// Tells a new peer whether this disk may be replaced.
-    pub(crate) async fn check(self: Arc<Self>) -> FileCheck {
-        let problem = Arc::clone(&self).check_copies().await.err().map(|err| format!("{err:#}"));
-        // It fails only while the runtime shuts down.
-        let is_stopping = spawn_blocking(move || *self.is_closed.lock()).await.unwrap_or(true);
-        FileCheck { is_stopping, problem }
-    }
-
     /// Fails if this disk may have the only copy of a file, of this proxy or of a peer.
-    async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
+    pub(crate) async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
         if !self.peers.has_journal() {
             return Ok(());
         }
