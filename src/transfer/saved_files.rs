@@ -4,6 +4,7 @@
 mod copies;
 mod moves;
 mod replicator;
+mod upload;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};

@@ -2,18 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use xxhash_rust::xxh3::xxh3_64;
 
+use super::upload::{Sent, Upload, Version, version_of};
 use super::{SavedFiles, list, path_of};
 use crate::api::transfer::SavedFile;
-use crate::disk::access;
 use crate::transfer::target::TargetClient;
 
 /// How soon an operator's changes are noticed.
@@ -31,18 +29,7 @@ const CLEAR_INTERVAL: Duration = Duration::from_secs(2);
 /// A round ends after this many files have failed. The peer's disk may be full.
 const MAX_FAILURES: usize = 8;
 
-/// The length of a file, and when it was changed.
-type Version = (u64, SystemTime);
 type Versions = BTreeMap<SavedFile, Version>;
-
-/// What a peer has of a file.
-#[derive(Clone, Copy)]
-struct Sent {
-    version: Version,
-    len: usize,
-    hash: u64,
-}
-
 type SentFiles = BTreeMap<SavedFile, Sent>;
 
 struct Replicator {
@@ -54,11 +41,6 @@ struct Replicator {
     next_clear: Instant,
     /// The files and the peers of the last round, and when it ended. `None` after a failure.
     last_round: Option<(Versions, Vec<String>, Instant)>,
-}
-
-fn version_of(path: &Path) -> io::Result<Version> {
-    let metadata = std::fs::metadata(path)?;
-    Ok((metadata.len(), metadata.modified()?))
 }
 
 impl SavedFiles {
@@ -218,40 +200,24 @@ impl SavedFiles {
         file: &SavedFile,
         version: Version,
     ) -> anyhow::Result<()> {
-        let path = path_of(&self.data_dir, file);
-        let previous = all_sent.remove(file);
-        let read = move || {
-            let contents = read_lines(&path, version)?;
-            let is_prefix = |it: &Sent| contents.get(..it.len).map(xxh3_64) == Some(it.hash);
-            let offset = previous.filter(is_prefix).map(|it| it.len);
-            let sent = Sent { version, len: contents.len(), hash: xxh3_64(&contents) };
-            io::Result::Ok((contents, offset, sent))
-        };
-        let (contents, offset, sent) = match spawn_blocking(read).await? {
-            // An operator has sent or deleted it.
-            Err(err) if err.kind() == ErrorKind::NotFound => return Ok(()),
-            result => result?,
-        };
-        let store = &self.peers.store;
-        let put = |offset, bytes| target.put_copy(store, file.clone(), offset, bytes);
-        let is_appended = match offset {
-            Some(offset) => put(Some(offset as u64), contents[offset..].to_vec()).await.is_ok(),
-            None => false,
-        };
-        if !is_appended {
-            put(None, contents).await?;
+        let mut previous = all_sent.remove(file);
+        loop {
+            let path = path_of(&self.data_dir, file);
+            let read = spawn_blocking(move || Upload::read(&path, version, previous));
+            let Upload { offset, bytes, sent } = match read.await? {
+                // An operator has sent or deleted it.
+                Err(err) if err.kind() == ErrorKind::NotFound => return Ok(()),
+                upload => upload?,
+            };
+            match target.put_copy(&self.peers.store, file.clone(), offset, bytes).await {
+                Ok(()) => {
+                    all_sent.insert(file.clone(), sent);
+                    return Ok(());
+                }
+                // The copy may have another length.
+                Err(_) if offset.is_some() => previous = None,
+                Err(err) => return Err(err),
+            }
         }
-        all_sent.insert(file.clone(), sent);
-        Ok(())
     }
-}
-
-/// May block.
-fn read_lines(path: &Path, listed: Version) -> io::Result<Vec<u8>> {
-    let mut contents = access::read(path)?;
-    if version_of(path)? != listed {
-        // Its last line may be unfinished. The next round sends it.
-        contents.truncate(memchr::memrchr(b'\n', &contents).map_or(0, |at| at + 1));
-    }
-    Ok(contents)
 }
