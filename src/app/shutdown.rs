@@ -88,8 +88,8 @@ impl App {
         let has_files = !Arc::clone(files).is_empty().await;
         if has_files {
             tracing::error!(
-                "no peer has taken the files in expired/, journal/set-aside/ or \
-                 undecided-commits/: keep this data directory"
+                "no peer has taken the files in expired/, journal/set-aside/, undecided-commits/ \
+                 or peer-files/: keep this data directory"
             );
         }
         has_files

@@ -97,12 +97,11 @@ impl PeerMembers {
         member.journal.clone()
     }
 
-    /// Whether the proxy with this address, entry of `--peers` or name has stopped empty, and has
-    /// not returned.
+    /// Whether the proxy with this address or name has stopped empty, and has not returned. An
+    /// entry of `--peers` does not count, because it may stand for further proxies.
     pub(crate) fn has_departed(&self, peer: &str) -> bool {
-        let is_it = |it: &Member| {
-            it.address.to_string() == peer || it.name == peer || it.journal.as_deref() == Some(peer)
-        };
+        let is_it =
+            |it: &Member| it.address.to_string() == peer || it.journal.as_deref() == Some(peer);
         let state = self.lock();
         state.departed.iter().any(is_it) && !state.peers.values().any(is_it)
     }
@@ -186,7 +185,7 @@ mod tests {
         assert_eq!(departed(), [false; 3]);
         add("2", 1);
         members.remove("2", Some("2".to_owned()));
-        assert_eq!(departed(), [true; 3]);
+        assert_eq!(departed(), [true, false, true]);
         add("3", 2);
         assert_eq!(departed(), [false, false, true]);
     }

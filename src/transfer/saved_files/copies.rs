@@ -2,7 +2,7 @@
 //! its own files once that data directory is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirEntry, File};
+use std::fs::DirEntry;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl SavedFiles {
 
     /// After an error, the peer sends the whole file.
     fn append(&self, path: PathBuf, offset: u64, lines: &[u8]) -> io::Result<PathBuf> {
-        let file = File::options().write(true).open(&path)?;
+        let file = access::open_to_write(&path)?;
         if file.metadata()?.len() != offset {
             return Err(io::Error::other("the copy has another length"));
         }

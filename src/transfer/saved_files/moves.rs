@@ -56,10 +56,13 @@ impl SavedFiles {
         if sources.iter().all(|it| it.files.is_empty()) { listed } else { Err(cause) }
     }
 
-    /// Whether this proxy has no file of its own. False if that is unknown.
+    /// Whether this disk has no file that a running peer lacks. False if that is unknown.
     pub(crate) async fn is_empty(self: Arc<Self>) -> bool {
-        let files = spawn_blocking(move || list(&self.data_dir)).await;
-        matches!(files, Ok(Ok(files)) if files.is_empty())
+        let has_none = async |running| {
+            let sources = Arc::clone(&self).close_and_list(running).await;
+            sources.is_ok_and(|all| all.iter().all(|it| it.files.is_empty()))
+        };
+        has_none(BTreeSet::new()).await || has_none(self.running_stores().await).await
     }
 
     /// This proxy's files, and the copies of the peers that are not `running`.

@@ -1,11 +1,12 @@
 //! Reads the part of a saved file that a peer lacks.
 
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::SystemTime;
 
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::disk::access;
 
 /// A longer file counts as appended to if this many bytes before its former end are unchanged.
 const OVERLAP_BYTES: usize = 4 << 10;
@@ -53,7 +54,7 @@ impl Upload {
 
     fn read_from(path: &Path, listed: Version, start: u64) -> io::Result<Self> {
         let (listed_len, _) = listed;
-        let mut file = File::open(path)?;
+        let mut file = access::open(path)?;
         file.seek(SeekFrom::Start(start))?;
         let mut bytes = Vec::new();
         file.take(listed_len - start).read_to_end(&mut bytes)?;
