@@ -137,7 +137,7 @@ impl Journal {
                     current.add_earlier(earlier);
                 }
                 let is_checked = |peer: &String| {
-                    let name = members.journal_of(peer);
+                    let name = members.journal_at(peer);
                     name.is_some_and(|name| current.file_problems.contains_key(&name))
                         || members.has_departed(peer)
                 };

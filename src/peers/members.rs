@@ -91,9 +91,19 @@ impl PeerMembers {
     }
 
     /// The name of the member that an entry of `unanswered` stands for.
-    pub(crate) fn journal_of(&self, peer: &str) -> Option<String> {
+    pub(super) fn journal_of(&self, peer: &str) -> Option<String> {
         let state = self.lock();
         let (_, member) = state.peers.iter().find(|(store, it)| it.is_called(store, peer))?;
+        member.journal.clone()
+    }
+
+    /// Like [`Self::journal_of`], but not for a host name, which may stand for further proxies.
+    pub(crate) fn journal_at(&self, peer: &str) -> Option<String> {
+        let state = self.lock();
+        let is_at = |(store, it): &(&String, &Member)| {
+            it.address.to_string() == peer || peer.contains(store.as_str())
+        };
+        let (_, member) = state.peers.iter().find(is_at)?;
         member.journal.clone()
     }
 
@@ -180,8 +190,10 @@ mod tests {
             members.insert(store, &store.to_owned(), member);
         };
         let departed = || ["a", "pods:1", "127.0.0.1:1"].map(|it| members.has_departed(it));
-        add("1", 1);
-        members.remove("1", None);
+        add("a1", 1);
+        assert_eq!(members.journal_at("127.0.0.1:1").as_deref(), Some("a"));
+        assert_eq!(members.journal_at("pods:1"), None);
+        members.remove("a1", None);
         assert_eq!(departed(), [false; 3]);
         add("2", 1);
         members.remove("2", Some("2".to_owned()));
