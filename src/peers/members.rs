@@ -36,7 +36,12 @@ pub(crate) struct Member {
 impl Member {
     /// Whether an entry of `unanswered` stands for this member, which has that store id.
     pub(super) fn is_called(&self, store: &str, peer: &str) -> bool {
-        peer == self.address.to_string() || peer == self.name || peer.contains(store)
+        peer == self.name || self.is_at(store, peer)
+    }
+
+    /// Like [`Self::is_called`], but not for a host name, which may stand for further proxies.
+    pub(super) fn is_at(&self, store: &str, peer: &str) -> bool {
+        peer == self.address.to_string() || peer.contains(store)
     }
 }
 
@@ -97,13 +102,10 @@ impl PeerMembers {
         member.journal.clone()
     }
 
-    /// Like [`Self::journal_of`], but not for a host name, which may stand for further proxies.
+    /// Like [`Self::journal_of`], by [`Member::is_at`].
     pub(crate) fn journal_at(&self, peer: &str) -> Option<String> {
         let state = self.lock();
-        let is_at = |(store, it): &(&String, &Member)| {
-            it.address.to_string() == peer || peer.contains(store.as_str())
-        };
-        let (_, member) = state.peers.iter().find(is_at)?;
+        let (_, member) = state.peers.iter().find(|(store, it)| it.is_at(store, peer))?;
         member.journal.clone()
     }
 

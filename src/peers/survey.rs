@@ -67,7 +67,7 @@ impl Peers {
     fn is_replaced(&self, peer: &str, responses: &[JournalScope]) -> bool {
         let has_responded = |name: &String| responses.iter().any(|scope| scope.name == *name);
         let members = self.members.all();
-        let mut named = members.iter().filter(|(store, it)| it.is_called(store, peer)).peekable();
+        let mut named = members.iter().filter(|(store, it)| it.is_at(store, peer)).peekable();
         named.peek().is_some() && named.all(|(_, it)| it.journal.iter().any(has_responded))
     }
 }

@@ -206,7 +206,9 @@ fn a_confirmed_reschedule_is_not_undone_by_a_crash_and_the_loss_of_its_entry() {
         let before_reschedule = end_of_queue(&world);
         let found = find(&world, B, 0).unwrap();
         world.process(B).enter(|app| app.reschedule(found, 2 * HOUR_MS));
+        let deadline = world.now() + LEASE;
         while !world.shared.ledger.lock().has_confirmed_reschedule(0) {
+            assert!(world.now() < deadline, "the reschedule is not confirmed");
             world.tick();
         }
         world.kill(B);
