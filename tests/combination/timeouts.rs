@@ -35,6 +35,14 @@ pub(crate) struct Target<'a> {
     pub(crate) number: usize,
     pub(crate) endpoint: Endpoint,
     pub(crate) clock: &'a Timeline,
+    /// Set if the scenario needs its changes to be decided.
+    pub(crate) is_patient: bool,
+}
+
+impl<'a> Target<'a> {
+    pub(crate) fn new(number: usize, endpoint: Endpoint, clock: &'a Timeline) -> Self {
+        Self { number, endpoint, clock, is_patient: false }
+    }
 }
 
 #[derive(Default)]

@@ -58,10 +58,9 @@ fn cancel_holds_after_a_restart_with_the_clock_behind_a_boundary() {
         Step::RestartWithClock(-2 * MINUTE),
         Step::Timeout(Send(2, DelayMs, 10 * MINUTE)),
         Step::Checkpoint,
+        Step::Timeout(Cancel(1, By::Id(First))),
     ];
-    // On a busy machine, a cancel is undecided for some seconds after a restart.
-    let cancels = (0..10).map(|_| Step::Timeout(Cancel(1, By::Id(First))));
-    check(DEFAULT, &[CANCELLED], steps.into_iter().chain(cancels));
+    check(DEFAULT, &[CANCELLED], steps);
 }
 
 #[test]

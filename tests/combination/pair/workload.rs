@@ -10,7 +10,7 @@ impl Pair {
     pub(super) fn timeout(&mut self, at: Side, step: Step) {
         self.nodes[at].start();
         let endpoint = Endpoint::of(&self.nodes[at].process);
-        self.timeouts.step(&Target { number: at, endpoint, clock: &self.ledger.clock }, step);
+        self.timeouts.step(&Target::new(at, endpoint, &self.ledger.clock), step);
     }
 
     /// Has every timeout delivered, and audits them.
@@ -18,7 +18,7 @@ impl Pair {
         for side in [A, B] {
             self.wait_for("all timeouts", |this| {
                 let endpoint = Endpoint::of(&this.nodes[side].process);
-                this.timeouts.drain(&Target { number: side, endpoint, clock: &this.ledger.clock })
+                this.timeouts.drain(&Target::new(side, endpoint, &this.ledger.clock))
             });
         }
         let delivered = [A, B].map(|side| self.nodes[side].broker.read_topic(TOPIC)).concat();

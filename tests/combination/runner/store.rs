@@ -24,7 +24,8 @@ impl Runner<'_> {
         // The workload signs as the publisher, so `--acl probe` may have verified that key.
         self.conditions.publisher_seen = true;
         let endpoint = Endpoint::of(&self.proxy.process);
-        self.timeouts.step(&Target { number: 0, endpoint, clock: &self.ledger.clock }, step);
+        let target = Target::new(0, endpoint, &self.ledger.clock);
+        self.timeouts.step(&Target { is_patient: self.is_patient(), ..target }, step);
     }
 
     /// Lets the time of every timeout come, and audits them.
@@ -32,7 +33,7 @@ impl Runner<'_> {
         self.move_clock(self.ledger.clock.peak() - self.ledger.clock.now() + END_OF_TIME_MS);
         self.wait_for("all timeouts", |this| {
             let endpoint = Endpoint::of(&this.proxy.process);
-            this.timeouts.drain(&Target { number: 0, endpoint, clock: &this.ledger.clock })
+            this.timeouts.drain(&Target::new(0, endpoint, &this.ledger.clock))
         });
         let delivered = self.backend.read_topic(TOPIC);
         let report =
@@ -79,8 +80,11 @@ impl Runner<'_> {
     /// Other steps can prevent an event, so giving up is no violation. The required coverage
     /// decides whether it had to occur.
     fn polls(&self, if_impatient: usize) -> usize {
-        let is_patient = self.setup.store.is_some_and(|store| store.is_patient);
-        if is_patient { PATIENT_POLLS } else { if_impatient }
+        if self.is_patient() { PATIENT_POLLS } else { if_impatient }
+    }
+
+    fn is_patient(&self) -> bool {
+        self.setup.store.is_some_and(|store| store.is_patient)
     }
 
     fn exceeds(&self, metric: &str, value: i64) -> bool {

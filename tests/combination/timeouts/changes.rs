@@ -9,10 +9,12 @@ use super::{GROUP, TOPIC, Target, Timeouts};
 use crate::child_guard::now_ms;
 use crate::raw_http::Response;
 use crate::report::Violation;
+use crate::runner::TIMEOUT;
 use crate::wire::response::{BUSY, OK};
 use crate::wire::{Packet, request};
 
-/// How long a request is repeated after status 503, which follows a start. No check relies on it.
+/// How long a request is repeated after status 503, which follows a start, unless its scenario needs
+/// the outcome.
 const PATIENCE: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -144,10 +146,12 @@ impl Timeouts {
 }
 
 fn request_patiently(at: &Target<'_>, method: &str, path: &str, body: &str) -> Response {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + if at.is_patient { TIMEOUT } else { PATIENCE };
     loop {
         let response = at.endpoint.api(method, path, body);
-        if response.status != 503 || Instant::now() > deadline {
+        // A sync that takes a second makes a change undecided.
+        let is_undecided = at.is_patient && response.body.contains("undecided");
+        if !(response.status == 503 || is_undecided) || Instant::now() > deadline {
             return response;
         }
         sleep(RETRY_INTERVAL);

@@ -57,7 +57,7 @@ impl Workload {
 }
 
 fn target<'a>(group: &Group, side: Side, clock: &'a Timeline) -> Target<'a> {
-    Target { number: side, endpoint: group.members[side].endpoint.clone(), clock }
+    Target::new(side, group.members[side].endpoint.clone(), clock)
 }
 
 fn owns_only_its_journal(group: &Group, side: Side) -> bool {
