@@ -65,7 +65,7 @@ pub(crate) use self::broker_facts::{BrokerFacts, disk_usage};
 pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
 pub(crate) use self::key_requests::record_missed_requests;
-pub(crate) use self::presence::RecentAbsence;
+pub(crate) use self::presence::LastAbsence;
 pub(crate) use self::reassignments::Reassignment;
 pub(crate) use self::service::Journal;
 pub(crate) use self::setup::JournalSetup;

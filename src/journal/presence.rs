@@ -19,13 +19,14 @@ use crate::clock::{EpochMs, since_boot};
 const RENEWALS_PER_LEASE: u32 = 10;
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An absence whose sends may still arrive.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RecentAbsence {
+pub(crate) struct LastAbsence {
     pub(crate) since_ms: EpochMs,
     pub(crate) ended_ms: EpochMs,
     /// On the [`since_boot`] clock.
     pub(crate) ended_at: Duration,
+    /// Its sends may still arrive on any connection, not only on one from that time.
+    pub(crate) is_recent: bool,
 }
 
 impl Journal {
@@ -41,14 +42,15 @@ impl Journal {
         since_ms.max(self.context.started_ms.saturating_sub(LATE_ARRIVAL_MS))
     }
 
-    pub(crate) fn recent_absence(&self, broker: &str) -> Option<RecentAbsence> {
+    pub(crate) fn last_absence(&self, broker: &str) -> Option<LastAbsence> {
         self.context.host.peer_cancels.as_ref()?;
         let queue = self.queues.of_lane(broker);
         let outbox = queue.outbox.lock();
-        let end = outbox.unchecked().recent_return(since_boot())?;
+        let end = outbox.unchecked().last_return()?;
+        let is_recent = outbox.unchecked().recent_return(since_boot()).is_some();
         let since_ms = outbox.unchecked().checked_since_ms().unwrap_or(UNKNOWN_START);
         let since_ms = self.estimate_start(since_ms);
-        Some(RecentAbsence { since_ms, ended_ms: end.wall_ms, ended_at: end.since_boot })
+        Some(LastAbsence { since_ms, ended_ms: end.wall_ms, ended_at: end.since_boot, is_recent })
     }
 
     /// The latest time at which a standby may have had all queues of this proxy, on the

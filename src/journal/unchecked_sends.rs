@@ -169,9 +169,14 @@ impl UncheckedSends {
         self.absence.map(|absence| absence.since_ms).filter(|since_ms| *since_ms != UNKNOWN_START)
     }
 
-    /// When the last absence ended, if sends from that time may still arrive.
+    /// When the last absence ended.
+    pub(super) fn last_return(&self) -> Option<Moment> {
+        self.absence?.end
+    }
+
+    /// Like [`Self::last_return`], if sends from that time may still arrive on any connection.
     pub(super) fn recent_return(&self, now: Duration) -> Option<Moment> {
-        self.absence?.end.filter(|end| now < end.since_boot + LATE_ARRIVAL)
+        self.last_return().filter(|end| now < end.since_boot + LATE_ARRIVAL)
     }
 
     /// The last absence, if sends from that time may still arrive.

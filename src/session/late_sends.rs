@@ -3,11 +3,13 @@
 
 use std::time::Duration;
 
+use super::backlog::Timestamps;
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
 use crate::intercept::transaction_marks::without_marks;
+use crate::journal::LATE_ARRIVAL_MS;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
@@ -40,20 +42,21 @@ impl RequestContext {
         let now = since_boot();
         let age = born_ms.map(|ms| self.producer_clock.lock().observe(ms, arrival_ms, now));
         let age = age.unwrap_or_default();
+        let sent_ms = arrival_ms.saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX));
         Some(SendTime {
-            sent_ms: arrival_ms.saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX)),
+            sent_ms,
             covered_from: (now + MIN_RETRY_TIME).saturating_sub(age),
-            absence: self.absence_of(born_ms, arrival_ms),
+            absence: self.absence_of(Timestamps { born_ms, sent_ms, arrival_ms }),
         })
     }
 
-    fn absence_of(
-        &self,
-        born_ms: Option<EpochMs>,
-        arrival_ms: EpochMs,
-    ) -> Option<(EpochMs, IfUnknown)> {
-        let absence = self.shared.journal.as_ref()?.recent_absence(&self.port.broker.name)?;
-        Some((absence.since_ms, self.backlog.check_for(absence, born_ms, arrival_ms)?))
+    fn absence_of(&self, send: Timestamps) -> Option<(EpochMs, IfUnknown)> {
+        let absence = self.shared.journal.as_ref()?.last_absence(&self.port.broker.name)?;
+        let if_unknown = self.backlog.check_for(absence, send)?;
+        // The journal keeps only the last absence, and the send may be from the one before.
+        let latest_ms = send.sent_ms.max(send.born_ms.unwrap_or(EpochMs::MAX));
+        let is_earlier = latest_ms < absence.since_ms.saturating_sub(LATE_ARRIVAL_MS);
+        Some((if is_earlier { latest_ms } else { absence.since_ms }, if_unknown))
     }
 
     /// Whether a change can have missed the request, or can before it reaches the store.
