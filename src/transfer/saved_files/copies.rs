@@ -58,10 +58,15 @@ impl SavedFiles {
         contents: Bytes,
     ) -> Result<(), TransferError> {
         let root = self.copies_dir(&store)?;
-        // Only a known peer is seen to leave.
-        if !self.peers.members.all().contains_key(&store) {
+        // The copies of any other store are taken over. A new peer becomes known by responding.
+        let is_known = || self.peers.members.all().contains_key(&store);
+        if !is_known() {
+            self.running_stores().await;
+        }
+        if !is_known() {
             return Err(TransferError::Conflict("this proxy has not seen that store as a peer"));
         }
+        self.peers.members.save().await.map_err(TransferError::FileNotSaved)?;
         let dir = root.join(dir_of(kind));
         self.accept(name.clone(), move |this, stem| {
             if let Some(offset) = offset {
@@ -165,7 +170,7 @@ impl SavedFiles {
         Ok(stores)
     }
 
-    /// Takes over the files of the peers that have left, or have a new directory. Never returns.
+    /// Takes over the files of the stores that are no peers any more. Never returns.
     pub(crate) async fn watch_copies(self: Arc<Self>) {
         let mut left_at = BTreeMap::new();
         let mut is_failing = false;
@@ -185,7 +190,8 @@ impl SavedFiles {
     /// `left_at` has the time at which each store was first found to have left.
     fn adopt_departed(&self, left_at: &mut BTreeMap<String, Duration>) -> io::Result<()> {
         let mut departed = self.copied_stores()?;
-        departed.retain(|(store, _)| self.peers.members.has_left(store));
+        let members = self.peers.members.all();
+        departed.retain(|(store, _)| !members.contains_key(store));
         left_at.retain(|store, _| departed.iter().any(|(it, _)| it == store));
         let mut result = Ok(());
         for (store, root) in departed {
