@@ -93,6 +93,9 @@ pub(crate) struct KeptFiles {
 pub(crate) struct FileCheck {
     /// Set if this disk may have the only copy of a saved file.
     pub(crate) problem: Option<String>,
+    /// The directory has never been ready, so a peer may have the files of its predecessor.
+    #[serde(default)]
+    pub(crate) new: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

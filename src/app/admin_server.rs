@@ -100,12 +100,14 @@ impl App {
 
     fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
         let peers = &context.services.peers;
-        let files = Arc::new(SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers)));
+        let journal = context.journal.clone();
+        let files = SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers), journal);
+        let files = Arc::new(files);
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
         }
         if peers.has_journal() {
-            self.tasks.spawn(Arc::clone(&files).replicate().map(Ok));
+            self.tasks.spawn(Arc::clone(&files).keep_copied().map(Ok));
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files

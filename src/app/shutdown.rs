@@ -68,13 +68,18 @@ impl App {
     }
 
     async fn move_saved_files(&self, deadline: Instant) {
-        let FinalSteps { peers: Some(_), saved_files: Some(files), .. } = &self.final_steps else {
+        let FinalSteps { journal: Some(journal), peers: Some(_), saved_files: Some(files), .. } =
+            &self.final_steps
+        else {
             return;
         };
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
         let moved = timeout_at(deadline, Arc::clone(files).move_to_peers()).await;
-        if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
-            tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
+        match moved.map_err(anyhow::Error::new).flatten() {
+            Ok(()) => drop(timeout_at(deadline, journal.announce_moved_files()).await),
+            Err(err) => {
+                tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
+            }
         }
     }
 

@@ -58,12 +58,15 @@ impl Journal {
                 .relevant_queues()
                 .iter()
                 .any(|it| (has_master(it) && is_awaited(it)) || self.copies_wait(it).is_some())
-            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
+            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue))
+            // Again, because the queues tell which proxies have files.
+            || self.explain_file_wait().is_some();
         self.has_started.fetch_or(!is_starting && !masters.is_empty(), Ordering::AcqRel);
         is_starting
     }
 
-    fn is_new(&self) -> bool {
+    /// Whether the directory has never been ready.
+    pub(crate) fn is_new(&self) -> bool {
         !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire)
     }
 
@@ -73,80 +76,55 @@ impl Journal {
             && self.peer_responses.lock().is_none()
     }
 
-    /// Set while a peer may have the only copy of a saved file, and this directory is new.
-    pub(crate) fn explain_file_wait(&self) -> Option<String> {
-        let skipped = self.skipped_file_waits.lock().clone();
-        if !self.is_new() || skipped.contains(&self.context.settings.name) {
-            return None;
-        }
-        let responses = self.peer_responses.lock();
-        let responses = responses.as_ref()?;
-        let mut problems = responses.file_problems.iter().filter(|(it, _)| !skipped.contains(*it));
-        let problem = problems.find_map(|(peer, cause)| Some((peer, cause.as_deref()?)));
-        let unchecked = responses.unchecked.as_ref().filter(|_| skipped.is_empty());
-        let silence = unchecked.map(|peer| (peer, "it gives no valid response"));
-        let (peer, cause) = problem.or(silence)?;
-        Some(format!(
-            "the peer {peer} may have the only copy of a saved file: {cause}. Keep its data \
-             directory. This new proxy is not ready until that ends, unless \
-             you run `journal --force-takeover {}`",
-            self.context.settings.name
-        ))
-    }
-
-    /// Ends the wait for this peer and for the unchecked ones. This proxy's name stands for all.
-    pub(super) fn skip_file_wait(&self, name: &str) -> bool {
-        let may_wait_for = |it: &PeerResponses| {
-            it.unchecked.is_some() || it.file_problems.get(name).is_some_and(Option::is_some)
-        };
-        let is_named = name == self.context.settings.name
-            || self.peer_responses.lock().as_ref().is_some_and(may_wait_for);
-        let is_skipped = is_named && self.explain_file_wait().is_some();
-        self.skipped_file_waits.lock().extend(is_skipped.then(|| name.to_owned()));
-        is_skipped
-    }
-
     /// Returns once the directory has been ready.
     pub(super) async fn survey_peers(self: Arc<Self>) {
         let parts = &self.context.parts;
-        let waits_for_peers = self.context.settings.waits_for_peers;
         while self.is_new() && parts.peers.is_enabled() {
             let survey = parts.peers.survey().await;
             // The synchronization with the peers reports the error.
             if parts.overrides.merge(&survey.overrides).await.is_ok() {
-                // The first proxy of an installation finds its peers stopped.
-                let stopped = survey.stopped.first();
-                let stopped = stopped.filter(|_| waits_for_peers);
-                let silent = survey.silent.first().or(stopped).cloned();
-                let is_followed = |row: &&JournalQueue| {
-                    has_messages(row)
-                        && self.is_configured(&row.journal)
-                        && LaneKey::split_broker(&row.broker).1.is_none()
-                };
-                for row in survey.queues.iter().filter(is_followed) {
-                    self.queues.get(&row.journal, &row.broker);
-                }
-                let is_complete = survey.silent.is_empty() && survey.stopped.is_empty();
-                let mut responses = self.peer_responses.lock();
-                let PeerSurvey { queues, file_problems, .. } = survey;
-                let mut current = PeerResponses { queues, file_problems, unchecked: None, silent };
-                let members = &parts.peers.members;
-                if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
-                    // A proxy leaves only without saved files.
-                    earlier.file_problems.retain(|name, _| !members.has_departed(name));
-                    current.add_earlier(earlier);
-                }
-                let is_checked = |peer: &String| {
-                    let name = members.journal_at(peer);
-                    name.is_some_and(|name| current.file_problems.contains_key(&name))
-                        || members.has_departed(peer)
-                };
-                let mut absent = survey.silent.into_iter().chain(survey.stopped);
-                current.unchecked = absent.find(|peer| waits_for_peers && !is_checked(peer));
-                *responses = Some(current);
+                self.record_survey(survey);
             }
             sleep(SURVEY_INTERVAL).await;
         }
+    }
+
+    fn record_survey(&self, survey: PeerSurvey) {
+        let PeerSurvey { queues, file_checks, silent, stopped, .. } = survey;
+        let waits_for_peers = self.context.settings.waits_for_peers;
+        let members = &self.context.parts.peers.members;
+        let is_followed = |row: &&JournalQueue| {
+            has_messages(row)
+                && self.is_configured(&row.journal)
+                && LaneKey::split_broker(&row.broker).1.is_none()
+        };
+        for row in queues.iter().filter(is_followed) {
+            self.queues.get(&row.journal, &row.broker);
+        }
+        let is_complete = silent.is_empty() && stopped.is_empty();
+        let absent = || silent.iter().chain(&stopped).filter(|peer| !members.has_departed(peer));
+        // The first proxy of an installation finds its peers stopped.
+        let awaited_stopped = stopped.first().filter(|_| waits_for_peers);
+        let problems = file_checks.iter().map(|(name, it)| (name.clone(), it.problem.clone()));
+        let mut current = PeerResponses {
+            queues,
+            file_problems: problems.collect(),
+            responding: file_checks,
+            absent: absent().next().cloned(),
+            unchecked: None,
+            silent: silent.first().or(awaited_stopped).cloned(),
+        };
+        let mut responses = self.peer_responses.lock();
+        if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
+            // A proxy leaves only without saved files.
+            earlier.file_problems.retain(|name, _| !members.has_departed(name));
+            current.add_earlier(earlier);
+        }
+        let is_checked = |peer: &str| {
+            members.journal_at(peer).is_some_and(|name| current.file_problems.contains_key(&name))
+        };
+        current.unchecked = absent().find(|peer| waits_for_peers && !is_checked(peer)).cloned();
+        *responses = Some(current);
     }
 
     /// Set while a peer may have messages that this new directory lacks. A silent peer may only be

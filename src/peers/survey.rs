@@ -1,4 +1,5 @@
-//! Asks the peers which journal queues and saved files they have, and tells a stopped peer from a silent one.
+//! Asks the peers which journal queues and saved files they have, and tells a stopped peer from a
+//! silent one.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,8 +25,8 @@ pub(crate) struct PeerSurvey {
     /// They have the roster.
     pub(crate) overrides: Vec<Overrides>,
     pub(crate) queues: Vec<JournalQueue>,
-    /// By the name of each peer with a journal: why its disk may have a file's only copy.
-    pub(crate) file_problems: BTreeMap<String, Option<String>>,
+    /// By the name of each peer with a journal.
+    pub(crate) file_checks: BTreeMap<String, FileCheck>,
     /// The peers that gave no valid response, and may be running.
     pub(crate) silent: Vec<String>,
     /// The peers whose port is closed, or whose name does not resolve.
@@ -52,7 +53,7 @@ impl Peers {
                 Err(_) => survey.silent.push(peer),
             }
         }
-        survey.file_problems = check_files(&mut fan_out, names).await;
+        survey.file_checks = check_files(&mut fan_out, names).await;
         let mut unanswered = Vec::from_iter(fan_out.unanswered().clone());
         unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
         let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
@@ -76,24 +77,27 @@ impl Peers {
 async fn check_files(
     fan_out: &mut FanOut,
     names: BTreeMap<String, String>,
-) -> BTreeMap<String, Option<String>> {
+) -> BTreeMap<String, FileCheck> {
     fan_out.set_timeout(2 * ROUND_TIMEOUT);
-    let checks = fan_out.send(|_| Request::get(path::PEER_FILES)).await;
-    let mut problems = BTreeMap::new();
+    let responses = fan_out.send(|_| Request::get(path::PEER_FILES)).await;
+    let with_problem = |problem| FileCheck { problem, new: false };
+    let mut checks = BTreeMap::new();
     let mut earlier_releases = Vec::new();
-    for (peer, response) in checks.into_iter().filter(|(peer, _)| names.contains_key(peer)) {
+    for (peer, response) in responses.into_iter().filter(|(peer, _)| names.contains_key(peer)) {
         match response.json::<FileCheck>() {
-            Ok(check) => drop(problems.insert(peer, check.problem)),
+            Ok(check) => drop(checks.insert(peer, check)),
             Err(problem) if problem.is_not_found() => earlier_releases.push(peer),
-            Err(problem) => drop(problems.insert(peer, Some(problem.to_string()))),
+            Err(problem) => drop(checks.insert(peer, with_problem(Some(problem.to_string())))),
         }
     }
     if !earlier_releases.is_empty() {
-        let mut statuses = fan_out.send(|_| Request::get(path::STATUS)).await;
-        statuses.retain(|(peer, _)| earlier_releases.contains(peer));
-        problems.extend(statuses.into_iter().map(|(peer, it)| (peer, set_aside_warning(&it))));
+        for (peer, status) in fan_out.send(|_| Request::get(path::STATUS)).await {
+            if earlier_releases.contains(&peer) {
+                checks.insert(peer, with_problem(set_aside_warning(&status)));
+            }
+        }
     }
-    names.into_iter().filter_map(|(peer, name)| Some((name, problems.remove(&peer)?))).collect()
+    names.into_iter().filter_map(|(peer, name)| Some((name, checks.remove(&peer)?))).collect()
 }
 
 /// Release 0cd96f6 makes no copies, and tells of its files only in the status.

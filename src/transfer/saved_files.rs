@@ -16,11 +16,11 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
-use super::target::TargetClient;
 use crate::api::client::Request;
-use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
+use crate::api::transfer::{FileCheck, SavedFile, SavedFileQuery, SavedKind};
 use crate::api::{header, path};
 use crate::disk::access;
+use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::sync::Mutex;
@@ -37,6 +37,7 @@ pub(crate) struct SavedFiles {
     data_dir: PathBuf,
     store: Store,
     peers: Arc<Peers>,
+    journal: Option<Arc<Journal>>,
     /// Set once this proxy has listed its files to move them. It is locked while a peer's file is
     /// written or deleted.
     is_closed: Mutex<bool>,
@@ -84,11 +85,17 @@ fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
 }
 
 impl SavedFiles {
-    pub(crate) fn new(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
+    pub(crate) fn new(
+        data_dir: &Path,
+        store: Store,
+        peers: Arc<Peers>,
+        journal: Option<Arc<Journal>>,
+    ) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
             store,
             peers,
+            journal,
             is_closed: Mutex::default(),
             known: Mutex::default(),
             keeper: Mutex::default(),
@@ -102,14 +109,35 @@ impl SavedFiles {
         contents: Bytes,
     ) -> Result<(), TransferError> {
         let name = file.name.clone();
-        self.accept(name, move |this, stem| this.add(file.kind, stem, &contents)).await
+        let add = move |this: &Self, stem: &str| this.add(file.kind, stem, &contents);
+        Arc::clone(&self).accept(name, add).await?;
+        // Its sender may leave next, and then counts as having no files.
+        self.record(true).await;
+        if let Some(journal) = &self.journal {
+            journal.flush_overrides().await;
+        }
+        Ok(())
+    }
+
+    /// Tells the journal whether this proxy has files.
+    async fn record(&self, has_files: bool) {
+        let Some(journal) = &self.journal else { return };
+        if let Err(err) = journal.record_saved_files(has_files).await {
+            // `status` reports it, and the next round tries again.
+            tracing::debug!(%err, "cannot record the saved files in the journal");
+        }
+    }
+
+    /// What a peer with a new directory needs to know.
+    pub(crate) async fn check(self: Arc<Self>) -> FileCheck {
+        let Some(journal) = &self.journal else { return FileCheck::default() };
+        let new = journal.is_new();
+        let problem = self.check_copies().await.err().map(|err| format!("{err:#}"));
+        FileCheck { problem, new }
     }
 
     /// Fails if this disk may have the only copy of a file, of this proxy or of a peer.
-    pub(crate) async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
-        if !self.peers.has_journal() {
-            return Ok(());
-        }
+    async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
         // First, because a copy that is taken over becomes one of this proxy's files.
         Arc::clone(&self).check_owners().await?;
         self.peers.file_replication.check().await.map_err(anyhow::Error::msg)
@@ -161,10 +189,6 @@ impl SavedFiles {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.store.disk().unlink(path)?;
         self.store.disk().sync_dir(path.parent().unwrap_or(path))
-    }
-
-    async fn connect(&self, store: &String) -> anyhow::Result<TargetClient> {
-        TargetClient::connect_to_peer(&self.peers, store).await
     }
 
     /// Those of the peers that respond. This also finds a peer that has a new directory.

@@ -138,8 +138,7 @@ pub(crate) async fn peer_files(State(api): Api, body: Bytes) -> Result<Json<Kept
 }
 
 pub(crate) async fn check_files(State(api): Api) -> Json<FileCheck> {
-    let result = Arc::clone(&api.saved_files).check_copies().await;
-    Json(FileCheck { problem: result.err().map(|err| format!("{err:#}")) })
+    Json(Arc::clone(&api.saved_files).check().await)
 }
 
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {

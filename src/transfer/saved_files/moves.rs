@@ -33,7 +33,7 @@ impl SavedFiles {
         let mut cause = anyhow!("no peer responds");
         let mut targets = Vec::new();
         for store in self.by_preference(running) {
-            let target = match self.connect(&store).await {
+            let target = match TargetClient::connect_to_peer(&self.peers, &store).await {
                 Ok(target) => target,
                 Err(err) => {
                     cause = err;

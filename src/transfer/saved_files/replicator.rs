@@ -45,7 +45,7 @@ struct Replicator {
 
 impl SavedFiles {
     /// Never returns.
-    pub(crate) async fn replicate(self: Arc<Self>) {
+    pub(crate) async fn keep_copied(self: Arc<Self>) {
         let progress = &self.peers.file_replication;
         let mut replicator = Replicator {
             saved: Arc::clone(&self),
@@ -93,6 +93,7 @@ impl Replicator {
         let previous = self.last_round.take();
         let saved = Arc::clone(&self.saved);
         let (files, is_stopping) = spawn_blocking(move || saved.versions()).await??;
+        self.saved.record(!files.is_empty()).await;
         if is_stopping {
             ensure!(files.is_empty(), "the proxy is stopping");
             return Ok(());
@@ -130,8 +131,10 @@ impl Replicator {
             saved.known.lock().retain(|file| files.contains_key(file) || !known.contains(file));
         } else if Instant::now() >= self.next_clear {
             for store in &others & &saved.running_stores().await {
-                let clear =
-                    async { saved.connect(&store).await?.put_file_list([].into(), &known).await };
+                let clear = async {
+                    let target = TargetClient::connect_to_peer(&saved.peers, &store).await?;
+                    target.put_file_list([].into(), &known).await
+                };
                 if clear.await.is_ok() {
                     self.cleared.insert(store);
                 }
@@ -170,7 +173,7 @@ impl Replicator {
 
     async fn copy_all(&mut self, store: &String, files: &Versions) -> anyhow::Result<()> {
         let saved = &self.saved;
-        let target = saved.connect(store).await?;
+        let target = TargetClient::connect_to_peer(&saved.peers, store).await?;
         let known = saved.known.lock().clone();
         let kept = target.put_file_list(files.keys().cloned().collect(), &known).await?;
         let kept = kept.context("the peer runs an earlier release")?;

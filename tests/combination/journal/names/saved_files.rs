@@ -243,3 +243,73 @@ fn a_new_proxy_that_waits_for_its_peers_is_not_ready_while_one_is_frozen() {
     test.group.process(A).signal(Signal::CONT);
     test.await_readiness(B);
 }
+
+#[test]
+fn a_new_proxy_waits_for_an_absent_peer_if_the_journal_says_that_files_exist() {
+    // The file is at the absent peer, or its copy is.
+    for (with_file, is_frozen) in [(A, true), (B, false)] {
+        let mut test = Test::journal_pair();
+        let late = test.expire(with_file);
+        test.await_state(with_file, &late, "expired");
+        match is_frozen {
+            true => test.group.process(A).signal(Signal::STOP),
+            false => test.group.crash(A),
+        }
+        test.replace_disk(B);
+        for journal in [B, A] {
+            test.group.await_owner(B, journal);
+        }
+        test.await_status(B, |it| it.contains("only copy of a saved file"));
+        assert!(test.group.waits_for_journal(B));
+        match is_frozen {
+            true => test.group.process(A).signal(Signal::CONT),
+            false => test.group.start(A),
+        }
+        test.await_readiness(B);
+        assert!(test.copies(B, "expired").contains(late.key()));
+    }
+}
+
+#[test]
+fn a_new_proxy_does_not_wait_for_an_absent_peer_whose_files_were_deleted() {
+    let mut test = Test::journal_pair();
+    let late = test.expire(A);
+    test.await_copies(B, |it| it.contains(late.key()));
+    fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
+    test.await_copies(B, str::is_empty);
+    // Its entry follows the record of the deletion.
+    test.accept(A, &unnamed(HOUR));
+    test.group.crash(A);
+    test.replace_disk(B);
+    test.await_readiness(B);
+}
+
+#[test]
+fn a_new_proxy_that_waits_for_its_peers_is_not_ready_while_a_name_does_not_resolve() {
+    let mut test = Test::journal_pair();
+    let flags = test.group.flags(B);
+    flags.retain(|flag| !flag.starts_with("--peers"));
+    // No resolver accepts an empty label, so no query leaves this machine.
+    flags.extend(["--peers=a..invalid:1", "--wait-for-peers"].map(str::to_owned));
+    test.group.lose(A);
+    test.replace_disk(B);
+    test.group.await_owner(B, B);
+    test.await_status(B, |it| it.contains("a..invalid:1 may have the only copy"));
+    assert!(test.group.waits_for_journal(B));
+}
+
+#[test]
+fn a_graceful_stop_moves_the_record_of_its_files_with_them() {
+    let mut test = Test::journal_pair();
+    let late = test.expire(A);
+    test.await_state(A, &late, "expired");
+    // It keeps `a` from leaving the group.
+    test.accept(A, &unnamed(HOUR));
+    test.group.stop(A);
+    assert!(test.saved(B).contains(late.key()));
+    let overrides = fs::read_to_string(test.group.data_dir(B).join("steering.json")).unwrap();
+    let overrides = serde_json::Deserializer::from_str(&overrides).into_iter().next().unwrap();
+    let overrides: serde_json::Value = overrides.unwrap();
+    let has_files = ["a", "b"].map(|name| overrides["saved_files"][name]["has_files"].as_bool());
+    assert_eq!(has_files, [Some(false), Some(true)], "{overrides}");
+}
