@@ -101,7 +101,7 @@ pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
     ChangeConfirmation, DelayCallback, PageCheck, Replicated, ReplicatedCallback, Replicator,
-    StoredRecord,
+    StoredRecord, UnreplicatedCancels,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::transfer::WithdrawnMessage;

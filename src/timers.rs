@@ -20,6 +20,7 @@ mod select;
 mod timer;
 mod topic_scope;
 mod transactions;
+mod unreplicated;
 mod unstored;
 
 use std::collections::{BTreeMap, HashSet};

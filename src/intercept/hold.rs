@@ -103,8 +103,6 @@ pub struct PendingResponse {
     opaque: i32,
     serialize: SerializeType,
     oneway: bool,
-    /// C++ and Python clients send a new message after any code but 0.
-    needs_success: bool,
     queue: i32,
     host: IpAddr,
     port: u16,
@@ -129,7 +127,6 @@ impl PendingResponse {
             opaque: send.header.opaque,
             serialize: send.serialize,
             oneway: send.is_oneway(),
-            needs_success: send.header.is_resent_as_new_message(),
             queue: queue.max(0),
             host,
             port,
@@ -210,9 +207,7 @@ impl PendingResponse {
                 }
                 Outcome::Unreplicated { id, code } => {
                     ids.push(*id);
-                    if !self.needs_success {
-                        unconfirmed.get_or_insert_with(|| (*code, UNREPLICATED_REMARK.to_owned()));
-                    }
+                    unconfirmed.get_or_insert_with(|| (*code, UNREPLICATED_REMARK.to_owned()));
                 }
                 Outcome::Refused(why) => {
                     return self.error_response(response_code(why), &why.to_string());

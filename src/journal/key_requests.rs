@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::key_request_budget::Needed;
 use super::outbox::Mode;
 use super::queue::Queue;
-use super::service::Journal;
+use super::service::{Journal, NO_REPLICATED_QUEUE};
 use crate::peers::FanOut;
 use crate::store::{CancelRecord, KeyRequest, Replicated};
 
@@ -107,11 +107,11 @@ impl Journal {
         self.context.store().add_cancels(records.clone()).await.map_err(|err| err.to_string())?;
         let queues = self.queues.all();
         let appended = try_join_all(queues.iter().map(|queue| append(queue, &records))).await?;
-        if appended.contains(&true) { Ok(()) } else { Err("no journal queue is writable".into()) }
+        if appended.contains(&true) { Ok(()) } else { Err(NO_REPLICATED_QUEUE.into()) }
     }
 }
 
-/// Returns false if the queue is not writable. After a retire, the store is enough.
+/// Returns false if the queue is not writable or not replicated. After a retire, the store is enough.
 async fn append(queue: &Queue, records: &[CancelRecord]) -> Result<bool, String> {
     let (sender, appended) = oneshot::channel();
     {
@@ -122,5 +122,8 @@ async fn append(queue: &Queue, records: &[CancelRecord]) -> Result<bool, String>
         outbox.add_cancels(records, Box::new(|result| drop(sender.send(result))));
     }
     queue.wakeup.notify_one();
-    if appended.await == Ok(Replicated::Done) { Ok(true) } else { Err(queue.unavailable()) }
+    match appended.await {
+        Ok(Replicated::Done) => Ok(!queue.is_slave_behind()),
+        _ => Err(queue.unavailable()),
+    }
 }

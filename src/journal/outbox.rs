@@ -74,6 +74,8 @@ enum ChangeKind {
     Holds { first_lsn: u64, rescheduled_ms: Option<EpochMs> },
     Completion {
         is_delivery: bool,
+        /// The completion time, if the message was cancelled.
+        cancelled_ms: Option<EpochMs>,
         /// Set unless the message came from another store.
         local_id: Option<TimerId>,
         then: ReplicatedCallback,
@@ -133,6 +135,10 @@ pub(super) struct Outbox {
     coverage: Coverage,
     replicated: Coverage,
     code: i32,
+    /// The cancels from this completion time on may be only on the master.
+    unreplicated_from_ms: Option<EpochMs>,
+    /// An entry has got code 0 in this mode.
+    has_replicated: bool,
     /// A request has timed out, so others do not wait until the queue responds again.
     is_stalled: bool,
     waiters: Vec<Waiter>,
@@ -156,11 +162,6 @@ impl Outbox {
     /// The records before this position must be read from the store.
     pub(super) fn buffered_from(&self) -> u64 {
         self.buffered_from
-    }
-
-    /// The broker's code for the last entry that waited for replication.
-    pub(super) fn code(&self) -> i32 {
-        self.code
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -262,7 +263,9 @@ impl Outbox {
             put_cancel(&mut encoded, transaction);
         }
         put_tombstone(&mut encoded, key, &record);
-        self.push(encoded, vec![key], ChangeKind::Completion { is_delivery, local_id, then });
+        let cancelled_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
+        let kind = ChangeKind::Completion { is_delivery, cancelled_ms, local_id, then };
+        self.push(encoded, vec![key], kind);
     }
 
     /// See [`crate::store::Replicator::on_cancel`].
@@ -297,7 +300,8 @@ impl Outbox {
         for cancel in cancels {
             put_cancel(&mut encoded, cancel);
         }
-        let kind = ChangeKind::Completion { is_delivery: false, local_id: None, then };
+        let kind =
+            ChangeKind::Completion { is_delivery: false, cancelled_ms: None, local_id: None, then };
         self.push(encoded, Vec::new(), kind);
     }
 
@@ -404,6 +408,7 @@ impl Outbox {
         self.mode = mode;
         self.lease = None;
         self.code = 0;
+        self.reset_unreplicated();
         (self.coverage, self.replicated) = Default::default();
         self.load_limit_ms = None;
         self.mode_changes += 1;

@@ -78,6 +78,9 @@ pub(super) struct OwnerState {
     /// The messages before the start of the coverage must still be checked for cancelled retries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_unchecked_sends: bool,
+    /// The broker has responded to the last entry with code 10, 11 or 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_slave_behind: bool,
     /// The absence that ended with the claim, or shortly before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) absence: Option<PastAbsence>,

@@ -23,7 +23,7 @@ use crate::clock::{EpochMs, since_boot};
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
     HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
-    StoredRecord,
+    StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -203,6 +203,32 @@ impl Queue {
         self.confirm(last, wait).await
     }
 
+    /// Whether the broker has responded to the last entry with code 10, 11 or 12.
+    pub(super) fn is_slave_behind(&self) -> bool {
+        self.outbox.lock().code() != 0
+    }
+
+    pub(super) fn require_replicated(&self, confirmation: Confirmation) -> Result<(), String> {
+        match confirmation {
+            Confirmation::Replicated => Ok(()),
+            Confirmation::Unreplicated(code) => Err(self.explain_code(code)),
+            Confirmation::Missing => Err(self.unavailable()),
+        }
+    }
+
+    /// Why a change does not get code 0 now.
+    pub(super) fn explain_unreplicated(&self) -> String {
+        let code = self.outbox.lock().code();
+        if code == 0 { self.unavailable() } else { self.explain_code(code) }
+    }
+
+    fn explain_code(&self, code: i32) -> String {
+        format!(
+            "{} has not replicated the journal (code {code}): its slave is down or slow",
+            self.broker
+        )
+    }
+
     /// Why a request cannot be decided now.
     pub(super) fn unavailable(&self) -> String {
         let report = self.report.lock();
@@ -367,12 +393,22 @@ impl Replicator for Queues {
             if is_forced {
                 return Err(FORCED.to_owned());
             }
-            let is_stored =
-                !needs_queue || queue.confirm_stored(wait).await != Confirmation::Missing;
+            if needs_queue {
+                queue.require_replicated(queue.confirm_stored(wait).await)?;
+            }
             let is_same_mode = queue.outbox.lock().mode_changes == mode_changes;
-            if is_stored && is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
+            if is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
         };
         Ok(confirmation.boxed())
+    }
+
+    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
+        let of_queue = |queue: &Arc<Queue>| {
+            let from_ms = queue.outbox.lock().unreplicated_from_ms()?;
+            let lane_broker = queue.lane_broker.clone();
+            Some(UnreplicatedCancels { lane_broker, from_ms, cause: queue.explain_unreplicated() })
+        };
+        self.all().iter().filter_map(of_queue).collect()
     }
 
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {

@@ -24,6 +24,7 @@ use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Replicated};
 use crate::sync::Mutex;
 
+pub(super) const NO_REPLICATED_QUEUE: &str = "no journal queue is writable and replicated";
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a check-back waits for the copies to be current.
@@ -96,13 +97,7 @@ impl Journal {
     /// Waits up to `--journal-wait` for a record.
     pub(crate) async fn confirm(&self, lane: &LaneKey, lsn: Lsn) -> Result<(), String> {
         let queue = self.queues.of_lane(&lane.broker);
-        match queue.confirm(lsn.0, self.context.settings.wait).await {
-            Confirmation::Replicated => Ok(()),
-            Confirmation::Unreplicated(code) => {
-                Err(format!("the broker has not replicated the journal: code {code}"))
-            }
-            Confirmation::Missing => Err(queue.unavailable()),
-        }
+        queue.require_replicated(queue.confirm(lsn.0, self.context.settings.wait).await)
     }
 
     /// Whether the queue has the record, even if the broker has not replicated it.
@@ -129,8 +124,22 @@ impl Journal {
         if self.context.store().has_completed(record).await { Ok(()) } else { Err(cause) }
     }
 
+    /// Fails if a new message for this broker is not expected to get code 0.
+    pub(crate) fn check_replicating(&self, broker: &str) -> Result<(), String> {
+        let queue = self.queues.of_lane(broker);
+        let expects_replication = queue.outbox.lock().expects_replication();
+        if expects_replication { Ok(()) } else { Err(queue.explain_unreplicated()) }
+    }
+
+    /// Fails unless new messages for this broker are journaled and replicated at the moment.
+    pub(crate) fn check_importable(&self, broker: &str) -> Result<(), String> {
+        self.check_writable(broker)?;
+        let queue = self.queues.of_lane(broker);
+        if queue.is_slave_behind() { Err(queue.explain_unreplicated()) } else { Ok(()) }
+    }
+
     /// Fails unless new messages for this broker are journaled at the moment.
-    pub(crate) fn check_writable(&self, broker: &str) -> Result<(), String> {
+    fn check_writable(&self, broker: &str) -> Result<(), String> {
         let queue = self.queues.of_lane(broker);
         let is_writable = {
             let outbox = queue.outbox.lock();
@@ -146,15 +155,14 @@ impl Journal {
         if is_blocked { Ok(()) } else { self.check_writable(broker) }
     }
 
-    /// Waits until the messages that have been stored for these brokers are in the journal.
+    /// Waits until the messages that have been stored for these brokers are replicated.
     pub(crate) async fn flush(&self, brokers: impl Iterator<Item = &str>) -> Result<(), String> {
         let flush = async |broker: &str| {
             let queue = self.queues.of_lane(broker);
             if queue.outbox.lock().is_empty() {
-                return self.check_writable(broker);
+                return self.check_importable(broker);
             }
-            let is_stored = queue.confirm_stored(IMPORT_TIMEOUT).await != Confirmation::Missing;
-            if is_stored { Ok(()) } else { Err(queue.unavailable()) }
+            queue.require_replicated(queue.confirm_stored(IMPORT_TIMEOUT).await)
         };
         join_all(brokers.map(flush)).await.into_iter().collect()
     }
@@ -175,7 +183,7 @@ impl Journal {
             }
             // Records that concern every queue must not make an unavailable one block the others.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
-                || queue.outbox.lock().is_writable();
+                || (!queue.is_slave_behind() && queue.outbox.lock().is_writable());
             if must_wait {
                 // This limits what waits in the outbox.
                 self.check_not_recovering(broker)?;
@@ -184,13 +192,14 @@ impl Journal {
             queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
             queue.wakeup.notify_one();
             let result = timeout(IMPORT_TIMEOUT, appended).await;
-            let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)));
-            if must_wait && !is_done { Err(queue.unavailable()) } else { Ok(is_done) }
+            let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
+                && !queue.is_slave_behind();
+            if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(is_done) }
         };
         let results: Result<Vec<_>, _> =
             join_all(brokers.iter().map(add)).await.into_iter().collect();
         if !results?.contains(&true) && cancels.iter().any(|it| it.key_request_ms().is_some()) {
-            return Err("no journal queue is writable".to_owned());
+            return Err(NO_REPLICATED_QUEUE.to_owned());
         }
         Ok(())
     }

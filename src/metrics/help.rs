@@ -363,8 +363,7 @@ pub(super) const JOURNAL_UNPROTECTED: MetricInfo = (
 
 pub(super) const JOURNAL_UNREPLICATED_HOLDS: MetricInfo = (
     "journal_unreplicated_holds",
-    "Delayed sends that were stored but not replicated in time. They get code 10, 11 or 12, except \
-     that C++ and Python clients get 0",
+    "Delayed sends that were stored but not replicated in time. They get code 10, 11 or 12",
 );
 
 pub(super) const JOURNAL_COPIES: MetricInfo =

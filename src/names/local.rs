@@ -38,6 +38,10 @@ pub(super) fn mark_of(of: &TopicAndName) -> String {
     Mark::Name(&of.name).to_string()
 }
 
+fn history_query_of(of: &TopicAndName) -> HistoryQuery {
+    HistoryQuery::default().or_key(Some(of.topic.as_bytes()), mark_of(of).as_bytes())
+}
+
 fn query_of(of: &TopicAndName) -> KeyQuery {
     KeyQuery::name(of.topic.as_bytes(), &of.name)
 }
@@ -123,8 +127,7 @@ impl NameService {
         if store.unconfirmed_cancels() == 0 {
             return Ok(());
         }
-        let topic = Some(of.topic.as_bytes());
-        store.check_confirmed(&HistoryQuery::default().or_key(topic, mark_of(of).as_bytes()))
+        store.check_confirmed(&history_query_of(of))
     }
 
     /// `None` unless the message will be delivered, and no broker can have it yet.
@@ -224,6 +227,9 @@ impl NameService {
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
             let explain = || format!("{}: {}", id(), timer.state.explanation().unwrap_or_default());
+            if let Some(cause) = &timer.unreplicated {
+                result.undecided = Some(format!("{}: {cause}", id()));
+            }
             match &timer.state {
                 TimerState::Cancelled => completed.extend(timer.record.as_ref().map(|it| it.lsn)),
                 TimerState::Delivered => result.late = Some(format!("{} has been delivered", id())),
@@ -235,6 +241,10 @@ impl NameService {
                 | TimerState::Changing
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
+        }
+        if result.undecided.is_none() {
+            result.undecided =
+                self.timers.explain_unreplicated(history_query_of(of), deadline).await;
         }
         result.include(self.check_earlier_withdrawals(of, cause.is_cancel(), deadline).await);
         // The others have a history entry, because another request or a delivery came first.

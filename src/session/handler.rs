@@ -163,13 +163,25 @@ impl RequestContext {
                 AdmissionAction::Cancel
             }
         };
+        let is_hold = matches!(action, AdmissionAction::Hold { .. });
         match self.admission.admit(request, action).await {
             Err(_) if matches!(intent, Intent::HoldForOrder(_)) => {
                 self.count_relayed(why::PAST);
                 Ok(None)
             }
+            Ok(admitted) if is_hold => self.check_journal_for(request).map(|()| Some(admitted)),
             result => result.map(Some),
         }
+    }
+
+    /// Rejects a send that would get code 10 to 12 from the journal, if its client takes that for a
+    /// failure. Each of its retries would be held as a new message.
+    fn check_journal_for(&self, send: &Command) -> Result<(), Rejection> {
+        let is_repeated = send.header.is_resent_as_new_message() && !send.is_oneway();
+        let Some(journal) = self.shared.journal.as_ref().filter(|_| is_repeated) else {
+            return Ok(());
+        };
+        journal.check_replicating(&self.port.broker.name).map_err(Rejection::unavailable)
     }
 
     /// Rejects a half message that could not be held if it were committed now.

@@ -16,7 +16,7 @@ use super::query::scan::Filter;
 use super::query::scan::totals::BrokerTotals;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
-use super::replication::{ChangeConfirmation, PageCheck};
+use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
 
 impl Store {
@@ -26,6 +26,11 @@ impl Store {
         message: &Held,
     ) -> Result<Option<ChangeConfirmation>, String> {
         self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
+    }
+
+    /// Empty without a journal.
+    pub(crate) fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
+        self.shared.replicator.as_ref().map(|it| it.unreplicated_cancels()).unwrap_or_default()
     }
 
     /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.

@@ -36,13 +36,23 @@ pub(crate) enum Replicated {
     OwnerChanged(Arc<str>),
 }
 
+/// The cancels of one journal queue that its master has, but may not have replicated. A failover
+/// of the broker, together with a takeover, would undo them.
+#[derive(Debug, Clone)]
+pub(crate) struct UnreplicatedCancels {
+    pub(crate) lane_broker: String,
+    /// The earliest of their completion times.
+    pub(crate) from_ms: EpochMs,
+    pub(crate) cause: String,
+}
+
 /// Writes a completion to the store. Must not block.
 pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
 
 /// Writes a cancel to the store before the journal has it. Must not block.
 pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
 
-/// Resolves once the changes that were stored before its first poll are in the journal.
+/// Resolves once the changes that were stored before its first poll are replicated.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
 
 /// Call it after a listing, with the last due time of the page if that is full. If the page has
@@ -77,6 +87,8 @@ pub(crate) trait Replicator: Send + Sync {
 
     /// Fails with the reason if this proxy may not change the message at the moment.
     fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String>;
+
+    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.

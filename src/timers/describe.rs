@@ -80,7 +80,9 @@ impl Timer {
             EndedAs::Replaced => "a later message of its name has replaced it".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
         });
-        cause.into_iter().chain(self.state.explanation()).reduce(|all, it| format!("{all}; {it}"))
+        let unreplicated = self.unreplicated.as_deref().map(str::to_owned);
+        let parts = [cause, self.state.explanation(), unreplicated];
+        parts.into_iter().flatten().reduce(|all, it| format!("{all}; {it}"))
     }
 
     pub(super) fn details(&self) -> Option<&HistoryDetails> {

@@ -18,9 +18,13 @@ use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed, Results};
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
+use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId};
+use crate::store::{
+    End, Filter, Held, HistoryFilter, HistoryQuery, LookupError, LossKind, PURGED_RETENTION,
+    TimerId,
+};
 use crate::sync::{Mutex, MutexGuard};
 use crate::timers::export_format;
 
@@ -74,7 +78,7 @@ impl TimerService {
         if let Some(set) = previewed {
             let mut timers = self.by_local_ids(&set.ids).await?;
             self.replace_reassigned(&mut timers).await;
-            return self.save_and_cancel(timers, set).await;
+            return self.save_and_cancel(timers, set, filter).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
         // What is in no index is never delivered, and no other range would avoid it.
@@ -87,7 +91,9 @@ impl TimerService {
         let timers = Timer::join(records, Vec::new());
         if timers.is_empty() {
             self.store.check_topic_confirmed(query.topic.as_bytes())?;
-            return Ok(Changed::new(MatchedBy::Filter, Results::default()));
+            let mut results = Results::default();
+            self.add_unreplicated(&mut results, cancels_in(filter)).await;
+            return Ok(Changed::new(MatchedBy::Filter, results));
         }
         // A hash, so that the token survives a restart if the range still has the same messages.
         let ids = timers.iter().map(|it| it.local_id).collect::<Vec<_>>();
@@ -100,7 +106,7 @@ impl TimerService {
             more,
         };
         if set.is_confirmed_by(query) {
-            return self.save_and_cancel(timers, set).await;
+            return self.save_and_cancel(timers, set, filter).await;
         }
         let count = timers.len();
         let confirm = set.token.clone();
@@ -128,6 +134,7 @@ impl TimerService {
         &self,
         timers: Vec<Timer>,
         PreviewedSet { token, more, query, .. }: PreviewedSet,
+        filter: &Filter,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
@@ -146,6 +153,7 @@ impl TimerService {
             self.add_result_with_send(timer, Operation::Cancel, &mut results);
         }
         add_unconfirmed(&mut results, self.store.check_topic_confirmed(query.topic.as_bytes()));
+        self.add_unreplicated(&mut results, cancels_in(filter)).await;
         let changed = Changed::new(MatchedBy::Filter, results);
         Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
     }
@@ -170,6 +178,18 @@ impl TimerService {
         drop(request);
         Ok(format!("cancelled/{name}"))
     }
+}
+
+/// Selects the cancelled messages of a range.
+fn cancels_in(filter: &Filter) -> HistoryQuery {
+    let cancelled = HistoryFilter {
+        end: End::Cancelled,
+        ended_as: None,
+        topic: filter.topic.clone(),
+        at_ms: EpochMs::MIN..EpochMs::MAX,
+        before: None,
+    };
+    HistoryQuery::recent(cancelled).due_in(filter.due_ms.clone())
 }
 
 /// Writes a file that `import` can restore.

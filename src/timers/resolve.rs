@@ -106,6 +106,17 @@ impl TimerService {
 
     pub(super) async fn apply_to(
         &self,
+        mut timers: Vec<&mut Timer>,
+        operation: Operation,
+        deadline: Instant,
+    ) {
+        let open = timers.iter_mut().map(|it| &mut **it).collect();
+        self.repeat_attempts(open, operation, deadline).await;
+        self.mark_unreplicated(&mut timers);
+    }
+
+    async fn repeat_attempts(
+        &self,
         mut open: Vec<&mut Timer>,
         operation: Operation,
         deadline: Instant,

@@ -154,6 +154,9 @@ impl TimerService {
             if by == MatchedBy::Key {
                 let query = selector.history_query(&[]);
                 add_unconfirmed(&mut results, self.store.check_confirmed(&query));
+                let (topic, key) = selector.topic_and_key();
+                // The query has no key if the selector has a tag.
+                self.add_unreplicated(&mut results, query.or_key(topic, key)).await;
             }
             return Ok(Changed { more, ..Changed::new(by, results) });
         }

@@ -75,6 +75,8 @@ pub(crate) struct Timer {
     pub(crate) history: Option<Box<HistoryRecord>>,
     /// Read only where it is needed to recognize copies, because a record has no body.
     pub(super) content_hash: Option<u64>,
+    /// Why a [`TimerState::Cancelled`] must not be confirmed yet.
+    pub(crate) unreplicated: Option<Box<str>>,
 }
 
 impl From<Found> for Timer {
@@ -87,6 +89,7 @@ impl From<Found> for Timer {
             record: Some(record),
             history: None,
             content_hash: None,
+            unreplicated: None,
         }
     }
 }
@@ -101,6 +104,7 @@ impl From<HistoryRecord> for Timer {
             record: None,
             history: Some(Box::new(history)),
             content_hash: None,
+            unreplicated: None,
         }
     }
 }

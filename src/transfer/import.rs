@@ -229,7 +229,7 @@ impl Importer {
         let brokers: Vec<_> =
             destinations.masters.keys().filter(|it| named.contains(it)).cloned().collect();
         for broker in &brokers {
-            journal.check_writable(broker).map_err(TransferError::JournalUnavailable)?;
+            journal.check_importable(broker).map_err(TransferError::JournalUnavailable)?;
         }
         Ok(brokers)
     }

@@ -207,6 +207,11 @@ async fn change_at_one(
     Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
 
+/// A result without an id stands for the earlier cancels that are not confirmed.
+fn names_no_message(results: &Results) -> bool {
+    results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
+}
+
 async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> {
     let query: CancelRangeQuery = call.query()?;
     let due_ms = time_range(query.from.as_deref(), query.to.as_deref(), api.timers.now_ms())?;
@@ -226,7 +231,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
-        && all.bodies.iter().all(|(_, it)| it.results.is_empty())
+        && all.bodies.iter().all(|(_, it)| names_no_message(&it.results))
     {
         if !all.unanswered.is_empty() {
             let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
@@ -240,8 +245,10 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     }
     let mut changed = all.merge()?;
     // The range may end between two copies. A copy needs no backup if its original has one.
-    let is_saved =
-        |it: &MessageResult| matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered);
+    // An undecided original may be withdrawn, so that the next preview lacks it.
+    let is_saved = |it: &MessageResult| {
+        matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
+    };
     let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
     // Copies are looked up by key, which a load serves separately from lists.
     call.peers = call.peers.for_messages(Extent::Names);

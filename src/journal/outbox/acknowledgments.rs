@@ -1,32 +1,79 @@
 //! Applies the valid entries of this process to the outbox.
 
-use super::{Acknowledgment, ChangeKind, Outbox};
+use super::{Acknowledgment, ChangeKind, Mode, Outbox};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::coverage::Coverage;
 use crate::store::Replicated;
 
 impl Outbox {
+    /// The broker's code for the last entry that waited for replication.
+    pub(in crate::journal) fn code(&self) -> i32 {
+        self.code
+    }
+
+    /// See [`crate::store::UnreplicatedCancels`].
+    pub(in crate::journal) fn unreplicated_from_ms(&self) -> Option<EpochMs> {
+        self.unreplicated_from_ms
+    }
+
+    pub(super) fn reset_unreplicated(&mut self) {
+        self.has_replicated = false;
+        match self.mode {
+            // The codes that earlier owners got are unknown.
+            Mode::Journaled => self.unreplicated_from_ms = Some(EpochMs::MIN),
+            Mode::Forced => {}
+            Mode::Local | Mode::Removing(_) | Mode::Retired => self.unreplicated_from_ms = None,
+        }
+    }
+
+    /// Applies until the next entry.
+    pub(in crate::journal) fn assume_replicated(&mut self) {
+        self.unreplicated_from_ms = None;
+    }
+
+    /// False if a new record would get another code than 0, judging by the last ones.
+    pub(in crate::journal) fn expects_replication(&self) -> bool {
+        let is_catching_up = self.lease.is_some() && self.coverage.end < self.buffered_from;
+        match self.mode {
+            Mode::Retired => true,
+            Mode::Local | Mode::Journaled => self.code == 0 && !self.is_stalled && !is_catching_up,
+            Mode::Forced | Mode::Removing(_) => false,
+        }
+    }
+
     /// Takes effect with the next confirmation.
     pub(in crate::journal) fn limit_due_times(&mut self, until_ms: EpochMs) {
         self.due_limit_ms = Some(until_ms);
     }
 
-    /// Removes the changes up to this one, and gives their completions to the store.
-    pub(in crate::journal) fn complete_changes(&mut self, last_number: u64) {
+    /// Removes the changes up to this one, and gives their completions to the store. `code` is
+    /// that of their entry; see [`Acknowledgment::code`].
+    pub(in crate::journal) fn complete_changes(&mut self, last_number: u64, code: Option<i32>) {
         assert!(last_number <= self.last_number, "only changes in the outbox are confirmed");
         self.cancels.confirm(last_number, since_boot());
         while let Some(change) = self.changes.pop_front_if(|it| it.number <= last_number) {
             self.buffered_bytes -= change.records.len();
             match change.kind {
-                ChangeKind::Completion { then, .. } => then(Replicated::Done),
+                ChangeKind::Completion { cancelled_ms, then, .. } => {
+                    let times_ms = self.unreplicated_from_ms.into_iter().chain(cancelled_ms);
+                    self.unreplicated_from_ms = times_ms.min();
+                    then(Replicated::Done);
+                }
                 ChangeKind::Holds { rescheduled_ms: None, .. } => {}
                 ChangeKind::Holds { .. } => drop(self.rescheduled_ms.pop_front()),
             }
         }
+        if code == Some(0) {
+            // A slave receives the entries in order.
+            self.unreplicated_from_ms = None;
+            self.has_replicated = true;
+        } else if !self.has_replicated {
+            self.unreplicated_from_ms = Some(EpochMs::MIN);
+        }
     }
 
     pub(in crate::journal) fn confirm(&mut self, ack: &Acknowledgment) {
-        self.complete_changes(ack.last_number);
+        self.complete_changes(ack.last_number, ack.code);
         if ack.coverage.start != self.replicated.start {
             self.replicated = Coverage::default();
         }

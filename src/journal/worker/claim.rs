@@ -111,6 +111,8 @@ impl Worker {
             needs_reset,
             may_be_outdated: false,
             has_unchecked_sends: self.is_checking_retries(),
+            // Until the first entry shows otherwise.
+            is_slave_behind: true,
             absence,
         });
         self.save(&mut claim).await?;

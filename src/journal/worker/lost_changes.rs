@@ -36,9 +36,10 @@ impl Worker {
         &self,
         claim: &mut Claim,
         last_number: u64,
+        code: Option<i32>,
     ) -> anyhow::Result<()> {
         // A restart does not read the tombstones before the saved position.
-        self.queue.outbox.lock().complete_changes(last_number);
+        self.queue.outbox.lock().complete_changes(last_number, code);
         let saved = self.save(claim).await;
         // An owner that cannot save must not append either, or no standby would take over.
         claim.is_process_saved = saved.is_ok();

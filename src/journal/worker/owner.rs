@@ -220,12 +220,13 @@ impl Worker {
                 return Ok(false);
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
+            let code = wait.then_some(appended.code);
             if self.has_unsaved_reschedule(claim, connection) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
                     continue;
                 }
-                self.save_before_confirming(claim, last_number).await?;
+                self.save_before_confirming(claim, last_number, code).await?;
             }
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
@@ -234,7 +235,7 @@ impl Worker {
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
                 last_number,
-                code: wait.then_some(appended.code),
+                code,
                 lease: may_deliver.then_some(appended.sent + lease),
             });
             drop(outbox);
@@ -275,7 +276,9 @@ impl Worker {
             claim.state.has_unchecked_sends = is_checking;
             session.is_state_changed = true;
         }
-        session.is_state_changed |= is_flag_changed;
+        let is_slave_behind = self.queue.is_slave_behind();
+        let was_slave_behind = std::mem::replace(&mut claim.state.is_slave_behind, is_slave_behind);
+        session.is_state_changed |= is_flag_changed || is_slave_behind != was_slave_behind;
         let is_due = session.is_state_changed || now >= session.saved.0 + interval;
         if is_due && self.save_in_background(claim) {
             session.saved = (now, changes);

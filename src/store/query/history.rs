@@ -71,6 +71,7 @@ pub(crate) struct HistoryQuery {
     keys: BTreeSet<u64>,
     filter: Option<HistoryFilter>,
     due_ms: Option<Range<EpochMs>>,
+    ended_from_ms: Option<EpochMs>,
 }
 
 /// Selects the most recent records with a given kind of completion.
@@ -147,6 +148,11 @@ impl HistoryQuery {
     /// Matches only the records with a due time in this range.
     pub(crate) fn due_in(self, due_ms: Range<EpochMs>) -> Self {
         Self { due_ms: Some(due_ms), ..self }
+    }
+
+    /// Matches only the messages that have completed from this time on.
+    pub(crate) fn ended_from(self, from_ms: EpochMs) -> Self {
+        Self { ended_from_ms: Some(from_ms), ..self }
     }
 
     fn matches(&self, id: TimerId, keys: &[u8]) -> bool {
@@ -382,7 +388,7 @@ impl History {
             (batch.base_ms, block.unwrap_or_default())
         });
         drop(buffer);
-        let oldest_ms = self.oldest_ms();
+        let oldest_ms = self.oldest_ms().max(query.ended_from_ms.unwrap_or(EpochMs::MIN));
         let mut found = MatchCollector { query, limit, oldest_ms, records: BTreeMap::new() };
         for (base_ms, block) in in_memory {
             record::read(&block, base_ms, &has, &mut |record| found.add(record));
@@ -398,7 +404,13 @@ impl History {
             }
             let (until_ms, read_error) =
                 match self.files.read(number, &has, &mut |it| found.add(it)) {
-                    Ok(scan) if scan.damage.is_empty() => continue,
+                    Ok(scan) if scan.damage.is_empty() => {
+                        let bound = scan.seal.zip(query.ended_from_ms);
+                        if bound.is_some_and(|(seal, from_ms)| seal.until_ms < from_ms) {
+                            break;
+                        }
+                        continue;
+                    }
                     Ok(scan) => (scan.seal.map_or(EpochMs::MAX, |seal| seal.until_ms), None),
                     Err(err) if is_temporary(&err) => return Err(err),
                     Err(err) => (EpochMs::MAX, Some(err.to_string())),

@@ -6,7 +6,7 @@ use super::cancel_records::{is_cancelled, roll_the_log};
 use super::far::{DAY, HOUR, MINUTE};
 use super::withdraw::cancel;
 use super::*;
-use crate::store::{DueHistogram, PageCheck};
+use crate::store::{DueHistogram, PageCheck, UnreplicatedCancels};
 use crate::sync::Mutex;
 
 /// A journal that is not writable.
@@ -40,6 +40,10 @@ impl Replicator for BlockedJournal {
 
     fn begin_change(&self, _: &Held) -> Result<ChangeConfirmation, String> {
         Err("blocked".into())
+    }
+
+    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
+        Vec::new()
     }
 
     fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {

@@ -18,6 +18,7 @@ mod standby_restart;
 mod takeover;
 mod unconfirmed_cancels;
 mod unread_brokers;
+mod unreplicated_changes;
 mod upgrade;
 
 use serde_json::Value;

@@ -63,6 +63,7 @@ pub(super) struct Producer {
     pub(super) body: Option<Vec<u8>>,
     /// Is added to the born time, but not to the due time.
     pub(super) clock_lead_ms: i64,
+    pub(super) language: Option<&'static str>,
     pub(super) messages: Vec<SentMessage>,
     pub(super) report: Report,
 }
@@ -70,7 +71,17 @@ pub(super) struct Producer {
 impl Producer {
     pub(super) fn new(endpoints: Vec<Endpoint>) -> Self {
         let (clients, broker, transactions, body, messages, report) = Default::default();
-        Self { endpoints, clients, broker, transactions, body, clock_lead_ms: 0, messages, report }
+        Self {
+            endpoints,
+            clients,
+            broker,
+            transactions,
+            body,
+            clock_lead_ms: 0,
+            language: None,
+            messages,
+            report,
+        }
     }
 
     pub(super) fn trace(&mut self, line: String) {
@@ -111,7 +122,7 @@ impl Producer {
 
     /// Code -1 means no response.
     fn call(&mut self, at: Side, request: Packet) -> Packet {
-        let request = Sender::Publisher.sign(request);
+        let request = Sender::Publisher.sign(Packet { language: self.language, ..request });
         let response = self.connect(at).and_then(|client| client.call(request, CLIENT_TIMEOUT));
         response.unwrap_or_else(|| Packet::new(-1, &[]))
     }

@@ -76,7 +76,8 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
         other.configure(|it| it.stored_code = 11);
         test.force_redirect("broker-a", "broker-b");
         test.await_status(A, "cannot reassign");
-        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+        // The replacement's tombstone is not replicated.
+        assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
         match loses_disk {
             true => test.group.lose(A),
             false => test.group.crash(A),
@@ -84,6 +85,7 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
         other.configure(|it| it.stored_code = 0);
         test.start_owner();
         test.await_counts(0, 1);
+        assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
         test.deliver_only(kept, &other);
     }
 }

@@ -184,3 +184,19 @@ fn a_topic_that_is_not_held_is_relayed_unless_its_name_is_still_pending() {
         assert_eq!(test.delivered(), [relayed.key()]);
     }
 }
+
+#[test]
+fn a_cancel_is_not_confirmed_until_the_slave_has_it() {
+    let mut test = Test::journal_pair();
+    test.apply(A, "replace");
+    test.broker.configure(|it| it.stored_code = 11);
+    // The second one finds no pending message.
+    for _attempt in 0..2 {
+        let response = test.send(A, &named(NAME, "cancel", 0));
+        assert!(response.code != OK && response.remark.contains("its slave"), "{response:?}");
+    }
+    assert_eq!(test.send(A, &named("another", "cancel", 0)).code, OK);
+    test.broker.configure(|it| it.stored_code = OK);
+    test.apply(A, "cancel");
+    test.finish(&[]);
+}

@@ -1,0 +1,164 @@
+//! Nothing is confirmed that the broker has not replicated.
+
+use super::Test;
+use crate::child_guard::poll_until;
+use crate::journal::producer::By;
+use crate::journal::{A, B, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Fault, HOUR, Kind};
+use crate::wire::request::SEND;
+use crate::wire::response::{BUSY, OK};
+
+const NO_SLAVE: i32 = 11;
+
+impl Test {
+    fn stop_slave(&self) {
+        self.broker.configure(|it| it.stored_code = NO_SLAVE);
+        self.group.await_problem(A, A, "its slave is down or slow");
+    }
+
+    fn start_slave(&self) {
+        self.broker.configure(|it| it.stored_code = OK);
+    }
+
+    fn stored_messages(&self) -> u64 {
+        self.group.api(A, "GET", "status", "").json()["pending"].as_u64().unwrap()
+    }
+
+    /// Rejected attempts are repeated.
+    fn await_successful_send(&mut self) {
+        let send = || {
+            let index = self.producer.send(A, Kind::Single, HOUR);
+            let code = self.producer.messages[index].response.code;
+            assert!(matches!(code, OK | BUSY), "{code}");
+            (code == OK).then_some(())
+        };
+        poll_until(TIMEOUT, || "a send".into(), send);
+    }
+}
+
+#[test]
+fn changes_are_undecided_until_the_slave_has_them() {
+    let mut test = Test::single();
+    let [earlier, by_id, by_key, recalled, moved] = [(); 5].map(|()| test.hold());
+    assert_eq!(test.producer.cancel(A, By::Id, earlier), "never");
+    test.stop_slave();
+    let cancels = [(By::Id, by_id), (By::UniqueKey, by_key), (By::RecallHandle, recalled)];
+    for _attempt in 0..2 {
+        for (by, index) in cancels {
+            assert_eq!(test.producer.try_cancel(A, by, index), "undecided", "{by:?}");
+        }
+        assert_eq!(test.producer.try_reschedule(A, moved, 2 * HOUR), "undecided");
+    }
+    assert_eq!(test.stored_messages(), 1, "the cancelled ones are withdrawn");
+    assert_eq!(test.producer.try_cancel(A, By::Id, earlier), "never");
+    let path = format!("timers/{}", test.producer.messages[by_id].id);
+    let lookup = test.group.api(A, "GET", &path, "").body;
+    assert!(lookup.contains("a broker failover can still undo that"), "{lookup}");
+
+    test.start_slave();
+    for (by, index) in cancels {
+        assert_eq!(test.producer.cancel(A, by, index), "never", "{by:?}");
+    }
+    assert_eq!(test.producer.reschedule(A, moved, 2 * HOUR), "moved");
+    test.finish();
+}
+
+#[test]
+fn neither_a_restart_nor_a_takeover_confirms_an_unreplicated_cancel() {
+    let mut test = Test::pair();
+    let cancelled = test.hold();
+    test.stop_slave();
+    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+    test.group.stop(A);
+    test.start_owner();
+    test.group.await_pair();
+    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    let path = format!("timers/{}", test.producer.messages[cancelled].id);
+    let cancel = || test.group.api(B, "DELETE", &path, "").body;
+    poll_until(TIMEOUT, cancel, || cancel().contains("can still undo that").then_some(()));
+    assert_eq!(test.producer.try_cancel(B, By::Id, cancelled), "undecided");
+
+    test.start_slave();
+    assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
+    test.finish();
+}
+
+#[test]
+fn a_repeated_cancel_by_range_stays_undecided_and_blocks_no_preview() {
+    let mut test = Test::pair();
+    let at_a = test.hold();
+    test.send(B, OK);
+    test.stop_slave();
+    assert_eq!(test.producer.try_cancel(A, By::Id, at_a), "undecided");
+    let range = format!("timers?topic={TOPIC}&from=30m&to=3h");
+    let preview = test.group.api(A, "DELETE", &range, "").json();
+    assert_eq!(preview["count"], 1, "{preview}");
+    let confirm = format!("{range}&confirm={}", preview["confirm"].as_str().unwrap());
+    // The second request finds the range empty.
+    for path in [&confirm, &range] {
+        let response = test.group.api(A, "DELETE", path, "");
+        assert_eq!(response.json()["complete"], false, "{response:?}");
+    }
+    test.start_slave();
+    let cancel = || test.group.api(A, "DELETE", &range, "");
+    poll_until(TIMEOUT, || cancel().body, || (cancel().json()["complete"] == true).then_some(()));
+}
+
+#[test]
+fn a_restart_while_the_broker_is_down_keeps_the_outcome_of_each_cancel() {
+    for has_slave in [true, false] {
+        let mut test = Test::single();
+        let cancelled = test.hold();
+        if !has_slave {
+            test.stop_slave();
+        }
+        let expected = if has_slave { "never" } else { "undecided" };
+        assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), expected);
+        test.group.stop(A);
+        test.broker.inject(&[SEND], Fault::Reject(BUSY));
+        test.group.start(A);
+        test.group.await_problem(A, A, "are not delivered");
+        let path = format!("timers/{}", test.producer.messages[cancelled].id);
+        let cancel = || test.group.api(A, "DELETE", &path, "").json();
+        let is_expected = || (cancel()["messages"][0]["outcome"] == expected).then_some(());
+        poll_until(TIMEOUT, || cancel().to_string(), is_expected);
+    }
+}
+
+#[test]
+fn an_import_is_rejected_while_the_slave_is_down() {
+    let mut test = Test::single();
+    test.hold();
+    let backup = test.group.api(A, "GET", &format!("export?topic={TOPIC}"), "").body;
+    test.stop_slave();
+    let rejected = test.group.api(A, "POST", "import", &backup);
+    assert!(rejected.status == 409 && rejected.body.contains("its slave"), "{rejected:?}");
+    test.start_slave();
+    let import = || test.group.api(A, "POST", "import", &backup);
+    poll_until(TIMEOUT, || import().body, || (import().status == 200).then_some(()));
+    test.finish();
+}
+
+#[test]
+fn a_client_that_resends_under_a_new_key_is_rejected_instead_of_held_unreplicated() {
+    let mut test = Test::single();
+    test.producer.language = Some("CPP");
+    test.hold();
+    test.stop_slave();
+    test.send(A, BUSY);
+    assert_eq!(test.stored_messages(), 1);
+    test.start_slave();
+    test.await_successful_send();
+
+    test.broker.inject(&[SEND], Fault::Reject(BUSY));
+    // Only the first one cannot know that the journal will not take it.
+    test.send(A, NO_SLAVE);
+    test.send(A, BUSY);
+    assert_eq!(test.stored_messages(), 3);
+    test.broker.heal();
+    test.await_successful_send();
+    test.finish();
+}
