@@ -122,7 +122,7 @@ impl PeerMembers {
         self.lock().peers.len()
     }
 
-    pub(crate) fn has_left(&self, store: &str) -> bool {
+    pub(super) fn has_left(&self, store: &str) -> bool {
         let state = self.lock();
         !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)
     }

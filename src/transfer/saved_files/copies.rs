@@ -126,7 +126,10 @@ impl SavedFiles {
             entries => entries?,
         };
         let of_entry = |it: DirEntry| (it.file_name().to_string_lossy().into(), it.path());
-        entries.map(|entry| entry.map(of_entry)).collect()
+        let mut stores: Vec<(String, _)> =
+            entries.map(|entry| entry.map(of_entry)).collect::<io::Result<_>>()?;
+        stores.retain(|(store, _)| self.copies_dir(store).is_ok());
+        Ok(stores)
     }
 
     /// Fails if a store with copies here does not respond, unless its proxy does so with another

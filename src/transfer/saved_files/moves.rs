@@ -71,7 +71,7 @@ impl SavedFiles {
             *self.is_closed.lock() = true;
             let mut sources = Vec::new();
             for (store, root) in self.copied_stores()? {
-                let has_left = self.peers.members.has_left(&store);
+                let has_left = !self.peers.members.all().contains_key(&store);
                 let is_adopted = has_left && self.adopt_all(&store, &root).is_ok();
                 if !is_adopted && !running.contains(&store) {
                     sources.push(Source { store: Some(store), files: list(&root)?, root });
