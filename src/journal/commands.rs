@@ -100,6 +100,10 @@ impl Journal {
                 "{cause}. For a broker that is gone, run `redirect --force` first"
             ));
         }
+        if queue.role() == Role::Owner && queue.outbox.lock().awaits_slave() {
+            let cause = queue.explain_unreplicated();
+            return Err(format!("a failover could undo the retire and earlier cancels; {cause}"));
+        }
         match totals.filter(|_| !queue.is_own()) {
             Some(BrokerTotals { messages, .. }) => Err(format!(
                 "{messages} messages of {journal} are still pending here: evacuate them, or wait \

@@ -137,8 +137,6 @@ pub(super) struct Outbox {
     code: i32,
     /// The cancels from this completion time on may be only on the master.
     unreplicated_from_ms: Option<EpochMs>,
-    /// An entry has got code 0 in this mode.
-    has_replicated: bool,
     /// A request has timed out, so others do not wait until the queue responds again.
     is_stalled: bool,
     waiters: Vec<Waiter>,
@@ -405,10 +403,10 @@ impl Outbox {
         if mode == self.mode {
             return;
         }
+        self.reset_unreplicated(&mode);
         self.mode = mode;
         self.lease = None;
         self.code = 0;
-        self.reset_unreplicated();
         (self.coverage, self.replicated) = Default::default();
         self.load_limit_ms = None;
         self.mode_changes += 1;

@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::header::EntryHeader;
+use super::header::{EntryHeader, EntryKind};
 use super::unchecked_sends::PastAbsence;
 use super::view::LastEntry;
 use crate::api::is_default;
+use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::space_reserve::SpaceReserve;
 use crate::disk::state_file::{self, Policy, StateFile};
@@ -78,9 +79,9 @@ pub(super) struct OwnerState {
     /// The messages before the start of the coverage must still be checked for cancelled retries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_unchecked_sends: bool,
-    /// The broker has responded to the last entry with code 10, 11 or 12.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_slave_behind: bool,
+    /// The cancels from this completion time on may be only on the master.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unreplicated_from_ms: Option<EpochMs>,
     /// The absence that ended with the claim, or shortly before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) absence: Option<PastAbsence>,
@@ -104,6 +105,14 @@ impl ProcessRecord {
 }
 
 impl OwnerState {
+    /// Whether a failover may have lost tombstones after the saved position, which a restart could
+    /// not detect. An interrupted load finds them among the cancel records.
+    pub(super) fn may_have_lost_cancels(&self) -> bool {
+        self.unreplicated_from_ms.is_some()
+            && self.is_loaded
+            && self.last.header.kind != EntryKind::Release
+    }
+
     pub(super) fn read_all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for path in state_file::list(&dir_of(data_dir))? {

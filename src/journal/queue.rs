@@ -405,8 +405,12 @@ impl Replicator for Queues {
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
         let of_queue = |queue: &Arc<Queue>| {
             let from_ms = queue.outbox.lock().unreplicated_from_ms()?;
-            let lane_broker = queue.lane_broker.clone();
-            Some(UnreplicatedCancels { lane_broker, from_ms, cause: queue.explain_unreplicated() })
+            Some(UnreplicatedCancels {
+                lane_broker: queue.lane_broker.clone(),
+                from_ms,
+                is_forced: queue.mode() == Mode::Forced,
+                cause: queue.explain_unreplicated(),
+            })
         };
         self.all().iter().filter_map(of_queue).collect()
     }

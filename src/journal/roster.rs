@@ -162,7 +162,10 @@ impl Journal {
                 None => queue.mode() != Mode::Local,
             };
             let mode = queue.mode();
-            let has_changes = !queue.outbox.lock().is_empty();
+            let has_changes = {
+                let outbox = queue.outbox.lock();
+                !outbox.is_empty() || outbox.awaits_slave()
+            };
             let report = queue.report.lock();
             let has_all_messages = match mode {
                 Mode::Journaled | Mode::Forced => {

@@ -55,6 +55,7 @@ impl Supervisor {
             let queue = queues.get(&state.journal, &state.broker);
             let mut outbox = queue.outbox.lock();
             outbox.set_mode(Mode::Journaled);
+            outbox.set_unreplicated_from(state.unreplicated_from_ms);
             outbox.update_unchecked(|it| it.exclude_before(state.journaled_before));
             if let Some(absence) = state.absence {
                 outbox.update_unchecked(|it| it.resume_absence(absence, context.now()));

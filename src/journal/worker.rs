@@ -46,7 +46,7 @@ use super::host::Connection;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, Urgency};
 use super::queue::{Location, Queue, Queues, Report};
-use super::view::QueueView;
+use super::view::{LastEntry, QueueView};
 use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::metrics::journal::QueueMetrics;
@@ -112,6 +112,8 @@ struct Claim {
     is_process_saved: bool,
     /// The saved state covers at least the records before this log position.
     saved_end: u64,
+    /// See [`OwnerState::may_have_lost_cancels`]. Only a state from an earlier process sets it.
+    may_have_lost_cancels: bool,
     /// Another proxy may have a lease although the last entry is this directory's.
     must_wait: bool,
     /// Set if the queue has lost all entries, and they may have included another proxy's claim.
@@ -163,6 +165,7 @@ impl Standby {
 impl Claim {
     fn new(state: OwnerState) -> Self {
         Self {
+            may_have_lost_cancels: state.may_have_lost_cancels(),
             state,
             saving: None,
             is_process_saved: false,
@@ -354,16 +357,17 @@ impl Worker {
         self.report(|it| it.is_load_interrupted = false);
     }
 
-    /// Saves the state, after the completions that it implies.
+    /// Saves the state with this position, after the completions that it implies.
     fn save_task(
         &self,
         claim: &Claim,
+        position: Option<&LastEntry>,
         urgency: Urgency,
     ) -> impl Future<Output = anyhow::Result<()>> + use<> {
         let context = Arc::clone(&self.context);
         let mut state = claim.state.clone();
-        if let Some(last) = self.view.last.clone() {
-            state.last = last;
+        if let Some(last) = position {
+            state.last = last.clone();
         }
         async move {
             context.store().sync().await?;
@@ -374,14 +378,14 @@ impl Worker {
 
     async fn save(&self, claim: &mut Claim) -> anyhow::Result<()> {
         claim.finish_saving().await;
-        self.save_task(claim, Urgency::Required).await?;
+        self.save_task(claim, self.view.last.as_ref(), Urgency::Required).await?;
         claim.saved_end = self.view.header().map_or(0, |header| header.coverage.end);
         Ok(())
     }
 
     async fn save_if_possible(&self, claim: &mut Claim) {
         claim.finish_saving().await;
-        drop(self.save_task(claim, Urgency::Optional).await);
+        drop(self.save_task(claim, self.view.last.as_ref(), Urgency::Optional).await);
     }
 
     /// Returns false if the previous save is still running. After a failure, a restart merely reads
@@ -389,7 +393,7 @@ impl Worker {
     fn save_in_background(&self, claim: &mut Claim) -> bool {
         let is_idle = claim.saving.as_ref().is_none_or(JoinHandle::is_finished);
         if is_idle {
-            let task = self.save_task(claim, Urgency::Optional);
+            let task = self.save_task(claim, self.view.last.as_ref(), Urgency::Optional);
             claim.saving = Some(tokio::spawn(async move { drop(task.await) }));
         }
         is_idle

@@ -18,6 +18,7 @@ use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
+use crate::clock::EpochMs;
 
 impl Store {
     /// See [`super::Replicator::begin_change`]. `None` without a journal.
@@ -26,6 +27,11 @@ impl Store {
         message: &Held,
     ) -> Result<Option<ChangeConfirmation>, String> {
         self.shared.replicator.as_ref().map(|it| it.begin_change(message)).transpose()
+    }
+
+    /// Whether the history has every completion from this time on.
+    pub(crate) fn has_history_since(&self, from_ms: EpochMs) -> bool {
+        self.shared.history.is_whole_since(from_ms)
     }
 
     /// Empty without a journal.

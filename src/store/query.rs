@@ -54,7 +54,9 @@ pub(crate) enum LookupError {
     /// The result would be incomplete.
     #[error("too many messages match")]
     TooMany,
-    #[error("a matching message is withdrawn, but its journal has not confirmed the cancel yet")]
+    #[error(
+        "a message that may match is withdrawn, but its journal has not confirmed the cancel yet"
+    )]
     Unconfirmed,
 }
 

@@ -43,6 +43,8 @@ pub(crate) struct UnreplicatedCancels {
     pub(crate) lane_broker: String,
     /// The earliest of their completion times.
     pub(crate) from_ms: EpochMs,
+    /// An operator has given the broker up, so they may stay unreplicated for good.
+    pub(crate) is_forced: bool,
     pub(crate) cause: String,
 }
 

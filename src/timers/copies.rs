@@ -166,11 +166,12 @@ impl TimerService {
         Copies::among(candidates, &sends)
     }
 
-    /// Reads the history only if a copy can have been delivered or transferred.
+    /// Reads the history only if a copy can have been delivered or transferred, or its cancel may
+    /// not be replicated.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let hashes = sends.iter().filter_map(|it| it.key_hash).collect();
         let records = self.store.find_by_unique_key_hashes(hashes, MAX_BULK_RECORDS).await?;
-        let latest_ms = match self.has_recent_transfers() {
+        let latest_ms = match self.has_recent_transfers() || self.check_all_replicated().is_err() {
             true => EpochMs::MAX,
             false => self.settings.attempts.recent_ms(),
         };

@@ -18,13 +18,9 @@ use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed, Results};
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
-use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{
-    End, Filter, Held, HistoryFilter, HistoryQuery, LookupError, LossKind, PURGED_RETENTION,
-    TimerId,
-};
+use crate::store::{Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId};
 use crate::sync::{Mutex, MutexGuard};
 use crate::timers::export_format;
 
@@ -78,7 +74,7 @@ impl TimerService {
         if let Some(set) = previewed {
             let mut timers = self.by_local_ids(&set.ids).await?;
             self.replace_reassigned(&mut timers).await;
-            return self.save_and_cancel(timers, set, filter).await;
+            return self.save_and_cancel(timers, set).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
         // What is in no index is never delivered, and no other range would avoid it.
@@ -92,7 +88,7 @@ impl TimerService {
         if timers.is_empty() {
             self.store.check_topic_confirmed(query.topic.as_bytes())?;
             let mut results = Results::default();
-            self.add_unreplicated(&mut results, cancels_in(filter)).await;
+            add_unconfirmed(&mut results, self.check_all_replicated());
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
         // A hash, so that the token survives a restart if the range still has the same messages.
@@ -106,7 +102,7 @@ impl TimerService {
             more,
         };
         if set.is_confirmed_by(query) {
-            return self.save_and_cancel(timers, set, filter).await;
+            return self.save_and_cancel(timers, set).await;
         }
         let count = timers.len();
         let confirm = set.token.clone();
@@ -134,7 +130,6 @@ impl TimerService {
         &self,
         timers: Vec<Timer>,
         PreviewedSet { token, more, query, .. }: PreviewedSet,
-        filter: &Filter,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
@@ -153,7 +148,7 @@ impl TimerService {
             self.add_result_with_send(timer, Operation::Cancel, &mut results);
         }
         add_unconfirmed(&mut results, self.store.check_topic_confirmed(query.topic.as_bytes()));
-        self.add_unreplicated(&mut results, cancels_in(filter)).await;
+        add_unconfirmed(&mut results, self.check_all_replicated());
         let changed = Changed::new(MatchedBy::Filter, results);
         Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
     }
@@ -178,18 +173,6 @@ impl TimerService {
         drop(request);
         Ok(format!("cancelled/{name}"))
     }
-}
-
-/// Selects the cancelled messages of a range.
-fn cancels_in(filter: &Filter) -> HistoryQuery {
-    let cancelled = HistoryFilter {
-        end: End::Cancelled,
-        ended_as: None,
-        topic: filter.topic.clone(),
-        at_ms: EpochMs::MIN..EpochMs::MAX,
-        before: None,
-    };
-    HistoryQuery::recent(cancelled).due_in(filter.due_ms.clone())
 }
 
 /// Writes a file that `import` can restore.

@@ -48,6 +48,15 @@ impl TimerService {
         }
     }
 
+    /// Fails while any cancel may not be replicated. Finding those of a range would take a scan of
+    /// the whole history.
+    pub(super) fn check_all_replicated(&self) -> Result<(), LookupError> {
+        match self.store.unreplicated_cancels().iter().all(|it| it.is_forced) {
+            true => Ok(()),
+            false => Err(LookupError::Unconfirmed),
+        }
+    }
+
     /// Makes the results undecided if an earlier cancel among the query's matches may not be
     /// replicated.
     pub(super) async fn add_unreplicated(&self, results: &mut Results, query: HistoryQuery) {
@@ -55,12 +64,21 @@ impl TimerService {
             return;
         }
         let deadline = Instant::now() + HISTORY_TIMEOUT;
-        if self.explain_unreplicated(query, deadline).await.is_some() {
+        if self.explain_unlisted_cancels().is_some()
+            || self.explain_unreplicated(query, deadline).await.is_some()
+        {
             add_unconfirmed(results, Err(LookupError::Unconfirmed));
         }
     }
 
-    /// Why an earlier cancel among the query's matches may not be replicated.
+    /// Why the history may not show a cancel that is not replicated.
+    pub(crate) fn explain_unlisted_cancels(&self) -> Option<String> {
+        let mut all = self.store.unreplicated_cancels().into_iter();
+        let unlisted = all.find(|it| !it.is_forced && !self.store.has_history_since(it.from_ms));
+        unlisted.as_ref().map(explain)
+    }
+
+    /// Why an earlier cancel among the query's matches in the history may not be replicated.
     pub(crate) async fn explain_unreplicated(
         &self,
         query: HistoryQuery,
@@ -68,15 +86,12 @@ impl TimerService {
     ) -> Option<String> {
         let all = self.store.unreplicated_cancels();
         let first = all.iter().min_by_key(|it| it.from_ms)?;
-        if self.settings.history.is_zero() {
-            return Some(explain(first));
-        }
         let query = query.ended_from(first.from_ms);
-        let search = Box::pin(self.whole_history(query, MAX_BULK_RECORDS));
-        let Ok(history) = with_deadline(deadline, search).await else {
-            return Some(explain(first));
-        };
-        let timers = Timer::join(Vec::new(), history);
+        let search = Box::pin(self.store.search_history(query, MAX_BULK_RECORDS));
+        let found = with_deadline(deadline, search).await.ok();
+        let whole = found.filter(|it| it.gap.is_none() && it.records.len() < MAX_BULK_RECORDS);
+        let Some(found) = whole else { return Some(explain(first)) };
+        let timers = Timer::join(Vec::new(), found.records);
         all.iter().find(|cancels| timers.iter().any(|it| may_include(cancels, it))).map(explain)
     }
 }

@@ -16,19 +16,41 @@ impl Outbox {
         self.unreplicated_from_ms
     }
 
-    pub(super) fn reset_unreplicated(&mut self) {
-        self.has_replicated = false;
-        match self.mode {
-            // The codes that earlier owners got are unknown.
-            Mode::Journaled => self.unreplicated_from_ms = Some(EpochMs::MIN),
-            Mode::Forced => {}
-            Mode::Local | Mode::Removing(_) | Mode::Retired => self.unreplicated_from_ms = None,
-        }
+    /// Whether cancels wait for code 0. An operator who forces a redirect does not expect one.
+    pub(in crate::journal) fn awaits_slave(&self) -> bool {
+        self.unreplicated_from_ms.is_some() && self.mode == Mode::Journaled
     }
 
-    /// Applies until the next entry.
-    pub(in crate::journal) fn assume_replicated(&mut self) {
-        self.unreplicated_from_ms = None;
+    /// What [`Self::unreplicated_from_ms`] becomes if the changes up to this one get that code.
+    pub(in crate::journal) fn unreplicated_after(
+        &self,
+        last_number: u64,
+        code: Option<i32>,
+    ) -> Option<EpochMs> {
+        if code == Some(0) {
+            // A slave receives the entries in order.
+            return None;
+        }
+        let confirmed = self.changes.iter().take_while(|it| it.number <= last_number);
+        let cancels_ms = confirmed.filter_map(|change| match change.kind {
+            ChangeKind::Completion { cancelled_ms, .. } => cancelled_ms,
+            ChangeKind::Holds { .. } => None,
+        });
+        cancels_ms.chain(self.unreplicated_from_ms).min()
+    }
+
+    pub(in crate::journal) fn set_unreplicated_from(&mut self, from_ms: Option<EpochMs>) {
+        self.unreplicated_from_ms = from_ms;
+    }
+
+    /// Call it before the mode changes to `next`.
+    pub(super) fn reset_unreplicated(&mut self, next: &Mode) {
+        match (&self.mode, next) {
+            (Mode::Forced, Mode::Journaled) | (_, Mode::Forced) => {}
+            // The codes that earlier owners got are unknown.
+            (_, Mode::Journaled) => self.unreplicated_from_ms = Some(EpochMs::MIN),
+            _ => self.unreplicated_from_ms = None,
+        }
     }
 
     /// False if a new record would get another code than 0, judging by the last ones.
@@ -50,25 +72,15 @@ impl Outbox {
     /// that of their entry; see [`Acknowledgment::code`].
     pub(in crate::journal) fn complete_changes(&mut self, last_number: u64, code: Option<i32>) {
         assert!(last_number <= self.last_number, "only changes in the outbox are confirmed");
+        self.unreplicated_from_ms = self.unreplicated_after(last_number, code);
         self.cancels.confirm(last_number, since_boot());
         while let Some(change) = self.changes.pop_front_if(|it| it.number <= last_number) {
             self.buffered_bytes -= change.records.len();
             match change.kind {
-                ChangeKind::Completion { cancelled_ms, then, .. } => {
-                    let times_ms = self.unreplicated_from_ms.into_iter().chain(cancelled_ms);
-                    self.unreplicated_from_ms = times_ms.min();
-                    then(Replicated::Done);
-                }
+                ChangeKind::Completion { then, .. } => then(Replicated::Done),
                 ChangeKind::Holds { rescheduled_ms: None, .. } => {}
                 ChangeKind::Holds { .. } => drop(self.rescheduled_ms.pop_front()),
             }
-        }
-        if code == Some(0) {
-            // A slave receives the entries in order.
-            self.unreplicated_from_ms = None;
-            self.has_replicated = true;
-        } else if !self.has_replicated {
-            self.unreplicated_from_ms = Some(EpochMs::MIN);
         }
     }
 

@@ -44,7 +44,7 @@ fn state() -> OwnerState {
         needs_reset: false,
         may_be_outdated: false,
         has_unchecked_sends: false,
-        is_slave_behind: false,
+        unreplicated_from_ms: None,
         absence: None,
     }
 }

@@ -8,10 +8,46 @@ use tokio::time::sleep;
 use super::{Claim, POLL_INTERVAL, Worker};
 use crate::clock::EpochMs;
 use crate::journal::header::EntryKind;
+use crate::journal::owner_state::Urgency;
 use crate::journal::unchecked_sends::{Moment, Presence, UNKNOWN_START};
+use crate::journal::view::LastEntry;
 use crate::store::{LookupError, TimerId};
 
 impl Worker {
+    /// Lets a restart know of unreplicated cancels before they complete. `position` precedes their
+    /// entry, because a restart does not read the tombstones up to it.
+    pub(super) async fn save_unreplicated(
+        &self,
+        claim: &mut Claim,
+        from_ms: EpochMs,
+        position: Option<&LastEntry>,
+    ) -> anyhow::Result<()> {
+        if claim.state.unreplicated_from_ms.is_some_and(|saved_ms| saved_ms <= from_ms) {
+            return Ok(());
+        }
+        claim.finish_saving().await;
+        claim.state.unreplicated_from_ms = Some(from_ms);
+        let saved = self.save_task(claim, position, Urgency::Required).await;
+        // Nothing is appended until a save has succeeded.
+        claim.is_process_saved &= saved.is_ok();
+        saved
+    }
+
+    /// Call it before the cancels in an earlier process's last entry complete, because its code is
+    /// unknown. `position` precedes it.
+    pub(super) async fn assume_unreplicated(
+        &self,
+        claim: &mut Claim,
+        first_ms: EpochMs,
+        position: Option<&LastEntry>,
+    ) {
+        let known_ms = self.queue.outbox.lock().unreplicated_from_ms();
+        let from_ms = known_ms.map_or(first_ms, |ms| ms.min(first_ms));
+        self.queue.outbox.lock().set_unreplicated_from(Some(from_ms));
+        // After an error, the save precedes the next append.
+        drop(self.save_unreplicated(claim, from_ms, position).await);
+    }
+
     /// Puts the unconfirmed cancels of earlier processes into the outbox. Call it before the first
     /// connection, so that no release or removal misses them.
     pub(super) async fn resume_cancels(&self, claim: &Claim) {

@@ -8,7 +8,7 @@ use rand::Rng;
 use super::copy_before_removal::NextStandby;
 use super::load::LoadSource;
 use super::{Claim, Standby, Worker};
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Listing;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -16,6 +16,13 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::owner_state::OwnerState;
 use crate::journal::view::LastEntry;
+
+/// A valid claim.
+pub(super) struct ClaimEntry {
+    last: LastEntry,
+    /// It got code 0, so the slave has the earlier entries too.
+    is_replicated: bool,
+}
 
 impl Worker {
     /// `None` if another entry came first.
@@ -55,12 +62,12 @@ impl Worker {
         }
         let appended = self.append_claim(connection, header).await;
         standby.has_failed_append = appended.is_err();
-        let Some(last) = appended? else { return Ok(None) };
+        let Some(entry) = appended? else { return Ok(None) };
         if !is_complete && !starts_anew {
             self.record_loss().await?;
         }
         // Expired entries need only a compaction pass, which keeps the rest protected.
-        let mut claim = self.begin_ownership(last, has_gap).await?;
+        let mut claim = self.begin_ownership(entry, has_gap).await?;
         self.record_open_backfill(previous.as_ref());
         let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
         self.log_claim(messages, previous.as_ref(), is_complete);
@@ -83,21 +90,24 @@ impl Worker {
         &mut self,
         connection: &Connection,
         mut header: EntryHeader,
-    ) -> anyhow::Result<Option<LastEntry>> {
+    ) -> anyhow::Result<Option<ClaimEntry>> {
         header.part = 0;
         header.is_last_part = true;
         header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         self.unfinished_claim = Some(header.owner);
         let appended = self.append(connection, (header, &[]), &self.owners_key(), true).await?;
-        Ok(appended.and(self.view.last.clone()))
+        let entry = appended.zip(self.view.last.clone());
+        Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))
     }
 
-    /// Saves the ownership file for the claim in `last`.
+    /// Saves the ownership file for the claim.
     pub(super) async fn begin_ownership(
         &mut self,
-        last: LastEntry,
+        ClaimEntry { last, is_replicated }: ClaimEntry,
         needs_reset: bool,
     ) -> anyhow::Result<Claim> {
+        let is_first_entry = last.header.sequence == 0;
+        let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
         let mut claim = Claim::new(OwnerState {
             proxy: self.context.settings.name.clone(),
@@ -111,8 +121,7 @@ impl Worker {
             needs_reset,
             may_be_outdated: false,
             has_unchecked_sends: self.is_checking_retries(),
-            // Until the first entry shows otherwise.
-            is_slave_behind: true,
+            unreplicated_from_ms,
             absence,
         });
         self.save(&mut claim).await?;
@@ -122,6 +131,7 @@ impl Worker {
         self.is_handback_requested = false;
         self.unfinished_claim = None;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
+        self.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
         self.queue.skips_unreadable.store(false, Ordering::Release);
         self.report(|it| {
             it.is_unused = false;

@@ -49,6 +49,7 @@ impl Worker {
             && self.location.is_none()
             && state.is_loaded
             && !state.needs_reset
+            && !claim.may_have_lost_cancels
             && !state.may_be_outdated
             && claim.successor.is_none()
             && claim.diverged_at.is_none()
@@ -113,9 +114,9 @@ impl Worker {
         changed.restore(completed).await?;
         let coverage = Coverage { filled: own.coverage.end, ..Coverage::starting_at(start) };
         let header = release.claimed_by(self.rng.random(), coverage);
-        let last = self.append_claim(connection, header).await?;
-        let last = last.context("another proxy has claimed the queue")?;
-        let mut next = self.begin_ownership(last, false).await?;
+        let entry = self.append_claim(connection, header).await?;
+        let entry = entry.context("another proxy has claimed the queue")?;
+        let mut next = self.begin_ownership(entry, false).await?;
         self.metrics.takeovers.inc();
         tracing::info!(
             journal = self.queue.journal,

@@ -40,9 +40,10 @@ impl Worker {
         self.set_role(if is_forced { Role::Forced } else { Role::Waiting });
         let Queue { journal, broker, wants_retire, .. } = &*self.queue;
         let has_left = self.context.parts.overrides.snapshot().has_left_roster(journal, broker);
-        if has_left || !claim.state.is_slave_behind {
-            // No proxy takes over a queue that has left.
-            self.queue.outbox.lock().assume_replicated();
+        if has_left {
+            // An operator has given the broker up, or a later owner has found nothing unreplicated.
+            claim.state.unreplicated_from_ms = None;
+            self.queue.outbox.lock().set_unreplicated_from(None);
         }
         if wants_retire.load(Ordering::Acquire) && (is_forced || has_left) {
             self.end_claim(claim, Mode::Retired).await?;

@@ -53,7 +53,7 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<ClaimStatus> {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
-        claim.state.needs_reset |= was_retired;
+        claim.state.needs_reset |= was_retired | std::mem::take(&mut claim.may_have_lost_cancels);
         claim.state.may_be_outdated = false;
         self.report(|it| it.checked_until_ms = None);
         self.follow_unrecorded_names();
@@ -208,6 +208,7 @@ impl Worker {
         let parts =
             batch.records.chunks(connection.facts().part_bytes).chain([&[][..]]).take(count);
         let wait = !session.was_slow;
+        let previous_entry = self.view.last.clone();
         let previous = self.view.header().cloned().unwrap_or_default();
         for (index, records) in parts.enumerate() {
             let is_last_part = index + 1 == count;
@@ -221,6 +222,10 @@ impl Worker {
             };
             let last_number = if is_last_part { batch.last_number } else { 0 };
             let code = wait.then_some(appended.code);
+            let unreplicated_ms = self.queue.outbox.lock().unreplicated_after(last_number, code);
+            if let Some(from_ms) = unreplicated_ms {
+                self.save_unreplicated(claim, from_ms, previous_entry.as_ref()).await?;
+            }
             if self.has_unsaved_reschedule(claim, connection) {
                 if !is_last_part {
                     // A restart in the middle of an entry would miss its tombstones.
@@ -276,9 +281,9 @@ impl Worker {
             claim.state.has_unchecked_sends = is_checking;
             session.is_state_changed = true;
         }
-        let is_slave_behind = self.queue.is_slave_behind();
-        let was_slave_behind = std::mem::replace(&mut claim.state.is_slave_behind, is_slave_behind);
-        session.is_state_changed |= is_flag_changed || is_slave_behind != was_slave_behind;
+        let unreplicated_ms = self.queue.outbox.lock().unreplicated_from_ms();
+        let saved_ms = std::mem::replace(&mut claim.state.unreplicated_from_ms, unreplicated_ms);
+        session.is_state_changed |= is_flag_changed || unreplicated_ms != saved_ms;
         let is_due = session.is_state_changed || now >= session.saved.0 + interval;
         if is_due && self.save_in_background(claim) {
             session.saved = (now, changes);

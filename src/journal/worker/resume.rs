@@ -11,6 +11,7 @@ use super::read::INDEX_LAG;
 use super::rewrite::RewriteProgress;
 use super::successor_check::Successor;
 use super::{Claim, ClaimStatus, Obstacle, POLL_INTERVAL, Worker};
+use crate::api::journal::Replication;
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -217,6 +218,9 @@ impl Worker {
         connection: &Connection,
         entries: Vec<Entry>,
     ) -> anyhow::Result<NextStep> {
+        let position = self.view.last.clone().filter(|it| it.header.is_last_part);
+        // A process saves its unreplicated cancels before it appends again.
+        let mut last_entry_cancel_ms = None;
         let mut tombstones = Tombstones::new();
         let mut result = Ok(NextStep::Resume);
         for entry in entries {
@@ -245,13 +249,21 @@ impl Worker {
             if observed.follows_gap {
                 claim.state.needs_reset = true;
             }
+            last_entry_cancel_ms = None;
             for (record, _) in decode_all(observed.records).into_iter().flatten() {
                 let Record::Tombstone(key, record) = record else { continue };
                 claim.journaled_completions.insert(record.ending.id);
                 if is_earlier_process {
+                    let cancel_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
+                    last_entry_cancel_ms = cancel_ms.into_iter().chain(last_entry_cancel_ms).min();
                     tombstones.insert(record.ending.id, (key, record));
                 }
             }
+        }
+        if let Some(first_ms) = last_entry_cancel_ms
+            && connection.facts().replication != Replication::None
+        {
+            self.assume_unreplicated(claim, first_ms, position.as_ref()).await;
         }
         if self.complete_all(tombstones, connection).await.is_err() {
             // The store may have messages that the queue has completed.

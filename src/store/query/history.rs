@@ -223,6 +223,8 @@ pub(crate) struct History {
     written: Condvar,
     filters: FileFilters,
     tag_reader: OnceLock<TagReader>,
+    /// Records up to this time may have been dropped, or lost in a crash.
+    lossy_until_ms: Mutex<EpochMs>,
 }
 
 #[derive(Default)]
@@ -261,6 +263,7 @@ impl History {
             filters: FileFilters::new(files.dir.clone(), store_id),
             files,
             retention,
+            lossy_until_ms: Mutex::new(clock.wall_ms()),
             clock,
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
@@ -311,6 +314,16 @@ impl History {
         self.clock.wall_ms()
     }
 
+    fn record_drop(&self, until_ms: EpochMs) {
+        let mut lossy_until_ms = self.lossy_until_ms.lock();
+        *lossy_until_ms = until_ms.max(*lossy_until_ms);
+    }
+
+    /// Whether no record from that time on has been dropped or has expired.
+    pub(crate) fn is_whole_since(&self, from_ms: EpochMs) -> bool {
+        from_ms > self.oldest_ms().max(*self.lossy_until_ms.lock())
+    }
+
     /// The completion time of the oldest record that has not expired.
     fn oldest_ms(&self) -> EpochMs {
         self.now_ms().saturating_sub(self.retention.as_millis().try_into().unwrap_or(i64::MAX))
@@ -320,7 +333,7 @@ impl History {
         let mut buffer = self.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {
-            return;
+            return self.record_drop(ending.at_ms);
         }
         let HistoryBatch { base_ms, block, hashes, .. } = &mut buffer.batch;
         if block.is_empty() {
@@ -404,13 +417,7 @@ impl History {
             }
             let (until_ms, read_error) =
                 match self.files.read(number, &has, &mut |it| found.add(it)) {
-                    Ok(scan) if scan.damage.is_empty() => {
-                        let bound = scan.seal.zip(query.ended_from_ms);
-                        if bound.is_some_and(|(seal, from_ms)| seal.until_ms < from_ms) {
-                            break;
-                        }
-                        continue;
-                    }
+                    Ok(scan) if scan.damage.is_empty() => continue,
                     Ok(scan) => (scan.seal.map_or(EpochMs::MAX, |seal| seal.until_ms), None),
                     Err(err) if is_temporary(&err) => return Err(err),
                     Err(err) => (EpochMs::MAX, Some(err.to_string())),

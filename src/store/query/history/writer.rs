@@ -65,7 +65,11 @@ impl HistoryWriter {
                 self.expire_while_idle(&mut active);
                 continue;
             }
-            match self.write(&batch, &mut active) {
+            let written = self.write(&batch, &mut active);
+            if written.is_err() {
+                self.history.record_drop(self.history.now_ms());
+            }
+            match written {
                 Ok(()) => failing = false,
                 // The next batch overwrites any partial write.
                 Err(err) if !std::mem::replace(&mut failing, true) => {
@@ -208,7 +212,9 @@ impl HistoryWriter {
         let max_bytes = self.max_bytes - self.max_bytes / RESERVED_FRACTION;
         for (number, len) in files {
             // The clock may have been set back, so any file may be the first to expire.
-            if bytes > max_bytes || self.end_ms(number) < self.history.oldest_ms() {
+            let end_ms = self.end_ms(number);
+            if bytes > max_bytes || end_ms < self.history.oldest_ms() {
+                self.history.record_drop(end_ms);
                 self.remove(number)?;
                 bytes -= len;
             }

@@ -77,7 +77,7 @@ fn an_interrupted_reassignment_neither_repeats_nor_restores_a_message() {
         test.force_redirect("broker-a", "broker-b");
         test.await_status(A, "cannot reassign");
         // The replacement's tombstone is not replicated.
-        assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+        test.cancel_unreplicated(A, cancelled);
         match loses_disk {
             true => test.group.lose(A),
             false => test.group.crash(A),

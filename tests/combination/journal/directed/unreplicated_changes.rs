@@ -1,9 +1,9 @@
 //! Nothing is confirmed that the broker has not replicated.
 
-use super::Test;
+use super::{JOURNAL_A, Test};
 use crate::child_guard::poll_until;
-use crate::journal::producer::By;
-use crate::journal::{A, B, TOPIC};
+use crate::journal::producer::{By, Index};
+use crate::journal::{A, B, Side, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::request::SEND;
@@ -19,6 +19,15 @@ impl Test {
 
     fn start_slave(&self) {
         self.broker.configure(|it| it.stored_code = OK);
+    }
+
+    /// Repeats the cancel until the message is withdrawn.
+    pub(super) fn cancel_unreplicated(&mut self, at: Side, index: Index) {
+        assert_eq!(self.producer.try_cancel(at, By::Id, index), "undecided");
+        let path = format!("timers/{}", self.producer.messages[index].id);
+        let cancel = || self.group.api(at, "DELETE", &path, "").body;
+        poll_until(TIMEOUT, cancel, || cancel().contains("can still undo that").then_some(()));
+        assert_eq!(self.producer.try_cancel(at, By::Id, index), "undecided");
     }
 
     fn stored_messages(&self) -> u64 {
@@ -50,11 +59,14 @@ fn changes_are_undecided_until_the_slave_has_them() {
         }
         assert_eq!(test.producer.try_reschedule(A, moved, 2 * HOUR), "undecided");
     }
+    for (_, index) in cancels {
+        test.cancel_unreplicated(A, index);
+    }
     assert_eq!(test.stored_messages(), 1, "the cancelled ones are withdrawn");
-    assert_eq!(test.producer.try_cancel(A, By::Id, earlier), "never");
+    assert_eq!(test.producer.cancel(A, By::Id, earlier), "never");
     let path = format!("timers/{}", test.producer.messages[by_id].id);
-    let lookup = test.group.api(A, "GET", &path, "").body;
-    assert!(lookup.contains("a broker failover can still undo that"), "{lookup}");
+    let lookup = || test.group.api(A, "GET", &path, "").body;
+    poll_until(TIMEOUT, lookup, || lookup().contains("can still undo that").then_some(()));
 
     test.start_slave();
     for (by, index) in cancels {
@@ -69,17 +81,14 @@ fn neither_a_restart_nor_a_takeover_confirms_an_unreplicated_cancel() {
     let mut test = Test::pair();
     let cancelled = test.hold();
     test.stop_slave();
-    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+    test.cancel_unreplicated(A, cancelled);
     test.group.stop(A);
     test.start_owner();
     test.group.await_pair();
-    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+    test.cancel_unreplicated(A, cancelled);
     test.group.lose(A);
     test.group.await_owner(B, A);
-    let path = format!("timers/{}", test.producer.messages[cancelled].id);
-    let cancel = || test.group.api(B, "DELETE", &path, "").body;
-    poll_until(TIMEOUT, cancel, || cancel().contains("can still undo that").then_some(()));
-    assert_eq!(test.producer.try_cancel(B, By::Id, cancelled), "undecided");
+    test.cancel_unreplicated(B, cancelled);
 
     test.start_slave();
     assert_eq!(test.producer.cancel(B, By::Id, cancelled), "never");
@@ -92,7 +101,7 @@ fn a_repeated_cancel_by_range_stays_undecided_and_blocks_no_preview() {
     let at_a = test.hold();
     test.send(B, OK);
     test.stop_slave();
-    assert_eq!(test.producer.try_cancel(A, By::Id, at_a), "undecided");
+    test.cancel_unreplicated(A, at_a);
     let range = format!("timers?topic={TOPIC}&from=30m&to=3h");
     let preview = test.group.api(A, "DELETE", &range, "").json();
     assert_eq!(preview["count"], 1, "{preview}");
@@ -112,12 +121,15 @@ fn a_restart_while_the_broker_is_down_keeps_the_outcome_of_each_cancel() {
     for has_slave in [true, false] {
         let mut test = Test::single();
         let cancelled = test.hold();
-        if !has_slave {
-            test.stop_slave();
-        }
         let expected = if has_slave { "never" } else { "undecided" };
-        assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), expected);
-        test.group.stop(A);
+        if has_slave {
+            assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+            test.group.stop(A);
+        } else {
+            test.stop_slave();
+            test.cancel_unreplicated(A, cancelled);
+            test.group.crash(A);
+        }
         test.broker.inject(&[SEND], Fault::Reject(BUSY));
         test.group.start(A);
         test.group.await_problem(A, A, "are not delivered");
@@ -160,5 +172,28 @@ fn a_client_that_resends_under_a_new_key_is_rejected_instead_of_held_unreplicate
     assert_eq!(test.stored_messages(), 3);
     test.broker.heal();
     test.await_successful_send();
+    test.finish();
+}
+
+#[test]
+fn a_cancel_that_a_failover_loses_during_a_crash_is_written_again_before_it_is_confirmed() {
+    let mut test = Test::single();
+    let cancelled = test.hold();
+    test.hold();
+    test.stop_slave();
+    let offset = test.broker.end_offset(JOURNAL_A);
+    test.cancel_unreplicated(A, cancelled);
+    let retire = test.group.api(A, "POST", "journal/retire?name=a", "");
+    assert!(retire.body.contains("a failover could undo"), "{retire:?}");
+    test.group.crash(A);
+    test.broker.truncate(JOURNAL_A, offset);
+    test.start_slave();
+    test.start_owner();
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.group.await_journal(A, A, |it| it["unprotected"] == 0);
+    // Its entry follows the end of the refill.
+    test.hold();
+    test.replace_machine();
+    assert_eq!(test.stored_messages(), 2);
     test.finish();
 }
