@@ -16,6 +16,7 @@ use crate::journal::coverage::{Coverage, Journaled};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
+use crate::journal::owner_state::Urgency;
 use crate::journal::view::LastEntry;
 use crate::remoting::stored;
 use crate::store::{
@@ -104,7 +105,7 @@ impl Worker {
             tail.has_all_messages() || self.await_successor(claim, connection, &mut tail).await?;
         lacks_changes |= self.report_lost_changes(claim, connection, &mut tail).await?;
         let state = &claim.state;
-        let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header);
+        let latest = tail.last.as_ref().map_or(&state.last.header, |last| &last.header).clone();
         let is_new_lineage = latest.lineage != state.last.header.lineage;
         let knowledge = match latest.coverage_of(state.owner()) {
             // The entries after this directory's have expired, and with them its final coverage.
@@ -124,9 +125,13 @@ impl Worker {
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = claim.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
+        if tail.last.is_some() && !state.needs_reset {
+            // A restart may find no other owner's entry, and must not resume with what is left.
+            self.save_as_unloaded(claim).await?;
+        }
         self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
-        self.report_if_outdated(claim, latest);
+        self.report_if_outdated(claim, &latest);
         claim.stop_load().await;
         if claim.next_standby.is_none() {
             self.release_copies();
@@ -159,6 +164,12 @@ impl Worker {
             "{cause}; removed the messages that it covers"
         );
         Ok(status)
+    }
+
+    async fn save_as_unloaded(&self, claim: &mut Claim) -> anyhow::Result<()> {
+        claim.finish_saving().await;
+        claim.state.is_loaded = false;
+        self.save_task(claim, None, Urgency::Required).await
     }
 
     /// The claim stays, so that the queue decides about its owner if the broker returns.

@@ -266,3 +266,30 @@ fn a_send_after_a_restart_stays_although_an_earlier_load_has_lost_changes() {
     assert_eq!(world.outcome().set_aside, MESSAGES as u64);
     assert!(find(&world, A, index).is_some());
 }
+
+#[test]
+fn a_crash_while_the_own_queue_is_read_again_loses_nothing() {
+    let mut interrupted = 0;
+    for remaining in (5..MESSAGES).step_by(20) {
+        let mut world = pair();
+        world.kill(B);
+        let cancelled = find(&world, A, 0).unwrap();
+        world.process(A).enter(|app| app.cancel(cancelled));
+        world.run_for(5 * TICK);
+        world.kill(A);
+        // So the tombstone cannot be applied, and the store is emptied and loaded again.
+        world.shared.state.lock().has_key_index = false;
+        world.start_process(A);
+        let deadline = world.now() + 5 * LEASE;
+        while stored(&world, A).len() > remaining && world.now() < deadline {
+            world.tick();
+        }
+        interrupted += usize::from(status(&world, A).role == Role::Removing);
+        world.kill(A);
+        world.shared.state.lock().has_key_index = true;
+        world.start_process(A);
+        world.run_for(5 * LEASE);
+        assert_eq!(stored(&world, A).len(), MESSAGES - 1, "{remaining}");
+    }
+    assert!(interrupted > 0);
+}
