@@ -91,6 +91,9 @@ impl Worker {
         claim: &mut Claim,
         connection: &Connection,
     ) -> anyhow::Result<ClaimStatus> {
+        if self.is_done() {
+            return Ok(ClaimStatus::Kept);
+        }
         let mut tail = self.read_tail(connection).await?;
         // Before the copy too, which may outlast a standby's takeover timeout.
         let mut lacks_changes = self.report_lost_changes(claim, connection, &mut tail).await?;
@@ -125,7 +128,9 @@ impl Worker {
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = claim.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
-        if tail.last.is_some() && !state.needs_reset {
+        // Only a loaded directory finds a divergence again.
+        let is_repeatable = !state.needs_reset && claim.diverged_at.is_none();
+        if tail.last.is_some() && is_repeatable && !self.is_done() {
             // A restart may find no other owner's entry, and must not resume with what is left.
             self.save_as_unloaded(claim).await?;
         }
