@@ -157,7 +157,11 @@ impl Worker {
             self.set_problem(Some(format!("cannot remove the messages of {owner}: {err:#}")));
             sleep(RETRY_INTERVAL).await;
         }
-        let Counts { removed, set_aside, kept } = counts;
+        self.log_removal(&owner, counts);
+        Ok(status)
+    }
+
+    fn log_removal(&self, owner: &str, Counts { removed, set_aside, kept }: Counts) {
         let journal = &self.queue.journal;
         let broker = &self.queue.broker;
         let cause = match self.report(|it| it.was_ahead_of_directory) {
@@ -168,7 +172,6 @@ impl Worker {
             journal, broker, %owner, removed, set_aside, kept,
             "{cause}; removed the messages that it covers"
         );
-        Ok(status)
     }
 
     async fn save_as_unloaded(&self, claim: &mut Claim) -> anyhow::Result<()> {
