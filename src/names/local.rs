@@ -242,9 +242,6 @@ impl NameService {
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
         }
-        if result.undecided.is_none() && cause.is_cancel() {
-            result.undecided = self.timers.explain_unlisted_cancels();
-        }
         if result.undecided.is_none() {
             result.undecided =
                 self.timers.explain_unreplicated(history_query_of(of), deadline).await;

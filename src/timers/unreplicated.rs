@@ -64,21 +64,12 @@ impl TimerService {
             return;
         }
         let deadline = Instant::now() + HISTORY_TIMEOUT;
-        if self.explain_unlisted_cancels().is_some()
-            || self.explain_unreplicated(query, deadline).await.is_some()
-        {
+        if self.explain_unreplicated(query, deadline).await.is_some() {
             add_unconfirmed(results, Err(LookupError::Unconfirmed));
         }
     }
 
-    /// Why the history may not show a cancel that is not replicated.
-    pub(crate) fn explain_unlisted_cancels(&self) -> Option<String> {
-        let mut all = self.store.unreplicated_cancels().into_iter();
-        let unlisted = all.find(|it| !it.is_forced && !self.store.has_history_since(it.from_ms));
-        unlisted.as_ref().map(explain)
-    }
-
-    /// Why an earlier cancel among the query's matches in the history may not be replicated.
+    /// Why an earlier cancel among the query's matches may not be replicated.
     pub(crate) async fn explain_unreplicated(
         &self,
         query: HistoryQuery,
@@ -86,6 +77,11 @@ impl TimerService {
     ) -> Option<String> {
         let all = self.store.unreplicated_cancels();
         let first = all.iter().min_by_key(|it| it.from_ms)?;
+        let lacks_history =
+            |it: &&UnreplicatedCancels| !it.is_forced && !self.store.has_history_since(it.from_ms);
+        if let Some(cancels) = all.iter().find(lacks_history) {
+            return Some(explain(cancels));
+        }
         let query = query.ended_from(first.from_ms);
         let search = Box::pin(self.store.search_history(query, MAX_BULK_RECORDS));
         let found = with_deadline(deadline, search).await.ok();
