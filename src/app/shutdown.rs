@@ -18,6 +18,8 @@ use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 /// The time for moving the saved files to a peer, if clients have used up the grace period.
 const MIN_MOVE_TIME: Duration = Duration::from_secs(5);
+/// A silent peer must not delay the exit.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
@@ -68,24 +70,19 @@ impl App {
     }
 
     async fn move_saved_files(&self, deadline: Instant) {
-        let FinalSteps { journal: Some(journal), peers: Some(_), saved_files: Some(files), .. } =
-            &self.final_steps
-        else {
+        let FinalSteps { peers: Some(_), saved_files: Some(files), .. } = &self.final_steps else {
             return;
         };
         let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
         let moved = timeout_at(deadline, Arc::clone(files).move_to_peers()).await;
-        match moved.map_err(anyhow::Error::new).flatten() {
-            Ok(()) => drop(timeout_at(deadline, journal.announce_moved_files()).await),
-            Err(err) => {
-                tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
-            }
+        if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
+            tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
         }
     }
 
     /// Returns whether any is left. A journal's worker can save one until its task has ended.
     async fn report_saved_files(&self) -> bool {
-        let FinalSteps { journal: Some(_), peers: Some(_), saved_files: Some(files), .. } =
+        let FinalSteps { journal: Some(journal), peers: Some(_), saved_files: Some(files), .. } =
             &self.final_steps
         else {
             return false;
@@ -95,6 +92,10 @@ impl App {
             tracing::error!(
                 "no peer has taken the files in expired/, journal/set-aside/, undecided-commits/ \
                  or peer-files/: keep this data directory"
+            );
+        } else {
+            drop(
+                timeout_at(Instant::now() + ANNOUNCE_TIMEOUT, journal.announce_moved_files()).await,
             );
         }
         has_files

@@ -119,7 +119,7 @@ impl SavedFiles {
         Ok(())
     }
 
-    /// Tells the journal whether this proxy has files.
+    /// Tells the journal whether this proxy has files, or copies of a peer's.
     async fn record(&self, has_files: bool) {
         let Some(journal) = &self.journal else { return };
         if let Err(err) = journal.record_saved_files(has_files).await {

@@ -68,7 +68,7 @@ impl SavedFiles {
         }
         self.peers.members.save().await.map_err(TransferError::FileNotSaved)?;
         let dir = root.join(dir_of(kind));
-        self.accept(name.clone(), move |this, stem| {
+        let write = Arc::clone(&self).accept(name.clone(), move |this, stem| {
             if let Some(offset) = offset {
                 return this.append(dir.join(&name), offset, &contents);
             }
@@ -81,8 +81,10 @@ impl SavedFiles {
                 report_adoption(&this.add(kind, stem, lost)?, &store);
             }
             this.write(&dir, &name, &contents)
-        })
-        .await
+        });
+        write.await?;
+        self.record(true).await;
+        Ok(())
     }
 
     /// After an error, the peer sends the whole file.
@@ -163,7 +165,7 @@ impl SavedFiles {
     }
 
     /// Like [`Self::copied_stores`], without the empty directories.
-    fn stores_with_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
+    pub(super) fn stores_with_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
         let mut stores = Vec::new();
         for (store, root) in self.copied_stores()? {
             if !list(&root)?.is_empty() {

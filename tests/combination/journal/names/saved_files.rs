@@ -54,6 +54,18 @@ impl Test {
         dir.join(name)
     }
 
+    /// Whether `a` and `b` have files or copies, according to the overrides of `at`.
+    fn await_record(&self, at: Side, expected: [bool; 2]) {
+        let path = self.group.data_dir(at).join("steering.json");
+        let read = || fs::read_to_string(&path).unwrap_or_default();
+        let is_expected = || {
+            let overrides: serde_json::Value = serde_json::from_str(&read()).ok()?;
+            let has_files = |name| overrides["saved_files"][name]["has_files"].as_bool();
+            (["a", "b"].map(has_files) == expected.map(Some)).then_some(())
+        };
+        poll_until(TIMEOUT, read, is_expected);
+    }
+
     fn replace_disk(&mut self, side: Side) {
         self.group.lose(side);
         self.group.start(side);
@@ -275,8 +287,10 @@ fn a_new_proxy_does_not_wait_for_an_absent_peer_whose_files_were_deleted() {
     let mut test = Test::journal_pair();
     let late = test.expire(A);
     test.await_copies(B, |it| it.contains(late.key()));
+    test.await_record(A, [true, true]);
     fs::remove_dir_all(test.group.data_dir(A).join("expired")).unwrap();
     test.await_copies(B, str::is_empty);
+    test.await_record(A, [false, false]);
     // Its entry follows the record of the deletion.
     test.accept(A, &unnamed(HOUR));
     test.group.crash(A);
@@ -307,9 +321,5 @@ fn a_graceful_stop_moves_the_record_of_its_files_with_them() {
     test.accept(A, &unnamed(HOUR));
     test.group.stop(A);
     assert!(test.saved(B).contains(late.key()));
-    let overrides = fs::read_to_string(test.group.data_dir(B).join("steering.json")).unwrap();
-    let overrides = serde_json::Deserializer::from_str(&overrides).into_iter().next().unwrap();
-    let overrides: serde_json::Value = overrides.unwrap();
-    let has_files = ["a", "b"].map(|name| overrides["saved_files"][name]["has_files"].as_bool());
-    assert_eq!(has_files, [Some(false), Some(true)], "{overrides}");
+    test.await_record(B, [false, true]);
 }
