@@ -93,7 +93,7 @@ impl App {
                 "no peer has taken the files in expired/, journal/set-aside/, undecided-commits/ \
                  or peer-files/: keep this data directory"
             );
-        } else {
+        } else if !Arc::clone(files).has_copies().await {
             drop(
                 timeout_at(Instant::now() + ANNOUNCE_TIMEOUT, journal.announce_moved_files()).await,
             );

@@ -83,8 +83,21 @@ impl SavedFiles {
             this.write(&dir, &name, &contents)
         });
         write.await?;
-        self.record(true).await;
+        if !self.is_new() {
+            self.record(true).await;
+        }
         Ok(())
+    }
+
+    /// Whether this disk has copies of a peer's files. True if that is unknown.
+    pub(crate) async fn has_copies(self: Arc<Self>) -> bool {
+        let stores = spawn_blocking(move || self.stores_with_files()).await;
+        !matches!(stores, Ok(Ok(stores)) if stores.is_empty())
+    }
+
+    /// A new directory records no copies, because it would take them for its predecessor's files.
+    pub(super) fn is_new(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.is_new())
     }
 
     /// After an error, the peer sends the whole file.
@@ -165,7 +178,7 @@ impl SavedFiles {
     }
 
     /// Like [`Self::copied_stores`], without the empty directories.
-    pub(super) fn stores_with_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
+    fn stores_with_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
         let mut stores = Vec::new();
         for (store, root) in self.copied_stores()? {
             if !list(&root)?.is_empty() {

@@ -93,12 +93,10 @@ impl Replicator {
         let previous = self.last_round.take();
         let saved = Arc::clone(&self.saved);
         let (files, is_stopping) = spawn_blocking(move || saved.versions()).await??;
-        let saved = Arc::clone(&self.saved);
-        let copies = spawn_blocking(move || saved.stores_with_files()).await;
-        let has_no_copies = matches!(copies, Ok(Ok(stores)) if stores.is_empty());
+        let has_copies = !self.saved.is_new() && Arc::clone(&self.saved).has_copies().await;
         // A stop records the absence of files itself, once nothing can save one any more.
         if !files.is_empty() || !is_stopping {
-            self.saved.record(!(files.is_empty() && has_no_copies)).await;
+            self.saved.record(!files.is_empty() || has_copies).await;
         }
         if is_stopping {
             ensure!(files.is_empty(), "the proxy is stopping");
