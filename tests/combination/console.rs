@@ -14,9 +14,10 @@ use tempfile::TempDir;
 
 use crate::backend::Backend;
 use crate::browser::Browser;
-use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::child_guard::{now_ms, poll_until};
 use crate::client::{Client, Transactions, broker_address};
 use crate::model::Model;
+use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
 use crate::raw_http::{self, Response};
@@ -41,6 +42,7 @@ struct Console {
     proxies: Vec<ProxyProcess>,
     brokers: [Model; 2],
     _dirs: Vec<TempDir>,
+    _ports: Vec<ReservedPorts>,
 }
 
 impl Console {
@@ -58,7 +60,8 @@ impl Console {
         for broker in &brokers {
             [ORDERS, BILLS].into_iter().for_each(|topic| broker.create_topic(topic));
         }
-        let admins: Vec<_> = (0..count).map(|_| format!("127.0.0.1:{}", free_ports(1))).collect();
+        let ports: Vec<_> = (0..count).map(|_| ReservedPorts::new(1)).collect();
+        let admins: Vec<_> = ports.iter().map(ReservedPorts::address).collect();
         let start = |(admin, name): (&String, &str)| {
             let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
             let tokens = dir.path().join("tokens");
@@ -75,7 +78,7 @@ impl Console {
         };
         let (proxies, dirs): (Vec<_>, _) = admins.iter().zip(["a", "b"]).map(start).unzip();
         let page = Browser::open_in(language, &format!("http://{}/", admins[0]));
-        let this = Self { page, proxies, brokers, _dirs: dirs };
+        let this = Self { page, proxies, brokers, _dirs: dirs, _ports: ports };
         // The key indexes open after the ready line.
         let is_open = || (this.api("GET", "timers?key=none", "").status == 404).then_some(());
         poll_until(TIMEOUT, || "the key indexes".into(), is_open);

@@ -32,9 +32,10 @@ use tempfile::TempDir;
 use self::producer::Producer;
 use crate::accounts::Account;
 use crate::backend::Backend;
-use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::child_guard::{now_ms, poll_until};
 use crate::endpoint::Endpoint;
 use crate::model::Model;
+use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::proxy::create_store;
 use crate::raw_http::{self, Response};
@@ -68,12 +69,14 @@ struct Member {
     settings: Settings,
     process: Option<ProxyProcess>,
     dir: TempDir,
+    _ports: [ReservedPorts; 2],
 }
 
 impl Member {
     fn new(side: Side, namesrv: &str, lease: Duration) -> Self {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
-        let [listen, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)));
+        let ports = [(); 2].map(|()| ReservedPorts::new(1));
+        let [listen, admin] = ports.each_ref().map(ReservedPorts::address);
         let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
         let name = format!("--name={}", NAMES[side]);
         let lease = format!("--journal-lease={}ms", lease.as_millis());
@@ -81,7 +84,7 @@ impl Member {
             Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
                 .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
         settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
-        Self { endpoint, settings, process: None, dir }
+        Self { endpoint, settings, process: None, dir, _ports: ports }
     }
 }
 

@@ -71,6 +71,6 @@ mod timeouts;
 mod wire;
 
 use interop::{child_guard, cluster};
-use test_support::{http, process, seed, tls as certificates, variable};
+use test_support::{http, ports, process, seed, tls as certificates, variable};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

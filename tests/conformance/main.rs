@@ -40,7 +40,7 @@ mod stock;
 use std::time::Duration;
 
 use interop::{child_guard, cluster, driver};
-use test_support::{http, process, tls as certificates, variable};
+use test_support::{http, ports, process, tls as certificates, variable};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 

@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::child_guard::{now_ms, poll_until};
+use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::{acl, http, timeout, variable};
 
@@ -19,6 +20,7 @@ pub(crate) struct Proxy {
     admin: String,
     process: Mutex<ProxyProcess>,
     _dir: TempDir,
+    _broker_ports: ReservedPorts,
 }
 
 /// The result of a command.
@@ -36,18 +38,15 @@ impl Proxy {
         let dir = tempfile::Builder::new().prefix("conformance-proxy").tempdir().unwrap();
         let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(flags);
         settings.binary = variable("BINARY").unwrap_or(settings.binary);
-        // Outside the ephemeral range, so that they are still free after a restart.
-        let port = free_ports(2 + BROKER_PORTS);
-        settings.listen = format!("127.0.0.1:{port}");
-        settings.admin = format!("127.0.0.1:{}", port + 1);
-        settings.broker_ports = format!("{}-{}", port + 2, port + 1 + BROKER_PORTS);
+        let ports = ReservedPorts::new(BROKER_PORTS);
+        settings.broker_ports = format!("{}-{}", ports.first, ports.first + BROKER_PORTS - 1);
         if let Some(accounts) = accounts {
             settings.flags.extend(acl::proxy_flags(dir.path(), accounts));
         }
         let process = ProxyProcess::start(settings);
         let namesrv = process.namesrv.clone();
         let admin = process.admin.clone();
-        Self { namesrv, admin, process: Mutex::new(process), _dir: dir }
+        Self { namesrv, admin, process: Mutex::new(process), _dir: dir, _broker_ports: ports }
     }
 
     /// The name server address for clients.

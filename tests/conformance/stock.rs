@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::acl;
-use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
+use crate::child_guard::{ChildGuard, poll_until, tail};
 use crate::cluster::{
     BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_namesrv, start_stock,
     write_topics,
 };
 use crate::combination::{Combination, Mode};
+use crate::ports::ReservedPorts;
 use crate::timeout;
 
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -77,12 +78,14 @@ pub(crate) struct Stock {
     brokers: Vec<Broker>,
     /// Its directory holds the brokers' stores, so that they survive restarts.
     namesrv_process: ChildGuard,
+    dledger_port: ReservedPorts,
 }
 
 struct Broker {
     port: u16,
     config: PathBuf,
     process: Option<ChildGuard>,
+    _ports: ReservedPorts,
 }
 
 impl Stock {
@@ -100,8 +103,10 @@ impl Stock {
             topics: topics.map(|&(name, queues)| (name.to_owned(), queues)).collect(),
             brokers: Vec::new(),
             namesrv_process,
+            dledger_port: ReservedPorts::new(1),
         };
-        stock.add_broker(plan.name, &(master_settings(combination) + plan.settings));
+        let settings = master_settings(combination, &stock.dledger_port) + plan.settings;
+        stock.add_broker(plan.name, &settings);
         stock.await_master(plan.name);
         if combination.mode == Mode::Sync {
             stock.add_broker(plan.name, &format!("brokerId=1\nbrokerRole=SLAVE\n{TWO_REPLICAS}"));
@@ -164,7 +169,8 @@ impl Stock {
     fn add_broker(&mut self, name: &str, settings: &str) {
         let index = self.brokers.len();
         // A broker also listens two ports below (VIP) and one above (replication).
-        let port = free_ports(4) + 2;
+        let ports = ReservedPorts::new(4);
+        let port = ports.first + 2;
         let text = format!(
             "{common}\nbrokerName={name}\nlistenPort={port}\nhaListenPort={replication}\n\
              namesrvAddr={namesrv}\n{store}\n{settings}\n",
@@ -175,7 +181,7 @@ impl Stock {
         );
         let config = self.namesrv_process.dir().join(format!("broker-{index}.conf"));
         fs::write(&config, text).unwrap();
-        self.brokers.push(Broker { port, config, process: None });
+        self.brokers.push(Broker { port, config, process: None, _ports: ports });
         self.spawn(index);
     }
 
@@ -204,14 +210,14 @@ pub(crate) fn options<'a>(combination: Combination) -> StockOptions<'a> {
     options
 }
 
-fn master_settings(combination: Combination) -> String {
+fn master_settings(combination: Combination, dledger_port: &ReservedPorts) -> String {
     match combination.mode {
         Mode::Single => String::new(),
         Mode::Sync => format!("brokerRole=SYNC_MASTER\n{TWO_REPLICAS}"),
         Mode::Dledger => format!(
             "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n0\n\
              dLegerPeers=n0-127.0.0.1:{}\n",
-            free_ports(1),
+            dledger_port.first,
         ),
         Mode::Acl => acl::broker_settings(combination),
     }

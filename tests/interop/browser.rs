@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::child_guard::{free_ports, poll_until};
+use crate::child_guard::poll_until;
 use crate::http::blocking_request;
+use crate::ports::ReservedPorts;
 
 /// Long enough for a page to render on a busy machine.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -15,7 +16,7 @@ const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A browser with one open page. Dropping it closes the browser.
 pub(crate) struct Browser {
     driver: Child,
-    port: u16,
+    port: ReservedPorts,
     session: String,
 }
 
@@ -30,9 +31,9 @@ impl Browser {
         let program = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER")
             .expect("run this test through tests/run.sh, which provides a browser");
         // With port 0, it takes a free IPv6 port and exits if the same IPv4 port is in use.
-        let port = free_ports(1);
+        let port = ReservedPorts::new(1);
         let mut driver = Command::new(program)
-            .arg(format!("--port={port}"))
+            .arg(format!("--port={}", port.first))
             .env("TZ", "Asia/Shanghai")
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -71,7 +72,7 @@ impl Browser {
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, Value> {
         let body = if method == "POST" { body.to_string() } else { String::new() };
-        let response = blocking_request(&format!("127.0.0.1:{}", self.port), method, path, &body);
+        let response = blocking_request(&self.port.address(), method, path, &body);
         let value = response.json()["value"].clone();
         if response.status == 200 { Ok(value) } else { Err(value) }
     }

@@ -1,12 +1,12 @@
-//! Child processes that never outlive the test process, and helpers for ports and polling.
+//! Child processes that never outlive the test process, and helpers for polling.
 
 use std::fs::File;
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::ports::ReservedPorts;
 
 /// Runs the command until stdin closes, then kills it and removes its directory. Stdin closes when
 /// the guard is dropped or the test process dies. `Drop` alone would leak the cluster, because
@@ -26,6 +26,7 @@ pub(crate) struct ChildGuard {
     shell: Child,
     stdin: Option<ChildStdin>,
     dir: PathBuf,
+    ports: Option<ReservedPorts>,
 }
 
 impl ChildGuard {
@@ -42,7 +43,13 @@ impl ChildGuard {
             .spawn()
             .expect("sh starts");
         let stdin = shell.stdin.take();
-        ChildGuard { shell, stdin, dir }
+        ChildGuard { shell, stdin, dir, ports: None }
+    }
+
+    /// Keeps the ports reserved for as long as the process runs.
+    pub(crate) fn with_ports(mut self, ports: ReservedPorts) -> ChildGuard {
+        self.ports = Some(ports);
+        self
     }
 
     /// Sends the process a signal, such as `STOP`.
@@ -76,27 +83,6 @@ pub(crate) fn tail(path: &Path, max: usize) -> String {
     let bytes = std::fs::read(path).unwrap_or_default();
     let from = bytes.len().saturating_sub(max);
     String::from_utf8_lossy(bytes.get(from..).unwrap_or_default()).into_owned()
-}
-
-/// Returns the first of `count` consecutive free loopback ports. They are outside the ephemeral
-/// range, so no outgoing connection can take one before it is used. Test binaries run at the same
-/// time, so each has its own range, below the fixed ports of `tests/suite`.
-pub(crate) fn free_ports(count: u16) -> u16 {
-    const RANGE: u32 = 3_900;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = if env!("CARGO_CRATE_NAME") == "interop" { 12_000 } else { 16_000 };
-    for _ in 0..1000 {
-        let step = NEXT.fetch_add(u32::from(count), Ordering::Relaxed);
-        let base =
-            first + u16::try_from((std::process::id() * 61 + step) % RANGE).expect("in range");
-        let taken: Vec<_> = (base..base + count)
-            .map_while(|port| TcpListener::bind(("127.0.0.1", port)).ok())
-            .collect();
-        if taken.len() == usize::from(count) {
-            return base;
-        }
-    }
-    panic!("no {count} consecutive free ports from {first} on");
 }
 
 /// Polls `ready` until it returns a value, because external processes send no notifications. Panics

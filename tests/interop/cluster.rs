@@ -12,7 +12,8 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::certificates::CertFiles;
-use crate::child_guard::{ChildGuard, free_ports, poll_until};
+use crate::child_guard::{ChildGuard, poll_until};
+use crate::ports::ReservedPorts;
 
 /// The broker's name in routes.
 pub(crate) const BROKER_NAME: &str = "stock-broker";
@@ -126,17 +127,17 @@ pub(crate) fn scratch_dir(prefix: &str) -> PathBuf {
 
 pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-namesrv");
-    let port = free_ports(1);
+    let ports = ReservedPorts::new(1);
     let conf = dir.join("ns.conf");
-    fs::write(&conf, format!("listenPort={port}\n")).expect("ns.conf is written");
+    fs::write(&conf, format!("listenPort={}\n", ports.first)).expect("ns.conf is written");
     let process = start_stock(options, "org.apache.rocketmq.namesrv.NamesrvStartup", &conf, dir);
-    let address = format!("127.0.0.1:{port}");
+    let address = ports.address();
     poll_until(
         STARTUP_TIMEOUT,
         || format!("the name server to listen: {}", process.output_tail()),
         || TcpStream::connect(&address).ok(),
     );
-    (address, process)
+    (address, process.with_ports(ports))
 }
 
 /// The region id in send responses, from both the broker and the proxy.
@@ -145,7 +146,8 @@ pub(crate) const REGION: &str = "test-region";
 fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-broker");
     // The broker also listens on port - 2 (VIP channel) and port + 1 (replication).
-    let port = free_ports(4) + 2;
+    let ports = ReservedPorts::new(4);
+    let port = ports.first + 2;
     let conf = dir.join("broker.conf");
     let store = dir.join("store");
     let text = format!(
@@ -165,7 +167,7 @@ fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (Strin
         || format!("the broker to register: {}", process.output_tail()),
         || cluster_info(namesrv).filter(|body| body.contains(name)),
     );
-    (format!("127.0.0.1:{port}"), process)
+    (format!("127.0.0.1:{port}"), process.with_ports(ports))
 }
 
 /// Runs a main class with the configuration file `conf`, and `dir` as its home directory.

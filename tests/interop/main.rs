@@ -24,6 +24,6 @@ mod proxy;
 mod slow_network;
 mod sockets;
 
-use test_support::{http, process, tls as certificates};
+use test_support::{http, ports, process, tls as certificates};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::child_guard::free_ports;
+use crate::ports::ReservedPorts;
 use crate::process::{self, Settings};
 use crate::sockets;
 
@@ -17,7 +17,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// A running proxy. It is killed on drop, and the end of its log is printed if the test failed.
 pub(crate) struct ProxyProcess {
     process: process::ProxyProcess,
-    broker_ports: u16,
+    broker_ports: ReservedPorts,
     _dir: TempDir,
 }
 
@@ -38,9 +38,10 @@ impl ProxyProcess {
         change: impl FnOnce(Settings) -> Settings,
     ) -> ProxyProcess {
         let dir = tempfile::Builder::new().prefix("interop-proxy").tempdir().expect("a temp dir");
-        let broker_ports = free_ports(BROKER_PORTS);
+        let broker_ports = ReservedPorts::new(BROKER_PORTS);
         let mut settings = change(Settings::new(crate::BINARY, upstream, dir.path()));
-        settings.broker_ports = format!("{}-{}", broker_ports, broker_ports + BROKER_PORTS - 1);
+        let first = broker_ports.first;
+        settings.broker_ports = format!("{first}-{}", first + BROKER_PORTS - 1);
         ProxyProcess { process: process::ProxyProcess::start(settings), broker_ports, _dir: dir }
     }
 
@@ -99,7 +100,8 @@ impl ProxyProcess {
 
     /// Whether `port` is in the proxy's broker port range.
     pub(crate) fn owns_port(&self, port: u16) -> bool {
-        (self.broker_ports..self.broker_ports + BROKER_PORTS).contains(&port)
+        let first = self.broker_ports.first;
+        (first..first + BROKER_PORTS).contains(&port)
     }
 }
 

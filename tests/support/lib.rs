@@ -13,7 +13,7 @@ pub mod client;
 pub mod fault;
 pub mod http;
 pub mod peer;
-mod ports;
+pub mod ports;
 pub mod process;
 pub mod seed;
 pub mod tls;

@@ -1,4 +1,4 @@
-//! Listening ports that stay free while their process restarts.
+//! Listening ports that stay free while their process starts or restarts.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::linux::net::SocketAddrExt;
@@ -9,31 +9,37 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const FIRST_PORT: u32 = 61_000;
 const PORT_COUNT: u32 = 4_500;
 
-/// No other test, in any process, reserves this port until the value is dropped.
+/// Consecutive ports. No other test, in any process, reserves them until the value is dropped.
 #[derive(Debug)]
-pub(crate) struct ReservedPort {
-    pub(crate) port: u16,
-    _lock: UnixDatagram,
+pub struct ReservedPorts {
+    pub first: u16,
+    _locks: Vec<UnixDatagram>,
 }
 
-impl ReservedPort {
-    pub(crate) fn new() -> Self {
+impl ReservedPorts {
+    pub fn new(count: u16) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         // Test binaries run at the same time, so each starts somewhere else.
         let start = std::process::id() * 61;
         for _ in 0..PORT_COUNT {
-            let index = (start + NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
-            if let Some(reserved) = Self::try_new(u16::try_from(FIRST_PORT + index).unwrap()) {
-                return reserved;
+            let index = (start + NEXT.fetch_add(count.into(), Ordering::Relaxed)) % PORT_COUNT;
+            let first = u16::try_from(FIRST_PORT + index).unwrap();
+            if let Some(locks) = (first..first + count).map(lock).collect() {
+                return Self { first, _locks: locks };
             }
         }
-        panic!("no free port from {FIRST_PORT} on");
+        panic!("no {count} consecutive free ports from {FIRST_PORT} on");
     }
 
-    fn try_new(port: u16) -> Option<Self> {
-        let name = SocketAddr::from_abstract_name(format!("timer-proxy-test-port-{port}")).unwrap();
-        let lock = UnixDatagram::bind_addr(&name).ok()?;
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
-        Some(Self { port, _lock: lock })
+    /// The first port on 127.0.0.1.
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.first)
     }
+}
+
+fn lock(port: u16) -> Option<UnixDatagram> {
+    let name = SocketAddr::from_abstract_name(format!("timer-proxy-test-port-{port}")).unwrap();
+    let lock = UnixDatagram::bind_addr(&name).ok()?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
+    Some(lock)
 }

@@ -10,7 +10,7 @@ use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::ports::ReservedPort;
+use crate::ports::ReservedPorts;
 
 const ANY_PORT: &str = "127.0.0.1:0";
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,12 +66,12 @@ impl Settings {
     }
 
     /// Replaces port 0, because any socket can get an ephemeral port during a restart.
-    fn reserve_ports(&mut self) -> Vec<ReservedPort> {
+    fn reserve_ports(&mut self) -> Vec<ReservedPorts> {
         let mut ports = Vec::new();
         for address in [&mut self.listen, &mut self.admin] {
             if address == ANY_PORT {
-                let reserved = ReservedPort::new();
-                *address = format!("127.0.0.1:{}", reserved.port);
+                let reserved = ReservedPorts::new(1);
+                *address = reserved.address();
                 ports.push(reserved);
             }
         }
@@ -113,7 +113,7 @@ pub struct ProxyProcess {
     pub settings: Settings,
     child: Child,
     stdout: Receiver<String>,
-    ports: Vec<ReservedPort>,
+    ports: Vec<ReservedPorts>,
 }
 
 impl ProxyProcess {

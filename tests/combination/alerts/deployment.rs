@@ -12,10 +12,11 @@ use super::prometheus::{Files, Prometheus};
 use super::{A, B, TOPICS};
 use crate::accounts::Sender;
 use crate::backend::Backend;
-use crate::child_guard::{free_ports, now_ms, poll_until};
+use crate::child_guard::{now_ms, poll_until};
 use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
 use crate::endpoint::Endpoint;
 use crate::model::Model;
+use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
 use crate::producer::{record, send_request};
 use crate::proxy::create_store;
@@ -43,6 +44,7 @@ pub(super) struct Deployment {
     namesrv_link: FaultRelay,
     runtime: Runtime,
     dirs: [TempDir; 2],
+    _admin_ports: [ReservedPorts; 2],
 }
 
 impl Deployment {
@@ -61,9 +63,10 @@ impl Deployment {
         broker.advertise(broker_link.address().parse().unwrap());
         let dirs = NAMES.map(|_| tempfile::Builder::new().prefix("alerts").tempdir().unwrap());
         let binary: PathBuf = crate::variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
-        let settings = dirs.each_ref().map(|dir| Settings {
-            admin: format!("127.0.0.1:{}", free_ports(1)),
-            ..Settings::new(&binary, namesrv_link.address(), dir.path())
+        let admin_ports = NAMES.map(|_| ReservedPorts::new(1));
+        let settings = [A, B].map(|at| Settings {
+            admin: admin_ports[at].address(),
+            ..Settings::new(&binary, namesrv_link.address(), dirs[at].path())
         });
         Self {
             prometheus: None,
@@ -78,6 +81,7 @@ impl Deployment {
             namesrv_link,
             runtime,
             dirs,
+            _admin_ports: admin_ports,
         }
     }
 

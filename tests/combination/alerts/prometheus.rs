@@ -7,8 +7,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::read_source;
-use crate::child_guard::{ChildGuard, free_ports, poll_until};
+use crate::child_guard::{ChildGuard, poll_until};
 use crate::cluster::{from_env, scratch_dir};
+use crate::ports::ReservedPorts;
 use crate::raw_http::{self, Response};
 use crate::runner::TIMEOUT;
 
@@ -93,7 +94,8 @@ impl Prometheus {
         let config = files.config.replace(SHIPPED_TARGETS, &json!(targets).to_string());
         fs::write(dir.join("prometheus.yml"), config).unwrap();
         fs::write(dir.join("alerts.yml"), &files.rules).unwrap();
-        let address = format!("127.0.0.1:{}", free_ports(1));
+        let port = ReservedPorts::new(1);
+        let address = port.address();
         let binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL").with_file_name("prometheus");
         let command = [
             binary.display().to_string(),
@@ -101,7 +103,8 @@ impl Prometheus {
             format!("--storage.tsdb.path={}/data", dir.display()),
             format!("--web.listen-address={address}"),
         ];
-        let this = Self { address, process: ChildGuard::spawn(&command, &[], dir) };
+        let this =
+            Self { address, process: ChildGuard::spawn(&command, &[], dir).with_ports(port) };
         let ready = || this.get("/-/ready").filter(|it| it.status == 200);
         poll_until(TIMEOUT, || format!("Prometheus: {}", this.process.output_tail()), ready);
         this

@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::brokers::UNREACHABLE;
 use super::deployment::Deployment;
 use super::{A, B, TOPICS};
-use crate::child_guard::{ChildGuard, free_ports, poll_until};
+use crate::child_guard::{ChildGuard, poll_until};
 use crate::client::broker_address;
 use crate::cluster::{StockOptions, scratch_dir, start_namesrv, start_stock, write_topics};
+use crate::ports::ReservedPorts;
 use crate::raw_http;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -25,11 +26,12 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> StockCluster {
     let dir = scratch_dir("alerts-broker");
     let store = dir.join("store");
     write_topics(&store, TOPICS.map(|topic| (topic, 2)));
+    let ports = ReservedPorts::new(4);
     let settings = format!(
         "brokerName=stock\nbrokerIP1={broker_ip}\nbrokerIP2=127.0.0.1\nlistenPort={}\n\
          namesrvAddr={namesrv}\nstorePathRootDir={}\nmappedFileSizeCommitLog=67108864\n\
          waitTimeMillsInSendQueue=3000\n",
-        free_ports(4) + 2,
+        ports.first + 2,
         store.display()
     );
     let file = dir.join("broker.conf");
@@ -39,7 +41,7 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> StockCluster {
     for at in [A, B] {
         test.settings[at].upstream.clone_from(&namesrv);
     }
-    StockCluster { _namesrv: namesrv_process, broker }
+    StockCluster { _namesrv: namesrv_process, broker: broker.with_ports(ports) }
 }
 
 #[test]

@@ -2,11 +2,12 @@
 
 use super::{PLAN, TOPIC, mqadmin, start};
 use crate::cases::HOUR_MS;
-use crate::child_guard::{free_ports, poll_until};
+use crate::child_guard::poll_until;
 use crate::combination::Combination;
 use crate::driver::{Producer, Send};
 use crate::fixture::{Fixture, Java};
 use crate::ledger::{Due, Ledger, Promise};
+use crate::ports::ReservedPorts;
 use crate::stock::Plan;
 use crate::{proxy, timeout};
 
@@ -58,12 +59,12 @@ fn status_and_check_show_delay_levels_that_differ() {
 
     let dir = tempfile::tempdir().unwrap();
     let check = |levels: &str| {
-        let port = free_ports(2);
+        let ports = ReservedPorts::new(2);
         let flags = [
             format!("--namesrv={}", fixture.stock.namesrv),
             format!("--data-dir={}", dir.path().display()),
-            format!("--listen=127.0.0.1:{port}"),
-            format!("--admin=127.0.0.1:{}", port + 1),
+            format!("--listen={}", ports.address()),
+            format!("--admin=127.0.0.1:{}", ports.first + 1),
             format!("--delay-levels={levels}"),
         ];
         let mut arguments = vec!["check", "--broker-ports=0", "--min-free=0B"];

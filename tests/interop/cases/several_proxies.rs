@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::child_guard::{free_ports, poll_until};
+use crate::child_guard::poll_until;
 use crate::cluster::from_env;
 use crate::driver::{Producer, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT};
+use crate::ports::ReservedPorts;
 use crate::process::Settings;
 use crate::proxy::ProxyProcess;
 
@@ -80,7 +81,8 @@ fn two_proxies_of_the_last_release_are_upgraded_under_load() {
 fn client_leaves_a_proxy_that_has_no_name_server() {
     let harness = harness::lock();
     let topic = harness.topic("Deaf", 1);
-    let isolated = ProxyProcess::start(&format!("127.0.0.1:{}", free_ports(1)));
+    let unused = ReservedPorts::new(1);
+    let isolated = ProxyProcess::start(&unused.address());
     let mut second = harness.proxy();
     second.kill();
     let list = format!("{};{}", isolated.namesrv, second.namesrv);

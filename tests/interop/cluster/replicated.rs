@@ -11,7 +11,8 @@ use super::{
     BROKER_NAME, StockOptions, exchange_with_body, request, route, scratch_dir, start_namesrv,
     start_stock, write_topics,
 };
-use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
+use crate::child_guard::{ChildGuard, poll_until, tail};
+use crate::ports::ReservedPorts;
 
 /// Queues per topic.
 pub(crate) const QUEUES: usize = 4;
@@ -27,12 +28,14 @@ pub(crate) struct ReplicaGroup {
     members: Vec<Member>,
     /// Its directory holds the members' stores, so that they survive restarts.
     namesrv_process: ChildGuard,
+    _dledger_ports: Option<ReservedPorts>,
 }
 
 struct Member {
     address: String,
     config: PathBuf,
     process: Option<ChildGuard>,
+    _ports: ReservedPorts,
 }
 
 impl ReplicaGroup {
@@ -70,14 +73,15 @@ impl ReplicaGroup {
     }
 
     fn start_dledger(topics: &[&str]) -> Self {
-        let peers = [0, 1, 2].map(|n| format!("n{n}-127.0.0.1:{}", free_ports(1))).join(";");
+        let ports = ReservedPorts::new(3);
+        let peers = [0, 1, 2].map(|n| format!("n{n}-127.0.0.1:{}", ports.first + n)).join(";");
         let roles = [0, 1, 2].map(|n| {
             format!(
                 "enableDLegerCommitLog=true\ndLegerGroup={BROKER_NAME}\ndLegerSelfId=n{n}\n\
                  dLegerPeers={peers}"
             )
         });
-        Self::start(&roles, topics)
+        Self { _dledger_ports: Some(ports), ..Self::start(&roles, topics) }
     }
 
     /// A synchronous master (member 0) and its slave (member 1).
@@ -88,7 +92,8 @@ impl ReplicaGroup {
 
     fn start(roles: &[String], topics: &[&str]) -> Self {
         let (namesrv, namesrv_process) = start_namesrv(&StockOptions::new(VERSION));
-        let mut group = Self { namesrv, members: Vec::new(), namesrv_process };
+        let mut group =
+            Self { namesrv, members: Vec::new(), namesrv_process, _dledger_ports: None };
         for (index, role) in roles.iter().enumerate() {
             let store = group.directory(&format!("store-{index}"));
             write_topics(&store, topics.iter().map(|&topic| (topic, QUEUES)));
@@ -174,7 +179,8 @@ impl ReplicaGroup {
 impl Member {
     fn configure(namesrv: &str, store: &Path, role: &str) -> Self {
         // A broker also listens two ports below (VIP) and one above (replication).
-        let port = free_ports(4) + 2;
+        let ports = ReservedPorts::new(4);
+        let port = ports.first + 2;
         let config = store.join("broker.conf");
         let text = format!(
             "brokerClusterName=stock\nbrokerName={BROKER_NAME}\nbrokerIP1=127.0.0.1\n\
@@ -188,6 +194,6 @@ impl Member {
             store = store.display(),
         );
         fs::write(&config, text).unwrap();
-        Self { address: format!("127.0.0.1:{port}"), config, process: None }
+        Self { address: format!("127.0.0.1:{port}"), config, process: None, _ports: ports }
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Test;
 use crate::backend::Backend;
-use crate::child_guard::{free_ports, poll_until};
+use crate::child_guard::poll_until;
 use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side, TOPIC};
 use crate::process::{ProxyProcess, Settings};
@@ -160,16 +160,16 @@ fn an_evacuation_right_after_a_takeover_moves_every_message() {
     let mut test = Test::pair();
     test.send_backlog(BACKLOG_BATCHES / 4, HOUR * 3 / 4);
     let dir = tempfile::tempdir().unwrap();
-    let admin = format!("127.0.0.1:{}", free_ports(1));
     let settings = Settings::new(crate::BINARY, test.broker.namesrv(), dir.path());
-    let _target = ProxyProcess::start(Settings { admin: admin.clone(), ..settings });
+    let target = ProxyProcess::start(settings);
     let pending = test.lose_owner();
 
     let source = test.group.members[B].endpoint.admin.to_string();
     let mut evacuate = Command::new(crate::BINARY);
-    let output = evacuate.args(["evacuate", "--admin", &source, "--to", &admin]).output().unwrap();
+    let output =
+        evacuate.args(["evacuate", "--admin", &source, "--to", &target.admin]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let moved = raw_http::request(&admin, "GET", "/api/v1/status", "").unwrap().json();
+    let moved = raw_http::request(&target.admin, "GET", "/api/v1/status", "").unwrap().json();
     assert_eq!(moved["pending"], pending);
     assert_eq!(test.group.api(B, "GET", "status", "").json()["pending"], 0);
 }

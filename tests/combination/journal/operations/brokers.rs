@@ -3,9 +3,10 @@
 use super::claims::NOTHING_LOST;
 use super::servers::{NodeId, RELEASE_4, RELEASE_5, Servers, update_setting};
 use super::{A, B, BROKER_A, BROKER_B, BROKER_C, Disk, Site};
-use crate::child_guard::{free_ports, now_ms};
+use crate::child_guard::now_ms;
 use crate::journal::DEFAULT_LEASE;
 use crate::journal::producer::{By, Promise};
+use crate::ports::ReservedPorts;
 use crate::scenario::HOUR;
 
 #[test]
@@ -171,9 +172,11 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
 fn dledger_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     // A second group of three would be too much for a small machine.
-    let nodes = [(BROKER_A, 3), (BROKER_B, 1)].map(|(name, size)| {
+    let groups = [(BROKER_A, 3), (BROKER_B, 1)];
+    let groups = groups.map(|(name, size)| (name, size, ReservedPorts::new(size)));
+    let nodes = groups.each_ref().map(|&(name, size, ref ports)| {
         let peers: Vec<_> =
-            (0..size).map(|n| format!("n{n}-127.0.0.1:{}", free_ports(1))).collect();
+            (0..size).map(|n| format!("n{n}-127.0.0.1:{}", ports.first + n)).collect();
         let peers = peers.join(";");
         let settings =
             format!("enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerPeers={peers}");

@@ -12,10 +12,11 @@ use test_support::tmpfs::Tmpfs;
 use super::consumer::Consumer;
 use super::{BROKER_A, BROKER_B};
 use crate::accounts::{Account, acl_file};
-use crate::child_guard::{ChildGuard, free_ports, poll_until, tail};
+use crate::child_guard::{ChildGuard, poll_until, tail};
 use crate::client::{CLIENT_TIMEOUT, Client, RoutedBroker, Transactions, brokers};
 use crate::cluster::{StockOptions, scratch_dir, start_stock, write_topics};
 use crate::journal::TOPIC;
+use crate::ports::ReservedPorts;
 use crate::runner::TIMEOUT;
 use crate::scenario::QUEUES;
 use crate::wire::{Packet, Record, response};
@@ -69,14 +70,14 @@ pub(super) struct Node {
     pub(super) settings: String,
     pub(super) jvm_flags: Vec<String>,
     pub(super) store: PathBuf,
-    port: u16,
+    ports: ReservedPorts,
     process: Option<ChildGuard>,
     disk: Option<Tmpfs>,
 }
 
 impl Node {
     pub(super) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("127.0.0.1:{}", self.ports.first + 2)
     }
 }
 
@@ -86,7 +87,7 @@ pub(super) struct Servers {
     pub(super) nodes: Vec<Node>,
     /// Of the name server, and of the nodes that are added.
     pub(super) release: &'static str,
-    namesrv_port: u16,
+    namesrv_port: ReservedPorts,
     namesrv_process: Option<ChildGuard>,
     /// The content of `plain_acl.yml`.
     accounts: String,
@@ -100,7 +101,7 @@ impl Servers {
             consumer: Consumer::start(),
             nodes: Vec::new(),
             release,
-            namesrv_port: free_ports(1),
+            namesrv_port: ReservedPorts::new(1),
             namesrv_process: None,
             accounts: acl_file(),
             dir: tempfile::Builder::new().prefix("operations").tempdir().unwrap(),
@@ -118,12 +119,12 @@ impl Servers {
     }
 
     pub(super) fn namesrv(&self) -> String {
-        format!("127.0.0.1:{}", self.namesrv_port)
+        self.namesrv_port.address()
     }
 
     pub(super) fn start_namesrv(&mut self) {
         let config = self.dir.path().join("namesrv.conf");
-        let text = format!("listenPort={}\nbindAddress=127.0.0.1\n", self.namesrv_port);
+        let text = format!("listenPort={}\nbindAddress=127.0.0.1\n", self.namesrv_port.first);
         fs::write(&config, text).unwrap();
         let class = "org.apache.rocketmq.namesrv.NamesrvStartup";
         let home = scratch_dir("operations-namesrv");
@@ -155,7 +156,7 @@ impl Servers {
             jvm_flags: Vec::new(),
             store,
             // A broker also listens two ports below (VIP) and one above (replication).
-            port: free_ports(4) + 2,
+            ports: ReservedPorts::new(4),
             process: None,
             disk: None,
         });
@@ -184,8 +185,8 @@ impl Servers {
              storePathCommitLog={store}/commitlog\n{settings}",
             common = COMMON_SETTINGS.join("\n"),
             name = node.name,
-            port = node.port,
-            replication = node.port + 1,
+            port = node.ports.first + 2,
+            replication = node.ports.first + 3,
             store = node.store.display(),
             settings = node.settings,
         );
