@@ -9,7 +9,7 @@ use crate::accounts::{Account, acl_file};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, StockOptions};
 use crate::model::Model;
 use crate::report::run_all;
 use crate::runner::{TIMEOUT, run};
@@ -22,7 +22,7 @@ pub(crate) static ONE_CLUSTER: Mutex<()> = Mutex::new(());
 #[test]
 fn broker_4_9_7() {
     let setup = Setup::default();
-    check("stock4", || Cluster::start("4.9.7"), &[setup, Setup { observe: true, ..setup }]);
+    check("stock4", StockOptions::new("4.9.7"), &[setup, Setup { observe: true, ..setup }]);
 }
 
 #[test]
@@ -36,19 +36,22 @@ fn broker_4_9_7_with_acl() {
         setup(AclMode::None, false),
         Setup { observe: true, ..setup(AclMode::File, true) },
     ];
-    check("stock4acl", || Cluster::start_with_acl("4.9.7", &acl_file()), &setups);
+    let accounts = acl_file();
+    let options = StockOptions { accounts: Some(&accounts), ..StockOptions::new("4.9.7") };
+    check("stock4acl", options, &setups);
 }
 
 #[test]
 fn broker_5_3_3() {
     let setup = Setup { release: Release::V5, ..Setup::default() };
-    check("stock5", || Cluster::start("5.3.3_broker"), &[setup, Setup { observe: true, ..setup }]);
+    check("stock5", StockOptions::new("5.3.3_broker"), &[setup, Setup { observe: true, ..setup }]);
 }
 
-fn check(name: &str, start: fn() -> Cluster, setups: &[Setup]) {
+fn check(name: &str, options: StockOptions<'_>, setups: &[Setup]) {
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     let full = crate::variable::<String>("PAIRWISE").is_some_and(|value| value == "full");
-    let (cluster, scenarios) = (start(), pairwise::scenarios(name, setups, full));
+    let cluster = Cluster::start_with(&options.with_quick_check_backs());
+    let scenarios = pairwise::scenarios(name, setups, full);
     let required = ["delivered: delayed Half", "delivered: delayed Single", "delivered: relayed"];
     run_all(scenarios.into_iter(), &required, |scenario| run(scenario, &cluster));
 }

@@ -1,4 +1,4 @@
-//! A stock name server and broker of any release and mode, tuned to start quickly.
+//! A stock name server and broker of any release and mode.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use crate::acl;
 use crate::child_guard::{ChildGuard, poll_until, tail};
+use crate::cluster::broker_config::{
+    BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity, store_paths,
+};
 use crate::cluster::{
     BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_namesrv, start_stock,
     write_topics,
@@ -24,35 +27,11 @@ const READERS_RETRY_TOPIC: &str = "%RETRY%readers";
 pub(crate) const JOURNAL_NAME: &str = "a";
 pub(crate) const JOURNAL_TOPIC: &str = "RTP_JOURNAL_a";
 
-/// A broker ignores the names that its release does not have.
-const COMMON_SETTINGS: &[&str] = &[
-    "brokerClusterName=stock",
-    "brokerIP1=127.0.0.1",
-    "brokerIP2=127.0.0.1",
-    "sendMessageThreadPoolNums=16",
-    // Before 4.9.1, the default is a spin lock, on which 16 threads waste a small machine.
-    "useReentrantLockWhenPutMessage=true",
-    "registerNameServerPeriod=10000",
-    // 5.x compares all 37 MB of its timer wheel at each flush.
-    "timerFlushIntervalMs=600000",
-    // Small files.
-    "mapedFileSizeCommitLog=67108864",
-    "mappedFileSizeCommitLog=67108864",
-    "maxHashSlotNum=10000",
-    "maxIndexNum=100000",
-    "diskMaxUsedSpaceRatio=95",
-    // A busy machine is no reason to reject a request.
-    "waitTimeMillsInSendQueue=30000",
-    "waitTimeMillsInTransactionQueue=30000",
-    "osPageCacheBusyTimeOutMills=30000",
-    // Quick check-backs.
-    "transactionCheckInterval=1000",
-    "transactionTimeOut=2000",
-    "transactionOpBatchInterval=100",
-    "transactionCheckMax=1000",
-];
+/// Some faults of brokers need concurrent writes. Before 4.9.1, the default is one thread and a
+/// spin lock, on which 16 threads would waste a small machine.
+const SEND_THREADS: &str = "sendMessageThreadPoolNums=16\nuseReentrantLockWhenPutMessage=true\n";
 
-/// Without this, a 5.x `SYNC_MASTER` does not wait for its slave.
+/// Without this, a 5.x `SYNC_MASTER` does not wait for its slave. The guide prescribes it.
 const TWO_REPLICAS: &str = "totalReplicas=2\ninSyncReplicas=2\n";
 
 /// What to start.
@@ -82,10 +61,9 @@ pub(crate) struct Stock {
 }
 
 struct Broker {
-    port: u16,
+    ports: BrokerPorts,
     config: PathBuf,
     process: Option<ChildGuard>,
-    _ports: ReservedPorts,
 }
 
 impl Stock {
@@ -116,7 +94,7 @@ impl Stock {
 
     /// The master's address.
     pub(crate) fn broker(&self) -> String {
-        format!("127.0.0.1:{}", self.brokers[0].port)
+        self.brokers[0].ports.address()
     }
 
     /// The version code in the header of the master's responses.
@@ -137,10 +115,13 @@ impl Stock {
 
     /// Creates a store that has only the topics, and returns the settings that select it.
     pub(crate) fn new_store(&self, name: &str) -> String {
+        store_paths(&self.create_store(name))
+    }
+
+    fn create_store(&self, name: &str) -> PathBuf {
         let store = self.namesrv_process.dir().join(name);
         write_topics(&store, self.topics.iter().map(|(name, queues)| (name.as_str(), *queues)));
-        let store = store.display();
-        format!("storePathRootDir={store}\nstorePathCommitLog={store}/commitlog")
+        store
     }
 
     /// Waits until the name server lists the master under this name.
@@ -168,20 +149,13 @@ impl Stock {
 
     fn add_broker(&mut self, name: &str, settings: &str) {
         let index = self.brokers.len();
-        // A broker also listens two ports below (VIP) and one above (replication).
-        let ports = ReservedPorts::new(4);
-        let port = ports.first + 2;
-        let text = format!(
-            "{common}\nbrokerName={name}\nlistenPort={port}\nhaListenPort={replication}\n\
-             namesrvAddr={namesrv}\n{store}\n{settings}\n",
-            common = COMMON_SETTINGS.join("\n"),
-            replication = port + 1,
-            namesrv = self.namesrv,
-            store = self.new_store(&format!("store-{index}")),
-        );
+        let ports = BrokerPorts::new();
+        let store = self.create_store(&format!("store-{index}"));
+        let identity = identity(name, &ports, &self.namesrv, &store);
+        let text = [&identity, LONG_TIMEOUTS, QUICK_CHECK_BACKS, SEND_THREADS, settings].concat();
         let config = self.namesrv_process.dir().join(format!("broker-{index}.conf"));
         fs::write(&config, text).unwrap();
-        self.brokers.push(Broker { port, config, process: None, _ports: ports });
+        self.brokers.push(Broker { ports, config, process: None });
         self.spawn(index);
     }
 
@@ -196,18 +170,9 @@ impl Stock {
     }
 }
 
-/// The jars of a release, and JVM flags that save a part of the startup time.
+/// The jars of a release.
 pub(crate) fn options<'a>(combination: Combination) -> StockOptions<'a> {
-    let mut options = StockOptions::new(&format!("{}_broker", combination.release));
-    let flags = [
-        "-XX:+UnlockDiagnosticVMOptions",
-        "-XX:-BytecodeVerificationRemote",
-        "-XX:-UsePerfData",
-        // Otherwise each port generates an RSA key.
-        "-Dtls.server.mode=disabled",
-    ];
-    options.flags.extend(flags.map(str::to_owned));
-    options
+    StockOptions::new(&format!("{}_broker", combination.release))
 }
 
 fn master_settings(combination: Combination, dledger_port: &ReservedPorts) -> String {

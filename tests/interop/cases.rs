@@ -33,6 +33,7 @@ mod rejections;
 mod relative_delay;
 mod request_reply;
 mod several_proxies;
+mod stock_settings;
 mod tls;
 mod transactions;
 mod walkthrough;

@@ -1,5 +1,6 @@
 //! A stock name server and broker, started from the jars that tests/run.sh provides.
 
+pub(crate) mod broker_config;
 pub(crate) mod replicated;
 
 use std::fs;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use self::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use crate::certificates::CertFiles;
 use crate::child_guard::{ChildGuard, poll_until};
 use crate::ports::ReservedPorts;
@@ -24,6 +26,9 @@ pub(crate) const JVM_FLAGS: &[&str] = &[
     "-Xmx768m",
     "-XX:+UseSerialGC",
     "-XX:TieredStopAtLevel=1",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    "-XX:-UsePerfData",
     "--add-exports=java.base/sun.nio.ch=ALL-UNNAMED",
     "--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED",
     "--add-opens=java.base/java.nio=ALL-UNNAMED",
@@ -66,7 +71,7 @@ impl Cluster {
         Cluster::start_with(&StockOptions { flags, ..StockOptions::new(version) })
     }
 
-    fn start_with(options: &StockOptions<'_>) -> Cluster {
+    pub(crate) fn start_with(options: &StockOptions<'_>) -> Cluster {
         let (namesrv, namesrv_process) = start_namesrv(options);
         let (broker, broker_process) = start_broker(options, &namesrv, BROKER_NAME);
         Cluster { namesrv, broker, _broker: broker_process, namesrv_process }
@@ -94,17 +99,24 @@ impl Cluster {
 
 /// Startup options for a stock name server or broker.
 pub(crate) struct StockOptions<'a> {
-    jars: PathBuf,
+    pub(crate) jars: PathBuf,
     /// Additional JVM flags, which take precedence.
     pub(crate) flags: Vec<String>,
     /// The content of `plain_acl.yml`.
     pub(crate) accounts: Option<&'a str>,
+    /// Lines of `broker.conf` for the master of a [`Cluster`].
+    pub(crate) settings: String,
 }
 
 impl StockOptions<'_> {
     pub(crate) fn new(version: &str) -> Self {
         let jars = from_env(&dir_variable("JARS", version));
-        StockOptions { jars, flags: Vec::new(), accounts: None }
+        StockOptions { jars, flags: Vec::new(), accounts: None, settings: LONG_TIMEOUTS.into() }
+    }
+
+    pub(crate) fn with_quick_check_backs(mut self) -> Self {
+        self.settings += QUICK_CHECK_BACKS;
+        self
     }
 }
 
@@ -140,25 +152,11 @@ pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) 
     (address, process.with_ports(ports))
 }
 
-/// The region id in send responses, from both the broker and the proxy.
-pub(crate) const REGION: &str = "test-region";
-
 fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-broker");
-    // The broker also listens on port - 2 (VIP channel) and port + 1 (replication).
-    let ports = ReservedPorts::new(4);
-    let port = ports.first + 2;
+    let ports = BrokerPorts::new();
     let conf = dir.join("broker.conf");
-    let store = dir.join("store");
-    let text = format!(
-        "brokerClusterName=stock\nbrokerName={name}\nbrokerId=0\nbrokerIP1=127.0.0.1\n\
-         listenPort={port}\nnamesrvAddr={namesrv}\nstorePathRootDir={store}\n\
-         storePathCommitLog={store}/commitlog\nmapedFileSizeCommitLog=67108864\n\
-         autoCreateTopicEnable=true\nenablePropertyFilter=true\ndiskMaxUsedSpaceRatio=95\n\
-         waitTimeMillsInSendQueue=3000\nregionId={REGION}\n\
-         transactionCheckInterval=2000\ntransactionTimeOut=1000\n",
-        store = store.display(),
-    );
+    let text = identity(name, &ports, namesrv, &dir.join("store")) + &options.settings;
     let acl = if options.accounts.is_some() { "aclEnable=true\n" } else { "" };
     fs::write(&conf, text + acl).expect("broker.conf is written");
     let process = start_stock(options, "org.apache.rocketmq.broker.BrokerStartup", &conf, dir);
@@ -167,7 +165,7 @@ fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (Strin
         || format!("the broker to register: {}", process.output_tail()),
         || cluster_info(namesrv).filter(|body| body.contains(name)),
     );
-    (format!("127.0.0.1:{port}"), process.with_ports(ports))
+    (ports.address(), process.with_ports(ports.into()))
 }
 
 /// Runs a main class with the configuration file `conf`, and `dir` as its home directory.
@@ -197,10 +195,6 @@ pub(crate) fn start_stock(
     command.extend([
         format!("-Duser.home={}", dir.display()),
         format!("-Drmq.logback.configurationFile={}", shaded_config.display()),
-        // Keep the broker writable on a nearly full disk.
-        "-Drocketmq.broker.diskSpaceWarningLevelRatio=0.98".to_owned(),
-        "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.97".to_owned(),
-        "-Ddledger.disk.ratio.clean=0.97".to_owned(),
     ]);
     command.extend(options.flags.iter().cloned());
     command.extend([

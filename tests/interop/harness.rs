@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::child_guard::now_ms;
-use crate::cluster::{BROKER_NAME, Cluster};
+use crate::cluster::{BROKER_NAME, Cluster, StockOptions};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
 use crate::proxy::ProxyProcess;
 
@@ -19,6 +19,9 @@ pub(crate) const MAX_LATENESS_MS: i64 = 1000;
 /// 5.x consumer's first two heartbeats race, it may receive nothing until the next one ("the
 /// subscription is not latest").
 pub(crate) const RECEIVE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The region id in send responses, from both the broker and the proxy.
+pub(crate) const REGION: &str = "test-region";
 
 /// A cluster and a Java driver. The shared instance lives for the whole test run.
 pub(crate) struct Harness {
@@ -59,7 +62,13 @@ impl Deref for HarnessGuard {
 impl Harness {
     /// Starts a new harness with the given broker version.
     pub(crate) fn start(broker: &str) -> Harness {
-        let cluster = Cluster::start(broker);
+        let mut options = StockOptions::new(broker);
+        // Tests check that SQL filters work, and that a hold's response has the broker's region.
+        options.settings += &format!("enablePropertyFilter=true\nregionId={REGION}\n");
+        Harness::new(Cluster::start_with(&options))
+    }
+
+    pub(crate) fn new(cluster: Cluster) -> Harness {
         let driver = Driver::start(&cluster.scratch(), Client::JAVA_4_9_7);
         Harness { cluster, driver }
     }

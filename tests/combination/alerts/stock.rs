@@ -8,8 +8,8 @@ use super::deployment::Deployment;
 use super::{A, B, TOPICS};
 use crate::child_guard::{ChildGuard, poll_until};
 use crate::client::broker_address;
+use crate::cluster::broker_config::{BrokerPorts, LONG_TIMEOUTS, identity};
 use crate::cluster::{StockOptions, scratch_dir, start_namesrv, start_stock, write_topics};
-use crate::ports::ReservedPorts;
 use crate::raw_http;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -26,14 +26,9 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> StockCluster {
     let dir = scratch_dir("alerts-broker");
     let store = dir.join("store");
     write_topics(&store, TOPICS.map(|topic| (topic, 2)));
-    let ports = ReservedPorts::new(4);
-    let settings = format!(
-        "brokerName=stock\nbrokerIP1={broker_ip}\nbrokerIP2=127.0.0.1\nlistenPort={}\n\
-         namesrvAddr={namesrv}\nstorePathRootDir={}\nmappedFileSizeCommitLog=67108864\n\
-         waitTimeMillsInSendQueue=3000\n",
-        ports.first + 2,
-        store.display()
-    );
+    let ports = BrokerPorts::new();
+    let identity = identity("stock", &ports, &namesrv, &store);
+    let settings = format!("{identity}{LONG_TIMEOUTS}brokerIP1={broker_ip}\n");
     let file = dir.join("broker.conf");
     fs::write(&file, settings).unwrap();
     let broker = start_stock(&options, "org.apache.rocketmq.broker.BrokerStartup", &file, dir);
@@ -41,7 +36,7 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> StockCluster {
     for at in [A, B] {
         test.settings[at].upstream.clone_from(&namesrv);
     }
-    StockCluster { _namesrv: namesrv_process, broker: broker.with_ports(ports) }
+    StockCluster { _namesrv: namesrv_process, broker: broker.with_ports(ports.into()) }
 }
 
 #[test]

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use crate::child_guard::now_ms;
-use crate::cluster::{BROKER_NAME, REGION, route};
+use crate::cluster::{BROKER_NAME, route};
 use crate::driver::{Consumer, Producer, Send, Sent};
 use crate::harness::{
-    self, DueWindow, Harness, RECEIVE_TIMEOUT, assert_held, assert_relayed, find,
+    self, DueWindow, Harness, RECEIVE_TIMEOUT, REGION, assert_held, assert_relayed, find,
 };
 use crate::proxy::ProxyProcess;
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::child_guard::now_ms;
+use crate::cluster::{Cluster, StockOptions};
 use crate::driver::{Client, Driver, Producer, Send};
-use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, find};
+use crate::harness::{self, DueWindow, Harness, RECEIVE_TIMEOUT, find};
 
 /// Delay properties and values; 0 stands for an absolute time. Delay levels are omitted because
 /// Java clients since 4.6.0 strip them from transactional messages.
@@ -98,7 +99,8 @@ fn message_reused_in_two_transactions_is_delivered_twice() {
 /// commits. The broker's transaction check resolves whatever is left open.
 #[test]
 fn checked_back_transaction_is_delivered_once() {
-    let harness = harness::lock();
+    let options = StockOptions::new("4.9.7").with_quick_check_backs();
+    let harness = Harness::new(Cluster::start_with(&options));
     let topic = harness.topic("Asked", 1);
     let mut proxy = harness.proxy();
     let direct_consumer = harness.direct_consumer(&topic);

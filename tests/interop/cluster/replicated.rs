@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use super::{
     BROKER_NAME, StockOptions, exchange_with_body, request, route, scratch_dir, start_namesrv,
     start_stock, write_topics,
@@ -35,7 +36,7 @@ struct Member {
     address: String,
     config: PathBuf,
     process: Option<ChildGuard>,
-    _ports: ReservedPorts,
+    _ports: BrokerPorts,
 }
 
 impl ReplicaGroup {
@@ -56,7 +57,7 @@ impl ReplicaGroup {
                 eprintln!("{}", tail(&process.dir().join("broker.log"), 2_000));
             }
         }
-        panic!("no DLedger group stores a message, without any proxy; is the disk over 95% full?");
+        panic!("no DLedger group stores a message, without any proxy; is the disk over 85% full?");
     }
 
     /// Sends a message directly to the master. Returns the header of the response.
@@ -178,22 +179,11 @@ impl ReplicaGroup {
 
 impl Member {
     fn configure(namesrv: &str, store: &Path, role: &str) -> Self {
-        // A broker also listens two ports below (VIP) and one above (replication).
-        let ports = ReservedPorts::new(4);
-        let port = ports.first + 2;
+        let ports = BrokerPorts::new();
         let config = store.join("broker.conf");
-        let text = format!(
-            "brokerClusterName=stock\nbrokerName={BROKER_NAME}\nbrokerIP1=127.0.0.1\n\
-             brokerIP2=127.0.0.1\nlistenPort={port}\nnamesrvAddr={namesrv}\n\
-             storePathRootDir={store}\nstorePathCommitLog={store}/commitlog\n\
-             mappedFileSizeCommitLog=67108864\nmaxHashSlotNum=10000\nmaxIndexNum=100000\n\
-             diskMaxUsedSpaceRatio=95\nsendMessageThreadPoolNums=4\n\
-             waitTimeMillsInSendQueue=3000\nregisterNameServerPeriod=10000\n\
-             transactionCheckInterval=2000\ntransactionTimeOut=1000\ntransactionCheckMax=1000\n\
-             {role}\n",
-            store = store.display(),
-        );
+        let identity = identity(BROKER_NAME, &ports, namesrv, store);
+        let text = format!("{identity}{LONG_TIMEOUTS}{QUICK_CHECK_BACKS}{role}\n");
         fs::write(&config, text).unwrap();
-        Self { address: format!("127.0.0.1:{port}"), config, process: None, _ports: ports }
+        Self { address: ports.address(), config, process: None, _ports: ports }
     }
 }

@@ -69,13 +69,12 @@ const COMMIT_LOG_MIB: usize = 8;
 fn a_broker_with_a_nearly_full_disk_deletes_entries() {
     let mut servers = Servers::new(RELEASE_4);
     let settings = format!(
-        "mappedFileSizeCommitLog={}\ndiskMaxUsedSpaceRatio=75\ncleanResourceInterval=2000",
+        "mappedFileSizeCommitLog={}\nmaxHashSlotNum=10000\nmaxIndexNum=100000\n\
+         cleanResourceInterval=2000",
         COMMIT_LOG_MIB * MIB
     );
     let full = servers.add(BROKER_A, &settings);
     servers.mount_disk(full, DISK_MIB);
-    let stock_ratio = "-Drocketmq.broker.diskSpaceCleanForciblyRatio=0.85";
-    servers.nodes[full].jvm_flags.push(stock_ratio.to_owned());
     let other = servers.add(BROKER_B, "");
     servers.start(&[full, other]);
     let mut site = Site::new(servers);

@@ -14,6 +14,7 @@ use super::{BROKER_A, BROKER_B};
 use crate::accounts::{Account, acl_file};
 use crate::child_guard::{ChildGuard, poll_until, tail};
 use crate::client::{CLIENT_TIMEOUT, Client, RoutedBroker, Transactions, brokers};
+use crate::cluster::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use crate::cluster::{StockOptions, scratch_dir, start_stock, write_topics};
 use crate::journal::TOPIC;
 use crate::ports::ReservedPorts;
@@ -26,38 +27,7 @@ pub(super) const RELEASE_5: &str = "5.3.3_broker";
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(180);
 const UPDATE_BROKER_CONFIG: i32 = 25;
 
-const JVM_FLAGS: &[&str] = &[
-    "-Xms64m",
-    "-Xmx320m",
-    "-XX:MaxDirectMemorySize=512m",
-    "-XX:+UnlockDiagnosticVMOptions",
-    "-XX:-BytecodeVerificationRemote",
-    "-XX:-UsePerfData",
-    // Otherwise each port generates an RSA key.
-    "-Dtls.server.mode=disabled",
-];
-
-const COMMON_SETTINGS: &[&str] = &[
-    "brokerClusterName=stock",
-    "brokerIP1=127.0.0.1",
-    "brokerIP2=127.0.0.1",
-    "sendMessageThreadPoolNums=4",
-    "registerNameServerPeriod=10000",
-    // 5.x compares all 37 MB of its timer wheel at each flush.
-    "timerFlushIntervalMs=600000",
-    // Small files.
-    "mappedFileSizeCommitLog=67108864",
-    "maxHashSlotNum=10000",
-    "maxIndexNum=100000",
-    "diskMaxUsedSpaceRatio=95",
-    // A busy machine is no reason to reject a request.
-    "waitTimeMillsInSendQueue=3000",
-    // Quick check-backs.
-    "transactionCheckInterval=2000",
-    "transactionTimeOut=1000",
-    "transactionOpBatchInterval=100",
-    "transactionCheckMax=1000",
-];
+const JVM_FLAGS: &[&str] = &["-Xms64m", "-Xmx320m", "-XX:MaxDirectMemorySize=512m"];
 
 /// An index into [`Servers::nodes`].
 pub(super) type NodeId = usize;
@@ -68,16 +38,15 @@ pub(super) struct Node {
     pub(super) release: &'static str,
     /// Further lines of `broker.conf`. The last value of a setting applies.
     pub(super) settings: String,
-    pub(super) jvm_flags: Vec<String>,
     pub(super) store: PathBuf,
-    ports: ReservedPorts,
+    ports: BrokerPorts,
     process: Option<ChildGuard>,
     disk: Option<Tmpfs>,
 }
 
 impl Node {
     pub(super) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.first + 2)
+        self.ports.address()
     }
 }
 
@@ -153,10 +122,8 @@ impl Servers {
             name: name.to_owned(),
             release: self.release,
             settings: format!("{settings}\n"),
-            jvm_flags: Vec::new(),
             store,
-            // A broker also listens two ports below (VIP) and one above (replication).
-            ports: ReservedPorts::new(4),
+            ports: BrokerPorts::new(),
             process: None,
             disk: None,
         });
@@ -179,22 +146,12 @@ impl Servers {
     fn spawn(&mut self, id: NodeId) {
         let namesrv = self.namesrv();
         let node = &mut self.nodes[id];
-        let text = format!(
-            "{common}\nbrokerName={name}\nlistenPort={port}\nhaListenPort={replication}\n\
-             namesrvAddr={namesrv}\nstorePathRootDir={store}\n\
-             storePathCommitLog={store}/commitlog\n{settings}",
-            common = COMMON_SETTINGS.join("\n"),
-            name = node.name,
-            port = node.ports.first + 2,
-            replication = node.ports.first + 3,
-            store = node.store.display(),
-            settings = node.settings,
-        );
+        let identity = identity(&node.name, &node.ports, &namesrv, &node.store);
+        let text = [&identity, LONG_TIMEOUTS, QUICK_CHECK_BACKS, &node.settings].concat();
         let config = self.dir.path().join(format!("broker-{id}.conf"));
         fs::write(&config, text).unwrap();
         let mut options = options(node.release);
         options.accounts = Some(&self.accounts);
-        options.flags.extend(node.jvm_flags.clone());
         let class = "org.apache.rocketmq.broker.BrokerStartup";
         let home = scratch_dir("operations-broker");
         node.process = Some(start_stock(&options, class, &config, home));
