@@ -124,16 +124,3 @@ fn compile_library() -> PathBuf {
     output.persist(&library).unwrap();
     library
 }
-
-#[test]
-fn timeline_knows_the_highest_reading() {
-    let mut timeline = Timeline::default();
-    timeline.record_step(1_000, 100, 101);
-    assert!(!timeline.was_set_back());
-    timeline.record_step(-1_050, 200, 201);
-    assert!(timeline.was_set_back());
-    assert_eq!(timeline.peak_between(0, 99), 99);
-    assert_eq!(timeline.peak_between(0, 150), 1_150);
-    assert_eq!(timeline.peak_between(0, 300), 1_201);
-    assert_eq!(timeline.peak_between(202, 300), 250);
-}

@@ -87,6 +87,11 @@ impl Cluster {
         self.broker.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
     }
 
+    /// Whether a consumer of the group is registered with the broker.
+    pub(crate) fn has_consumer(&self, group: &str) -> bool {
+        consumer_count(&self.broker, group).is_some_and(|count| count > 0)
+    }
+
     /// Creates a scratch directory that is removed with the cluster.
     pub(crate) fn scratch(&self) -> PathBuf {
         static NEXT: AtomicU32 = AtomicU32::new(1);
@@ -240,6 +245,14 @@ fn cluster_info(namesrv: &str) -> Option<String> {
 /// The response body of GET_ROUTEINFO_BY_TOPIC.
 pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
     request(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
+}
+
+/// The number of clients in a consumer group that are registered with a broker.
+fn consumer_count(broker: &str, group: &str) -> Option<usize> {
+    const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
+    let fields = json!({ "consumerGroup": group }).to_string();
+    let body = request(broker, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
+    Some(serde_json::from_str::<Value>(&body).ok()?["consumerIdList"].as_array()?.len())
 }
 
 /// The response body of a request, or `None` on failure.

@@ -16,7 +16,9 @@ use serde_json::{Map, Value, json};
 use crate::child_guard::append_to;
 use crate::cluster::{JVM_FLAGS, dir_variable, from_env, log_config};
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+/// The default in `Timeouts.java`.
+pub(crate) const SEND_TIMEOUT_MS: i64 = 60_000;
 
 /// A stock Java client version and its JVM flags.
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +91,6 @@ pub(crate) struct Sent {
     pub(crate) ok: bool,
     /// Whether the status was `SEND_OK`. A transaction has no other part of a `result`.
     #[serde(default)]
-    #[allow(dead_code, reason = "read by the conformance suite")]
     pub(crate) acknowledged: bool,
     pub(crate) exception: Option<String>,
     pub(crate) code: Option<i32>,
@@ -150,6 +151,7 @@ impl Driver {
         let classes = from_env(&dir_variable("CLASSES", client.version));
         let mut process = Command::new("java")
             .args(JVM_FLAGS)
+            .arg(format!("-Dcom.rocketmq.remoting.client.connect.timeout={SEND_TIMEOUT_MS}"))
             .args(client.flags)
             .env("ROCKETMQ_HOME", home)
             .arg(format!("-Duser.home={}", home.display()))

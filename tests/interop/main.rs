@@ -1,9 +1,10 @@
 //! Interoperability tests. A stock name server, broker and clients, and the proxy binary, run as
 //! separate processes. The tests do not use the library and assert only what users can observe.
 //!
-//! Run them with `./tests/run.sh`, which provides the jars and the compiled driver. Tests share one
-//! cluster and one Java process, so they run one at a time, each with its own topics. A test that
-//! needs another client version or other flags starts its own Java process.
+//! Run them with `./tests/run.sh`, which provides the jars and the compiled driver. Most tests share
+//! one cluster and one Java process, so they run one at a time, each with its own topics. A test
+//! that needs another client version or other flags starts its own Java process. One that has its
+//! own cluster runs beside the others.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,6 +17,9 @@
 mod browser;
 mod cases;
 mod child_guard;
+#[path = "../combination/clock.rs"]
+#[allow(dead_code, reason = "shared with the combination tests")]
+mod clock;
 mod cluster;
 mod driver;
 mod frame_recorder;

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::http::blocking_request;
 use crate::ports::ReservedPorts;
 use crate::process::{self, Settings};
 use crate::sockets;
 
 const BROKER_PORTS: u16 = 8;
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running proxy. It is killed on drop, and the end of its log is printed if the test failed.
 pub(crate) struct ProxyProcess {
@@ -76,6 +77,21 @@ impl ProxyProcess {
         settings.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         self.process.spawn();
         self.process.await_ready();
+    }
+
+    /// Holds back the deliveries of a topic, so that a slow test cannot be overtaken by them.
+    pub(crate) fn pause(&self, topic: &str) {
+        self.change("PUT", &format!("/api/v1/pauses?topic={topic}"), r#"{"for": "1h"}"#);
+    }
+
+    pub(crate) fn resume(&self, topic: &str) {
+        self.change("DELETE", &format!("/api/v1/pauses?topic={topic}"), "");
+    }
+
+    /// Sends a request to the admin API, and requires status 200.
+    pub(crate) fn change(&self, method: &str, path: &str, body: &str) {
+        let response = blocking_request(&self.admin, method, path, body);
+        assert_eq!(response.status, 200, "{response:?}");
     }
 
     /// The local ports of the proxy's open connections to loopback port `port`.

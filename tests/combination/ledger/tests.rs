@@ -2,6 +2,7 @@
 
 use super::audit::{DUE_TIMESTAMP, Evidence};
 use super::{Entry, Ledger};
+use crate::clock::Timeline;
 use crate::proxy::Timer;
 use crate::report::{Report, Violation};
 use crate::scenario::{Kind, Message, Property};
@@ -68,4 +69,17 @@ fn detects_every_side_effect_of_a_rejected_send() {
         });
     });
     assert_eq!(violations, [Violation::ForbiddenEffect; 4]);
+}
+
+#[test]
+fn timeline_knows_the_highest_reading() {
+    let mut timeline = Timeline::default();
+    timeline.record_step(1_000, 100, 101);
+    assert!(!timeline.was_set_back());
+    timeline.record_step(-1_050, 200, 201);
+    assert!(timeline.was_set_back());
+    assert_eq!(timeline.peak_between(0, 99), 99);
+    assert_eq!(timeline.peak_between(0, 150), 1_150);
+    assert_eq!(timeline.peak_between(0, 300), 1_201);
+    assert_eq!(timeline.peak_between(202, 300), 250);
 }

@@ -1,12 +1,13 @@
 //! A stock broker with ACL enabled, and clients with valid, invalid or missing signatures.
 
 use std::process::Command;
-use std::time::Duration;
 
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::{Cluster, from_env};
 use crate::driver::{Client, Consumer, Driver, Producer, Send, Sent};
-use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, assert_relayed, find};
+use crate::harness::{
+    DueWindow, RECEIVE_TIMEOUT, assert_held, assert_held_until, assert_relayed, find,
+};
 use crate::proxy::ProxyProcess;
 
 const ACCOUNTS: &str = "
@@ -47,7 +48,6 @@ fn assert_rejected(sent: &Sent, code: i32, remark: &str) {
 #[test]
 fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     // Take the lock: the machine can run only one extra cluster at a time.
-    let _guard = harness::lock();
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
@@ -60,7 +60,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     let due_ms = now_ms() + 2_000;
     for kind in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
         let send = Send::new("Signed", kind).with_delay(kind, &due_ms.to_string());
-        assert_held(&producer.must_send(&send), &proxy);
+        assert_held_until(&producer.must_send(&send), &proxy, due_ms);
     }
     let relative = Send::new("Signed", "relative").with_delay("TIMER_DELAY_MS", "2000");
     assert_held(&producer.must_send(&relative), &proxy);
@@ -77,7 +77,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
         Send::new("Signed", "x").with_delay("__STARTDELIVERTIME", &(now_ms() + ms).to_string())
     };
     // For response code 1, the client does not expose the remark.
-    for send in [Send::new("Signed", "x"), timed(60_000)] {
+    for send in [Send::new("Signed", "x"), timed(3_600_000)] {
         assert_rejected(&unsigned.send(&send), 1, "still failed");
     }
 
@@ -85,16 +85,19 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     let wrong = Driver::start(&cluster.scratch(), WRONG_SECRET_CLIENT);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
     assert_rejected(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
-    assert_held(&wrong.must_send(&timed(100)), &proxy);
+    let held = wrong.must_send(&timed(3_600_000));
+    assert_held(&held, &proxy);
+    let path = format!("/api/v1/timers/{}", held.result().offset_msg_id);
+    proxy.change("PATCH", &path, r#"{"due": "0s"}"#);
     // `--acl probe` detects it at send time, with one check per access key and client address.
     let probing = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {
         let java = Driver::start(&cluster.scratch(), client);
-        let sent = Producer::start(&java, &probing.namesrv).send(&timed(60_000));
+        let sent = Producer::start(&java, &probing.namesrv).send(&timed(3_600_000));
         assert_eq!(sent.ok, is_valid, "{sent:?}");
     }
     poll_until(
-        Duration::from_secs(20),
+        RECEIVE_TIMEOUT,
         || "the broker to reject the message".to_owned(),
         || (proxy.metric("dispatch_retries_total") > 0).then_some(()),
     );
@@ -103,13 +106,12 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
 
 #[test]
 fn recall_requires_permission_to_send() {
-    let _guard = harness::lock();
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let owner = Driver::start(&cluster.scratch(), VALID_CLIENT_5_3_3);
     let owner = Producer::start(&owner, &proxy.namesrv);
     owner.must_send(&Send::new("Signed", "plain"));
-    let due_ms = now_ms() + 60_000;
+    let due_ms = now_ms() + 3_600_000;
     let held = owner.must_send(&Send::new("Signed", "x").property("__STARTDELIVERTIME", due_ms));
     let handle = held.result().recall_handle.clone().expect("a recall handle");
     let recalled = |client| {
@@ -127,7 +129,6 @@ fn recall_requires_permission_to_send() {
 
 #[test]
 fn proxy_signs_modified_messages_of_authorized_senders() {
-    let _guard = harness::lock();
     let cluster = Cluster::start_with_acl("4.7.1", ACCOUNTS);
     let conf = cluster.scratch();
     let write = |name: &str, text: &str| {
@@ -151,10 +152,9 @@ fn proxy_signs_modified_messages_of_authorized_senders() {
     for send in &sends {
         assert_held(&producer.must_send(send), &proxy);
     }
-    let timed = |topic: &str| {
-        Send::new(topic, "timed").with_delay("__STARTDELIVERTIME", &(now_ms() + 1_000).to_string())
-    };
-    assert_held(&producer.must_send(&timed("Signed")), &proxy);
+    let timed = |topic, due_ms| Send::new(topic, "timed").property("__STARTDELIVERTIME", due_ms);
+    let due_ms = now_ms() + 1_000;
+    assert_held_until(&producer.must_send(&timed("Signed", due_ms)), &proxy, due_ms);
     let messages = consumer.messages(5, RECEIVE_TIMEOUT);
     for (kind, _) in kinds {
         find(&messages, kind);
@@ -172,11 +172,14 @@ fn proxy_signs_modified_messages_of_authorized_senders() {
         run_go_client(&proxy, "0000000000000000").expect_err("a wrong secret is rejected");
     assert!(outcome.contains("signature"), "{outcome}");
 
-    let forbidden = producer.send(&timed("Forbidden"));
+    let later_ms = now_ms() + 3_600_000;
+    let forbidden = producer.send(&timed("Forbidden", later_ms));
     assert!(!forbidden.ok, "{forbidden:?}");
     let wrong = Driver::start(&cluster.scratch(), WRONG_SECRET_CLIENT);
     let wrong = Producer::start(&wrong, &proxy.namesrv);
-    for send in [timed("Signed"), Send::new("Signed", "x").with_delay("setDelayTimeLevel", "1")] {
+    for send in
+        [timed("Signed", later_ms), Send::new("Signed", "x").with_delay("setDelayTimeLevel", "1")]
+    {
         let sent = wrong.send(&send);
         assert!(!sent.ok, "{sent:?}");
     }

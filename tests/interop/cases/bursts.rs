@@ -1,24 +1,22 @@
 //! Messages that are due together are delivered in batches. Each message is sent twice: directly to
-//! the broker, and through a proxy that is suspended past the due time. The two copies may differ
+//! the broker, and through a proxy whose clock steps past the due time. The two copies may differ
 //! only in their ids and timestamps.
 
-use std::time::Duration;
-
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::child_guard::now_ms;
+use crate::clock::{Clock, MINUTE, Timeline};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Send, Sent};
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held};
+use crate::proxy::ProxyProcess;
 
 use super::message_fidelity::{
     COMPRESSED_BODY_BYTES, assert_filtered_alike, assert_same, by_key, variants,
 };
 
-/// The delay, long enough to hold all messages before they are due.
-const DELAY_MS: i64 = 4_000;
-/// How long the proxy stays suspended after the due time.
-const SUSPEND_PAST_DUE_MS: i64 = 1_500;
+const DELAY_MS: i64 = 5 * MINUTE;
+/// How far the clock steps past the due time.
+const LATENESS_MS: i64 = 1_500;
 /// Enough further messages in the queue to make a burst.
 const BACKLOG: usize = 256;
 
@@ -51,22 +49,14 @@ fn batching_preserves_messages_on_broker_4_7_1() {
 }
 
 fn check_broker_version(version: &str) {
-    let _guard = harness::lock();
     let harness = Harness::start(version);
     assert_batching_preserves_messages(&harness, &harness.driver);
 }
 
-/// Runs the comparison with the clients in `java`, and retries if the broker is busy.
+/// Runs the comparison with the clients in `java`. Uses one queue, so that all messages share a lane.
 fn assert_batching_preserves_messages(harness: &Harness, java: &Driver) {
-    let checked = (0..3).any(|_| try_check_burst(harness, java));
-    assert!(checked, "the broker was busy in every attempt");
-}
-
-/// Uses one queue, so that all messages share a lane. Returns `false` if the broker was busy: the
-/// proxy then retries messages individually, and there is no batch to check.
-fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
     let topic = harness.topic("Storm", 1);
-    let proxy = harness.proxy();
+    let (proxy, mut clock, mut timeline) = start_proxy_with_clock(harness);
     let namesrv = &harness.cluster.namesrv;
     let consumers = [harness.direct_consumer(&topic), Consumer::start(java, namesrv, &topic)];
     let filtered = |by| Consumer::start_with(&harness.driver, namesrv, &topic, &by);
@@ -92,21 +82,15 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
     let backlog: Vec<Send> = std::iter::repeat_with(filler).take(BACKLOG).collect();
     proxied.must_send(&Send::batch(&backlog));
     let total = 2 * pairs.len() + BACKLOG;
-    // The store passes a message to the wheel after acknowledging it, so suspending the proxy now
+    // The store passes a message to the wheel after acknowledging it, so a step of the clock now
     // could split the last one from its batch. The next acknowledgment comes after that step.
     let barrier = Send::new(&topic, "barrier").property("__STARTDELIVERTIME", due + 3_600_000);
     assert_held(&proxied.must_send(&barrier), &proxy);
-    proxy.signal(Signal::STOP);
-    assert!(now_ms() < due, "the sends took too long for this test");
-    let sleep_ms = u64::try_from(due + SUSPEND_PAST_DUE_MS - now_ms()).expect("ahead");
-    std::thread::sleep(Duration::from_millis(sleep_ms));
-    proxy.signal(Signal::CONT);
+    let step_ms = due + LATENESS_MS - timeline.now();
+    clock.step(&mut timeline, step_ms);
 
     for consumer in &consumers {
         let messages = consumer.messages(total, RECEIVE_TIMEOUT);
-        if proxy.metric("dispatch_retries_total") > 0 {
-            return false;
-        }
         let batched: Vec<_> =
             pairs.iter().map(|(_, batched)| (by_key(&messages, batched), batched)).collect();
         for ((single, _), (message, sent)) in pairs.iter().zip(&batched) {
@@ -134,7 +118,20 @@ fn try_check_burst(harness: &Harness, java: &Driver) -> bool {
         assert_eq!(harness.query_key(&topic, key).len(), expected, "{key}");
     }
     assert_eq!(harness.stored_count(&topic, 1), i64::try_from(total).expect("in range"));
-    true
+}
+
+/// The clock starts at the real time.
+fn start_proxy_with_clock(harness: &Harness) -> (ProxyProcess, Clock, Timeline) {
+    let mut installed = None;
+    let proxy = ProxyProcess::start_configured(&harness.cluster.namesrv, |mut settings| {
+        let (mut clock, mut timeline) = Clock::install(&mut settings, 0);
+        let step_ms = now_ms() - timeline.now();
+        clock.step(&mut timeline, step_ms);
+        installed = Some((clock, timeline));
+        settings
+    });
+    let (clock, timeline) = installed.expect("the settings were changed");
+    (proxy, clock, timeline)
 }
 
 /// The original born timestamp, from a property that only batched messages carry.

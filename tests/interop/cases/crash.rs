@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Consumer, Send};
-use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held_until, find};
 
 const COUNT: usize = 30;
 
-/// Long enough for both restarts, because a message that becomes due between them may be
-/// duplicated. A debug build takes seconds to recover, and longer under load.
-const FIRST_DUE_MS: i64 = 20_000;
-
+/// Usually longer than both restarts.
+const FIRST_DUE_MS: i64 = 8_000;
 /// A 4.9.7 client does not notice a closed connection. Its pending pull must time out first (30 s),
 /// and the broker accepts the next pull only after a heartbeat (every 30 s). Together this takes at
 /// most 34 s.
@@ -27,6 +25,8 @@ fn held_messages_survive_two_kills() {
     let consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
     let producer = harness.producer(&proxy.namesrv);
 
+    // A message that is being delivered during a kill may be duplicated.
+    proxy.pause(&topic);
     let mut due = Vec::new();
     for i in 0..COUNT {
         let delay_ms = FIRST_DUE_MS + 50 * i64::try_from(i).expect("in range");
@@ -38,13 +38,12 @@ fn held_messages_survive_two_kills() {
             (send.property("TIMER_DELAY_MS", delay_ms), false)
         };
         let sent = producer.must_send(&send);
-        assert_held(&sent, &proxy);
+        assert_held_until(&sent, &proxy, if absolute { at } else { i64::MAX });
         due.push(if absolute { DueWindow::at(at) } else { DueWindow::after(&sent, delay_ms) });
     }
     proxy.restart();
     proxy.restart();
-    let restarted_ms = now_ms();
-    assert!(restarted_ms < due[0].earliest_ms, "the restarts took too long for this test");
+    proxy.resume(&topic);
     let new_consumer = Consumer::start(&harness.driver, &proxy.namesrv, &topic);
 
     let after_kills =
@@ -57,8 +56,6 @@ fn held_messages_survive_two_kills() {
         let delay = Duration::from_millis(u64::try_from(FIRST_DUE_MS).expect("positive"));
         let messages = receiver.messages(COUNT + 1, delay + timeout);
         for (i, due) in due.iter().enumerate() {
-            // A message that became due during the downtime is delivered after the restart.
-            let due = DueWindow { latest_ms: due.latest_ms.max(restarted_ms), ..*due };
             due.check(find(&messages, &format!("number {i}")));
         }
         DueWindow::after(&after_kills, 1000).check(find(&messages, "after the kills"));

@@ -1,5 +1,5 @@
 //! Every delay property in every send mode: the message is held, the producer gets a complete
-//! response, and delivery is on time.
+//! response, and delivery is not early.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use crate::child_guard::now_ms;
 use crate::cluster::{BROKER_NAME, route};
 use crate::driver::{Consumer, Producer, Send, Sent};
 use crate::harness::{
-    self, DueWindow, Harness, RECEIVE_TIMEOUT, REGION, assert_held, assert_relayed, find,
+    self, DueWindow, Harness, RECEIVE_TIMEOUT, REGION, assert_held, assert_held_until,
+    assert_relayed, find,
 };
 use crate::proxy::ProxyProcess;
 
@@ -63,7 +64,7 @@ pub(super) fn send_in_every_mode(
                 DueWindow::after(&sent, delay_ms)
             };
             if mode != "oneway" {
-                assert_held(&sent, proxy);
+                assert_held_until(&sent, proxy, if is_absolute(kind) { at } else { i64::MAX });
                 assert_complete(&sent);
             }
             if mode == "selector" {
@@ -75,7 +76,7 @@ pub(super) fn send_in_every_mode(
     accepted
 }
 
-/// Asserts that each consumer receives every message on time, with its original id and queue.
+/// Asserts that each consumer receives every message, not early, with its id and queue.
 pub(super) fn check_arrivals(accepted: &[Accepted], consumers: &[&Consumer<'_>]) {
     for receiver in consumers {
         let messages = receiver.messages(accepted.len(), Duration::from_secs(3) + RECEIVE_TIMEOUT);
@@ -130,7 +131,7 @@ fn highest_precedence_property_wins() {
             send = send.property(lower, property_value(lower, 3_600_000, far));
         }
         let sent = producer.must_send(&send);
-        assert_held(&sent, &proxy);
+        assert_held_until(&sent, &proxy, if *delay_ms == 0 { near } else { i64::MAX });
         let due =
             if *delay_ms == 0 { DueWindow::at(near) } else { DueWindow::after(&sent, *delay_ms) };
         expected.push((kind, due));

@@ -9,6 +9,7 @@ use crate::harness::{self, DueWindow, Harness, RECEIVE_TIMEOUT, find};
 use crate::proxy::ProxyProcess;
 
 const COUNT: i64 = 20;
+const DELAY_MS: i64 = 1_000;
 
 fn mqadmin(harness: &Harness, line: &str) {
     let line = format!("{line} -c stock -n {}", harness.cluster.namesrv);
@@ -22,20 +23,22 @@ fn unwritable_topics_lose_nothing_and_delay_no_other_topic() {
         (harness.topic("Good", 1), harness.topic("Closed", 1), harness.topic("Gone", 1));
     let proxy = ProxyProcess::start_with(&harness.cluster.namesrv, &["--park-after", "1s"]);
     let producer = harness.producer(&proxy.namesrv);
-    let due_ms = now_ms() + 5_000;
+    let topics = [&good, &read_only, &deleted];
+    topics.iter().for_each(|topic| proxy.pause(topic));
+    let due = DueWindow { earliest_ms: now_ms() + DELAY_MS, latest_ms: i64::MAX };
     for number in 0..COUNT {
-        for topic in [&good, &read_only, &deleted] {
+        for topic in topics {
             let send = Send::new(topic, &format!("number {number}"));
-            producer.must_send(&send.property("__STARTDELIVERTIME", due_ms));
+            producer.must_send(&send.property("TIMER_DELAY_MS", DELAY_MS));
         }
     }
     mqadmin(&harness, &format!("updateTopicPerm -p 4 -t {read_only}"));
     mqadmin(&harness, &format!("deleteTopic -t {deleted}"));
-    assert!(now_ms() < due_ms, "the topics changed too late for this test");
+    topics.iter().for_each(|topic| proxy.resume(topic));
 
     let messages = harness.direct_consumer(&good).messages(COUNT as usize, RECEIVE_TIMEOUT);
     for number in 0..COUNT {
-        DueWindow::at(due_ms).check(find(&messages, &format!("number {number}")));
+        due.check(find(&messages, &format!("number {number}")));
     }
     // Brokers do not enforce a topic's write permission, also not for their own delay levels.
     let all_stored = || (harness.stored_count(&read_only, 1) == COUNT).then_some(());

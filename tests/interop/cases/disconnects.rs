@@ -1,16 +1,14 @@
 //! Disconnects caused by a broker crash or a proxy shutdown. Clients up to 5.1.2 fail pending
-//! requests only on a connection reset. After a normal close they wait for their 3 s timeout.
+//! requests only on a connection reset. After a normal close they wait for their timeout.
 
 use serde_json::json;
 
 use crate::child_guard::poll_until;
 use crate::cluster::{BROKER_NAME, Cluster};
-use crate::driver::{LoadStats, Producer, Send};
+use crate::driver::{LoadStats, Producer, SEND_TIMEOUT_MS, Send};
 use crate::harness::{self, RECEIVE_TIMEOUT};
 use crate::proxy::ProxyProcess;
 
-/// Limit for one send attempt, successful or not. It is below the client's 3 s timeout.
-const MAX_ATTEMPT_MS: i64 = 2000;
 const THREADS: u32 = 8;
 /// Number of messages to send between two faults.
 const MESSAGES: i64 = 500;
@@ -75,5 +73,5 @@ fn await_more(stored: impl Fn() -> i64, more: i64) {
 
 fn assert_no_slow_attempt(stats: &LoadStats) {
     let LoadStats { slowest_ms, slowest, .. } = stats;
-    assert!(*slowest_ms < MAX_ATTEMPT_MS, "{slowest_ms} ms for {slowest}");
+    assert!(*slowest_ms < SEND_TIMEOUT_MS / 2, "{slowest_ms} ms for {slowest}");
 }

@@ -13,15 +13,15 @@ use self::traffic::{Kind, Traffic, client_interval_ms};
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::replicated::ReplicaGroup;
 use crate::driver::{Client, Driver};
-use crate::harness;
 use crate::process::{ProxyProcess, Settings};
 
 const TOPICS: [&str; 2] = ["Proxied", "Direct"];
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// The Java client's timeout for a long poll.
 const PULL_TIMEOUT_MS: i64 = 30_000;
-/// A consumer's old connection may still be closing when its new one registers.
-const MAX_OVERLAP_MS: i64 = 5_000;
+/// A consumer's old connection may still be closing when its new one registers. A broker would
+/// keep a connection that the proxy has left open for two minutes.
+const MAX_OVERLAP_MS: i64 = 25_000;
 
 #[test]
 fn dledger_leader_is_killed_and_its_successor_frozen() {
@@ -62,8 +62,6 @@ struct Scenario<'a> {
 
 /// Runs `faults` under traffic, then checks the ledger.
 fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>)) {
-    // These JVMs would make other tests' messages late.
-    let _guard = harness::lock();
     let mut group = start(&TOPICS);
     let proxy = ProxyProcess::start(Settings::new(
         crate::BINARY,

@@ -34,8 +34,9 @@ fn timer_setters_work_only_through_the_proxy() {
     assert_complete(&plain);
 
     let direct = Producer::start(&java, &harness.cluster.namesrv);
-    let due = now_ms() + 30_000;
-    let setters = [("setDelayTimeMs", 30_000), ("setDelayTimeSec", 30), ("setDeliverTimeMs", due)];
+    let due = now_ms() + 3_600_000;
+    let setters =
+        [("setDelayTimeMs", 3_600_000), ("setDelayTimeSec", 3_600), ("setDeliverTimeMs", due)];
     for (setter, value) in setters {
         let body = format!("direct {setter}");
         let sent =
@@ -47,7 +48,7 @@ fn timer_setters_work_only_through_the_proxy() {
         assert_eq!(find(&messages, "plain").offset_msg_id, plain.result().offset_msg_id);
         for (setter, _) in setters {
             let message = find(&messages, &format!("direct {setter}"));
-            assert!(message.store_timestamp < due - 20_000, "a stock broker held it: {message:?}");
+            assert!(message.store_timestamp < due, "a stock broker held it: {message:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::child_guard::now_ms;
 use crate::driver::{Message, Send};
-use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held, find};
+use crate::harness::{self, Harness, RECEIVE_TIMEOUT, assert_held_until, find};
 
 const SCHEDULE_TOPIC: &str = "SCHEDULE_TOPIC_XXXX";
 const LEVELS: u32 = 18;
@@ -20,7 +20,8 @@ fn held_message_is_not_delayed_again_by_the_broker() {
     let producer = harness.producer(&proxy.namesrv);
     let direct = harness.producer(&harness.cluster.namesrv);
     let before = level_queue_offsets(&harness);
-    let at = (now_ms() + 1200).to_string();
+    let at_ms = now_ms() + 1200;
+    let at = at_ms.to_string();
     let cases: [&[(&str, &str)]; 8] = [
         &[("DELAY", "1")],
         &[("__STARTDELIVERTIME", &at)],
@@ -38,7 +39,9 @@ fn held_message_is_not_delayed_again_by_the_broker() {
         for (name, value) in *delays {
             send = send.property(name, value);
         }
-        assert_held(&producer.must_send(&send), &proxy);
+        let is_absolute = super::delay_properties::is_absolute(delays[0].0);
+        let due_ms = if is_absolute { at_ms } else { i64::MAX };
+        assert_held_until(&producer.must_send(&send), &proxy, due_ms);
     }
 
     let messages =

@@ -9,7 +9,7 @@ use crate::certificates::CertFiles;
 use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::Cluster;
 use crate::driver::{Consumer, Producer, Send};
-use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, find};
+use crate::harness::{DueWindow, RECEIVE_TIMEOUT, assert_held_until, find};
 use crate::proxy::ProxyProcess;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
@@ -51,7 +51,6 @@ fn check(dir: &Path, namesrv: &str, flags: &str) -> String {
 #[test]
 fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy() {
     // Take the lock: the machine can run only one extra cluster at a time.
-    let _guard = harness::lock();
     let dir = tempfile::tempdir().unwrap();
     let (dir, path) = (dir.path(), |name: &str| dir.path().join(name).display().to_string());
     let cluster = Cluster::start_with_tls("4.7.1", &issue_version_1(dir, "broker", 1024));
@@ -83,6 +82,6 @@ fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy()
     let consumer = Consumer::start(&java, &proxy.namesrv, "Legacy");
     let due_ms = now_ms() + 1_500;
     let timed = Send::new("Legacy", "timed").with_delay("__STARTDELIVERTIME", &due_ms.to_string());
-    assert_held(&producer.must_send(&timed), &proxy);
+    assert_held_until(&producer.must_send(&timed), &proxy, due_ms);
     DueWindow::at(due_ms).check(find(&consumer.messages(2, RECEIVE_TIMEOUT), "timed"));
 }

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::child_guard::{now_ms, poll_until};
 use crate::harness::{self, Harness, RECEIVE_TIMEOUT, find};
-use crate::http;
 use crate::proxy::ProxyProcess;
 
 use recipes::{RecipeClient, Recipes};
@@ -85,8 +84,7 @@ fn check_recipes(client: &RecipeClient) {
 fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recipes, topic: &str) {
     let consumer = harness.direct_consumer(topic);
     // During the pause, no message can leave before a slow client has replaced or cancelled it.
-    let pause = format!("/api/v1/pauses?topic={topic}");
-    change(proxy, "PUT", &pause, r#"{"for": "1h"}"#);
+    proxy.pause(topic);
     let due_ms = now_ms() + 2_000;
     // The first reminder expires at `due_ms`. The second is late too, but within its expiry.
     let (expired_due_ms, timely_due_ms) = (due_ms - REMINDER_EXPIRY_MS, due_ms - 30_000);
@@ -108,7 +106,7 @@ fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recip
     recipes.must_send("orderPlaced", "sentinel", sentinel_due_ms - PAYMENT_TIMEOUT_MS);
 
     await_condition("the reminder to be too late", || now_ms() > sentinel_due_ms);
-    change(proxy, "DELETE", &pause, "");
+    proxy.resume(topic);
 
     let expected = [
         ("close unpaid", due_ms),
@@ -137,7 +135,7 @@ fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recip
 /// Code 604: after a crash, a broker may have any message that was due.
 fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &str) {
     // The backlog keeps the last order pending for a minute.
-    change(proxy, "PUT", &format!("/api/v1/rates?topic={topic}"), r#"{"perSecond": 1}"#);
+    proxy.change("PUT", &format!("/api/v1/rates?topic={topic}"), r#"{"perSecond": 1}"#);
     for number in 0..60 {
         recipes.must_send("orderPlaced", &number.to_string(), now_ms() - PAYMENT_TIMEOUT_MS);
     }
@@ -165,11 +163,6 @@ fn check_silent_peer(
     assert!(reply.starts_with("threw ") && reply.contains("CODE: 2 "), "{reply}");
     let cancels = proxy.metric("names_unconfirmed_total") - HELPER_ATTEMPTS;
     assert_eq!(cancels, HELPER_ATTEMPTS * client.attempts_when_busy);
-}
-
-fn change(proxy: &ProxyProcess, method: &str, path: &str, body: &str) {
-    let response = http::blocking_request(&proxy.admin, method, path, body);
-    assert_eq!(response.status, 200, "{response:?}");
 }
 
 fn await_condition(what: &str, is_met: impl Fn() -> bool) {

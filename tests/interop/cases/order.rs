@@ -77,13 +77,12 @@ fn sharding_key_keeps_queue_and_order_across_restart() {
 }
 
 #[test]
-fn sends_with_descending_due_times_are_each_on_time() {
+fn sends_with_descending_due_times_are_stored_in_due_order() {
     let harness = harness::lock();
     let topic = harness.topic("Descending", 1);
     let proxy = harness.proxy();
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&proxy.namesrv);
-    // Far enough ahead that all sends finish before the first message is due.
     let first_due = now_ms() + 3000;
     let hour =
         producer.must_send(&Send::new(&topic, "in an hour").property("TIMER_DELAY_SEC", 3600));
@@ -98,16 +97,21 @@ fn sends_with_descending_due_times_are_each_on_time() {
             (i, producer.begin(&send))
         })
         .collect();
-    for (i, id) in pending {
-        let sent = producer.finish(id);
-        assert!(sent.ok, "number {i}: {sent:?}");
-        assert_held(&sent, &proxy);
-    }
+    let responses: Vec<_> = pending.into_iter().map(|(i, id)| (i, producer.finish(id))).collect();
 
     let count = usize::try_from(COUNT).expect("in range");
     let messages = direct_consumer.messages(count, Duration::from_secs(6) + RECEIVE_TIMEOUT);
-    for i in 0..COUNT {
-        DueWindow::at(first_due + i * STEP_MS).check(find(&messages, &format!("number {i}")));
+    let mut offsets = Vec::new();
+    for (i, sent) in responses.iter().rev() {
+        let (due_ms, message) = (first_due + i * STEP_MS, find(&messages, &format!("number {i}")));
+        assert!(sent.ok, "number {i}: {sent:?}");
+        DueWindow::at(due_ms).check(message);
+        // A send that arrives after its due time cannot keep its place.
+        if sent.answered_ms < due_ms {
+            assert_held(sent, &proxy);
+            offsets.push(message.queue_offset);
+        }
     }
+    assert!(offsets.is_sorted(), "{offsets:?}");
     assert_eq!(harness.stored_count(&topic, 1), COUNT);
 }

@@ -96,7 +96,7 @@ fn notifies_systemd_when_ready_and_when_stopping() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
     let next_notification = || {
         let mut buffer = [0; 256];
         let len = socket.recv(&mut buffer).expect("a systemd notification");

@@ -23,7 +23,8 @@ fn java_5_3_3_recalls_a_held_message() {
     let proxy = harness.proxy();
     let producer = Producer::start(&java, &proxy.namesrv);
 
-    let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 30_000));
+    let held =
+        producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 3_600_000));
     let handle = held.result().recall_handle.clone().expect("a recall handle");
     for _ in 0..2 {
         let recalled = producer.recall(&topic, &handle);
@@ -54,13 +55,15 @@ fn timer_del_uniqkey_cancels_a_held_message() {
     let topic = harness.topic("Deleted", 1);
     let proxy = harness.proxy();
     let producer = harness.producer(&proxy.namesrv);
+    proxy.pause(&topic);
     let due = now_ms() + 2_000;
-    let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELIVER_MS", due));
-    let last = producer.must_send(&Send::new(&topic, "last").property("TIMER_DELIVER_MS", due + 1));
+    let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 2_000));
+    let last = producer.must_send(&Send::new(&topic, "last").property("TIMER_DELAY_MS", 2_001));
 
     let key = held.uniq_key.expect("a key");
     let delete = Send::new(&topic, "x").property("TIMER_DELIVER_MS", due);
     producer.must_send(&delete.property("TIMER_DEL_UNIQKEY", key));
+    proxy.resume(&topic);
 
     let messages = harness.direct_consumer(&topic).messages(1, RECEIVE_TIMEOUT);
     assert_eq!(messages[0].uniq_key, last.uniq_key.expect("a key"));
@@ -73,6 +76,7 @@ fn lookup_finds_message_before_and_after_delivery() {
     let topic = harness.topic("Found", 1);
     let proxy = harness.proxy();
     let producer = harness.producer(&proxy.namesrv);
+    proxy.pause(&topic);
     let send =
         Send::new(&topic, "hello").with("keys", "order-4711").property("TIMER_DELAY_MS", 4_000);
     let sent = producer.must_send(&send);
@@ -90,6 +94,7 @@ fn lookup_finds_message_before_and_after_delivery() {
         assert_eq!(reply["messages"][0]["uniqKey"], json!(key), "{command}: {reply}");
     }
 
+    proxy.resume(&topic);
     let direct_consumer = harness.direct_consumer(&topic);
     let delivered = direct_consumer.messages(1, RECEIVE_TIMEOUT).remove(0);
     DueWindow::after(&sent, 4_000).check(&delivered);

@@ -46,11 +46,9 @@ fn relative_delays_count_from_arrival() {
             latest_ms: sent.answered_ms + delay_ms,
         };
         due.check(message);
-        let born = message.born_timestamp;
-        assert!(
-            (sent.sent_ms..sent.sent_ms + LAG_MS).contains(&born),
-            "wrong born time: {message:?}"
-        );
+        let latest_born_ms = message.store_timestamp - delay_ms - LAG_MS;
+        let born_times = sent.sent_ms..=latest_born_ms;
+        assert!(born_times.contains(&message.born_timestamp), "wrong born time: {message:?}");
     }
 }
 

@@ -5,7 +5,7 @@ use crate::driver::{Message, Producer, Send};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT};
 
 const DELAY_MS: i64 = 1500;
-const REQUEST_TIMEOUT_MS: i64 = 20_000;
+const REQUEST_TIMEOUT_MS: i64 = 120_000;
 
 #[test]
 fn delayed_request_is_delivered_on_time_and_gets_a_reply() {

@@ -1,8 +1,6 @@
 //! Clients with two proxies in their name server list. A client uses one proxy for as long as the
 //! connection stays open, so a proxy that cannot serve it must make it switch to the other.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use crate::child_guard::poll_until;
@@ -95,9 +93,8 @@ fn client_leaves_a_proxy_that_has_no_name_server() {
 
     second.restart();
 
-    let timeout = Duration::from_secs(10);
     let sent = || producer.send(&send).ok.then_some(());
-    poll_until(timeout, || "a successful send".to_owned(), sent);
+    poll_until(RECEIVE_TIMEOUT, || "a successful send".to_owned(), sent);
     for _ in 0..20 {
         producer.must_send(&send);
     }

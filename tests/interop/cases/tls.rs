@@ -6,7 +6,7 @@ use crate::certificates::{CertFiles, TestCa};
 use crate::child_guard::now_ms;
 use crate::cluster::Cluster;
 use crate::driver::{Client, Consumer, Driver, Producer, Send};
-use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held, assert_relayed, find};
+use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT, assert_held_until, assert_relayed, find};
 use crate::proxy::ProxyProcess;
 
 /// With only `-Dtls.enable=true`, clients accept any certificate.
@@ -33,7 +33,7 @@ fn tls_works_from_stock_clients_to_stock_servers() {
         let due_ms = now_ms() + 1_500;
         let timed =
             Send::new(&topic, "timed").with_delay("__STARTDELIVERTIME", &due_ms.to_string());
-        assert_held(&producer.must_send(&timed), &proxy);
+        assert_held_until(&producer.must_send(&timed), &proxy, due_ms);
         assert_relayed(&producer.must_send(&Send::new(&topic, "plain")), &harness.cluster);
         let messages = consumer.messages(2, RECEIVE_TIMEOUT);
         DueWindow::at(due_ms).check(find(&messages, "timed"));
@@ -70,7 +70,6 @@ pub(super) fn mutual_tls_client(cluster: &Cluster, ca: &str, own: &CertFiles) ->
 #[test]
 fn mutual_tls_works_with_verified_certificates() {
     // Take the lock: the machine can run only one extra cluster at a time.
-    let _guard = harness::lock();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let authority = TestCa::new(dir.path(), "ca");
     let cluster = Cluster::start_with_tls("4.7.1", &authority.issue("127.0.0.1"));
@@ -91,6 +90,6 @@ fn mutual_tls_works_with_verified_certificates() {
     let due_ms = now_ms() + 1_500;
     let timed =
         Send::new("Certified", "timed").with_delay("__STARTDELIVERTIME", &due_ms.to_string());
-    assert_held(&producer.must_send(&timed), &proxy);
+    assert_held_until(&producer.must_send(&timed), &proxy, due_ms);
     DueWindow::at(due_ms).check(find(&consumer.messages(2, RECEIVE_TIMEOUT), "timed"));
 }

@@ -14,14 +14,14 @@ fn a_stock_broker_delivers_absolute_times_at_once() {
     let topic = harness.topic("ControlTime", 4);
     let direct_consumer = harness.direct_consumer(&topic);
     let producer = harness.producer(&harness.cluster.namesrv);
-    let due = now_ms() + 30_000;
+    let due = now_ms() + 3_600_000;
 
     let sent = producer.must_send(&Send::new(&topic, "time").property("__STARTDELIVERTIME", due));
 
     assert_relayed(&sent, &harness.cluster);
     let messages = direct_consumer.messages(1, RECEIVE_TIMEOUT);
     let message = find(&messages, "time");
-    assert!(message.store_timestamp < due - 20_000, "held by a stock broker: {message:?}");
+    assert!(message.store_timestamp < due, "held by a stock broker: {message:?}");
     assert_eq!(message.msg_id, sent.result().msg_id);
     assert_eq!(message.offset_msg_id, sent.result().offset_msg_id);
 }

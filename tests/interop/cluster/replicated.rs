@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use super::{
-    BROKER_NAME, StockOptions, exchange_with_body, request, route, scratch_dir, start_namesrv,
-    start_stock, write_topics,
+    BROKER_NAME, StockOptions, consumer_count, exchange_with_body, route, scratch_dir,
+    start_namesrv, start_stock, write_topics,
 };
 use crate::child_guard::{ChildGuard, poll_until, tail};
 use crate::ports::ReservedPorts;
@@ -161,10 +161,7 @@ impl ReplicaGroup {
 
     /// The number of clients in a consumer group that are registered with a member.
     pub(crate) fn consumer_count(&self, member: usize, group: &str) -> Option<usize> {
-        const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
-        let fields = json!({ "consumerGroup": group }).to_string();
-        let body = request(&self.members[member].address, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
-        Some(serde_json::from_str::<Value>(&body).ok()?["consumerIdList"].as_array()?.len())
+        consumer_count(&self.members[member].address, group)
     }
 
     /// Members by broker id.

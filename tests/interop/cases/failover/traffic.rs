@@ -48,7 +48,10 @@ impl<'a> Traffic<'a> {
         kinds: [Kind; 3],
     ) -> Self {
         let ms = client_interval_ms();
-        let options = json!({"transactions": true, "heartbeatMs": ms, "routePollMs": ms});
+        // With the stock timeout, a request to a frozen broker ends soon.
+        let options = json!({
+            "transactions": true, "heartbeatMs": ms, "routePollMs": ms, "timeoutMs": 3_000,
+        });
         let consumer = Consumer::start_with(driver, namesrv, topic, &options);
         let producer = Producer::start_with(driver, namesrv, &options);
         Self { topic, consumer, driver, producer, kinds, acknowledged: Mutex::default() }

@@ -21,7 +21,8 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /** What a test asks of the cluster itself, one admin client per name server address. */
 final class Admin {
-    private static final long ROUTE_WITHIN_MS = 10_000;
+    private static final long REQUEST_WITHIN_MS = 60_000;
+    private static final long ROUTE_WITHIN_MS = 60_000;
 
     private final Map<String, DefaultMQAdminExt> started = new ConcurrentHashMap<>();
 
@@ -151,7 +152,8 @@ final class Admin {
         String namesrv = request.text("namesrv");
         DefaultMQAdminExt admin = started.get(namesrv);
         if (admin == null) {
-            admin = new DefaultMQAdminExt(Signed.hook(request));
+            admin = new DefaultMQAdminExt(Signed.hook(request), REQUEST_WITHIN_MS);
+            Timeouts.apply(admin, request);
             admin.setNamesrvAddr(namesrv);
             admin.setInstanceName("admin-" + System.nanoTime());
             admin.setVipChannelEnabled(false);

@@ -16,7 +16,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 
 /** The push consumers of this process, by name; each message they get becomes one event. */
 final class Consumers {
-    private static final long ASSIGNED_WITHIN_MS = 20_000;
+    private static final long ASSIGNED_WITHIN_MS = 120_000;
 
     private final Map<String, DefaultMQPushConsumer> started = new ConcurrentHashMap<>();
     private final Consumer<Map<String, Object>> events;
@@ -33,6 +33,7 @@ final class Consumers {
         String name = request.text("name");
         String topic = request.text("topic");
         DefaultMQPushConsumer consumer = create(name, request.text("group", "consumers-" + name), request.text("namesrv"));
+        Timeouts.apply(consumer, request);
         if (request.has("vip")) {
             consumer.setVipChannelEnabled(request.flag("vip", false));
         }

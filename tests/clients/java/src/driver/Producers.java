@@ -30,7 +30,7 @@ final class Producers {
         producer.setInstanceName("producer-" + name + "-" + System.nanoTime());
         producer.setRetryTimesWhenSendFailed((int) request.number("retries", 0));
         producer.setRetryTimesWhenSendAsyncFailed((int) request.number("retries", 0));
-        producer.setSendMsgTimeout((int) request.number("timeoutMs", 3000));
+        producer.setSendMsgTimeout(Timeouts.apply(producer, request));
         if (request.has("vip")) {
             producer.setVipChannelEnabled(request.flag("vip", false));
         }
