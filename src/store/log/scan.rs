@@ -214,7 +214,12 @@ fn next_valid(
     format: &Format,
     codec: &RecordCodec,
 ) -> Option<usize> {
-    (offset + ALIGN..bytes.len()).step_by(ALIGN).find(|&offset| {
+    // Most of an active segment is zeros, and a record does not start with them.
+    static ZEROS: [u8; 4096] = [0; _];
+    let blocks = (offset + ALIGN..bytes.len()).step_by(ZEROS.len());
+    let blocks = blocks.map(|start| start..bytes.len().min(start + ZEROS.len()));
+    let used_blocks = blocks.filter(|block| bytes[block.clone()] != ZEROS);
+    used_blocks.flat_map(|block| block.step_by(ALIGN)).find(|&offset| {
         let lsn = format.lsn(seq, offset as u64);
         u64_at(bytes, offset + 8) == Some(lsn.0) && codec.check(&bytes[offset..], lsn).is_ok()
     })
