@@ -119,9 +119,11 @@ impl BloomFilter {
     /// Creates an empty filter. The false positive rate rises beyond `capacity` hashes.
     pub(super) fn new(capacity: usize, store_id: u64) -> Self {
         let blocks = capacity.div_ceil(HASHES_PER_BLOCK).max(1);
-        let mut bytes = KIND.encode_header(store_id);
-        bytes.put_u64s([blocks as u64]);
-        bytes.resize(HEADER_LEN + blocks * BLOCK_BYTES, 0);
+        let mut header = KIND.encode_header(store_id);
+        header.put_u64s([blocks as u64]);
+        // Unlike `resize`, this does not touch the pages.
+        let mut bytes = vec![0; HEADER_LEN + blocks * BLOCK_BYTES];
+        bytes[..header.len()].copy_from_slice(&header);
         Self { bytes, blocks: blocks as u64 }
     }
 
