@@ -1,5 +1,10 @@
 //! Compaction copies overdue messages out of old segments, so that these can be removed.
 
+use std::fs;
+use std::path::PathBuf;
+
+use memchr::memmem;
+
 use super::far::{DAY, ROUND_INTERVAL, wait_until};
 use super::*;
 
@@ -42,6 +47,15 @@ fn day_files(dir: &Path) -> usize {
     found.slots.iter().filter(|slot| slot.start_ms <= NOW).count()
 }
 
+fn slot_file_with(dir: &Path, body: &[u8]) -> PathBuf {
+    let entries = fs::read_dir(crate::store::far::dir_of(dir)).unwrap();
+    let has_body = |path: &PathBuf| {
+        let bytes = fs::read(path).unwrap_or_default();
+        path.extension().is_some_and(|it| it == "slot") && memmem::find(&bytes, body).is_some()
+    };
+    entries.map(|entry| entry.unwrap().path()).find(has_body).unwrap()
+}
+
 #[test]
 fn straggler_is_compacted_once_and_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
@@ -53,12 +67,13 @@ fn straggler_is_compacted_once_and_stays_readable() {
     hold_and_complete(&mut fixture, 1);
     assert_eq!(fixture.metrics.store_moved.get(), 1);
     fixture.flush_to_slots(1);
-    let files = fixture.metrics.store_slot_files.get();
+    // The number of slot files also changes when the fillers' day is split into hours.
+    let file = slot_file_with(dir.path(), b"stays");
     fixture.store.complete(straggler);
     wait_until("removal of the slot file", || {
         fixture.clock.advance(ROUND_INTERVAL);
         hold_and_complete(&mut fixture, 1);
-        fixture.metrics.store_slot_files.get() < files
+        !file.exists()
     });
     fixture.close();
     assert_eq!(day_files(dir.path()), 0);

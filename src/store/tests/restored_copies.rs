@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::far::{DAY, HOUR, MINUTE, wait_until};
+use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -34,19 +34,26 @@ fn restore(files: &Files) -> tempfile::TempDir {
     dir
 }
 
-/// Simulates a day of holds on all levels and of deliveries.
-fn simulate_day(fixture: &mut StoreFixture, pending: &mut BTreeSet<u64>) {
+/// Simulates a day of holds on all levels and of deliveries. `pending` has the due time of each id.
+/// Every step waits for the far thread, so that the files do not depend on its speed.
+fn simulate_day(fixture: &mut StoreFixture, pending: &mut BTreeMap<u64, EpochMs>) {
     let start = fixture.clock.wall_ms();
     for hour in (0..24).step_by(3) {
         let now = start + hour * HOUR;
         fixture.clock.set_wall(now);
         for delay in [1, MINUTE, 20 * MINUTE, 4 * HOUR, 30 * HOUR, 20 * DAY] {
             for i in 0..3 {
-                pending.insert(fixture.hold(hold(now + delay + i, &[7; 1_000])).unwrap().0);
+                let due_ms = now + delay + i;
+                pending.insert(fixture.hold(hold(due_ms, &[7; 1_000])).unwrap().0, due_ms);
             }
         }
-        fixture.flush_to_slots(i64::MAX);
-        for due in fixture.poll_due() {
+        let due_within = |ms| pending.values().filter(|due_ms| **due_ms < now + ms).count();
+        let (due_count, near_count) = (due_within(MINUTE), due_within(2 * MINUTE));
+        fixture.await_writer();
+        fixture.clock.advance(ROUND_INTERVAL);
+        let dues = fixture.wait_due(due_count);
+        wait_until("a round", || fixture.metrics.store_near.get() <= near_count as i64);
+        for due in dues {
             pending.remove(&due.lsn.0);
             fixture.store.complete(due);
         }
@@ -56,13 +63,13 @@ fn simulate_day(fixture: &mut StoreFixture, pending: &mut BTreeSet<u64>) {
 /// Returns backups of one store, taken on two consecutive days.
 fn daily_backups() -> [Backup; 2] {
     let dir = tempfile::tempdir().unwrap();
-    let mut pending = BTreeSet::new();
+    let mut pending = BTreeMap::new();
     [0, 1].map(|day| {
         let mut fixture =
             StoreFixture::start(options(dir.path()), ManualClock::new(NOW + day * DAY));
         simulate_day(&mut fixture, &mut pending);
         fixture.close();
-        Backup { files: files_of(dir.path()), pending: pending.clone() }
+        Backup { files: files_of(dir.path()), pending: pending.keys().copied().collect() }
     })
 }
 
