@@ -119,15 +119,21 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Everything before the tests.
-    fn code(&self) -> &str {
-        let end = self.text.find("\n#[cfg(test)]").unwrap_or(self.text.len());
-        &self.text[..end]
+    /// The lines that are not part of a top-level item for tests.
+    fn code(&self) -> impl Iterator<Item = &str> {
+        let mut is_in_test_item = false;
+        self.text.lines().filter(move |line| {
+            let is_skipped = is_in_test_item || *line == "#[cfg(test)]";
+            // rustfmt indents everything between the first and the last line of an item.
+            let ends_item = !line.starts_with([' ', '/']) && line.ends_with([';', '}']);
+            is_in_test_item = is_skipped && !ends_item;
+            !is_skipped
+        })
     }
 
     /// The lines of code, without comment lines.
     pub(crate) fn statements(&self) -> impl Iterator<Item = &str> {
-        self.code().lines().filter(|line| !line.trim_start().starts_with("//"))
+        self.code().filter(|line| !line.trim_start().starts_with("//"))
     }
 
     /// The top-level module.
@@ -207,6 +213,14 @@ fn rank(module: &str) -> Option<usize> {
 }
 
 #[test]
+fn lints_see_the_code_after_a_test_item() {
+    let text = "use a;\n#[cfg(test)]\nmod tests;\nuse b;\n#[cfg(test)]\nfn helper() {\n    \
+                inner();\n}\nuse c;\n";
+    let source = Source { name: "example.rs".into(), text: text.into() };
+    assert_eq!(source.statements().collect::<Vec<_>>(), ["use a;", "use b;", "use c;"]);
+}
+
+#[test]
 fn modules_import_only_lower_layers() {
     let mut violations = Vec::new();
     for source in sources("src") {
@@ -227,7 +241,7 @@ fn modules_import_only_lower_layers() {
                 violations.push(format!("{}: {module} may not import {name}", source.name));
             }
         }
-        if module == "remoting" && source.code().contains("tokio::net") {
+        if module == "remoting" && source.code().any(|line| line.contains("tokio::net")) {
             violations.push(format!("{}: remoting must not do network I/O", source.name));
         }
     }
@@ -244,7 +258,7 @@ fn files_have_a_header_and_are_short() {
             if !unit_tests && !source.text.starts_with("//! ") {
                 violations.push(format!("{dir}/{name}: the file must start with `//!`"));
             }
-            let lines = source.code().lines().count();
+            let lines = source.code().count();
             if dir == "src" && !source.is_test() && lines > FILE_LINES {
                 violations.push(format!("{dir}/{name}: {lines} lines, limit {FILE_LINES}"));
             }
