@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use tempfile::TempDir;
 
 use crate::harness::{broker_endpoint, get, name_server, poll_until, settings};
+use crate::support::TEST_TIMEOUT;
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::ProxyProcess;
@@ -109,7 +109,7 @@ impl Host {
 
     async fn restart(&mut self) {
         self.proxy.terminate();
-        assert_eq!(self.proxy.exit_within(Duration::from_secs(30)).code(), Some(0));
+        assert_eq!(self.proxy.exit_within(TEST_TIMEOUT).code(), Some(0));
         self.proxy.spawn();
         self.proxy.await_ready();
         self.client =

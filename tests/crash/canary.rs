@@ -22,8 +22,9 @@ fn violated_rules(verdict: &Verdict) -> Vec<&'static str> {
 /// Runs load, then kills the proxy while many messages are pending.
 async fn killed_with_messages_pending(seed: u64) -> Harness {
     let mut harness = Harness::start(seed, &[]).await;
+    harness.pause_deliveries().await;
     let load = harness.start_load();
-    harness.random_pause(1_000..1_500).await;
+    harness.await_accepted(200, 0).await;
     load.stop().await;
     harness.kill();
     harness
@@ -59,8 +60,11 @@ async fn restored_old_timerlog_is_detected_as_duplicates() {
     let backup = harness.scratch().join("aside");
     copy_files(&harness.log_dir(), &backup);
     harness.restart().await;
+    harness.resume_deliveries().await;
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
+    // The ledger allows duplicates of what arrives just before a kill.
+    harness.await_elapsed(2 * SLACK_MS).await;
 
     harness.kill();
     clear_dir(&harness.log_dir());

@@ -1,22 +1,14 @@
 //! SIGTERM under load: a graceful shutdown loses nothing, duplicates nothing, acknowledges every
 //! accepted send and finishes in time.
 
-use std::time::Duration;
-
-use rocketmq_timer_proxy::clock::Clock;
-
 use crate::harness::{Harness, broker_endpoint};
 use crate::load::classify_response;
 use crate::support::client::RawClient;
 use crate::support::seed::seed;
 
 const SHUTDOWNS: usize = 5;
-/// The default `--grace`.
-const GRACE: Duration = Duration::from_secs(10);
-/// Messages that fall due in the same millisecond.
+/// Messages that are overdue together.
 const BURST_SIZE: usize = 1_500;
-/// Long enough to send the whole burst before it is due.
-const BURST_DELAY_MS: i64 = 4_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_shutdown_causes_no_loss_or_duplicates() {
@@ -24,9 +16,10 @@ async fn graceful_shutdown_causes_no_loss_or_duplicates() {
     let load = harness.start_load();
     for _ in 0..SHUTDOWNS {
         harness.random_pause(50..1_000).await;
-        harness.stop(GRACE);
+        harness.stop();
         harness.restart().await;
     }
+    harness.await_accepted(500, 0).await;
     load.stop().await;
     harness.await_all_delivered().await;
     // The ledger has recorded no kill, so it allows no duplicates.
@@ -35,7 +28,6 @@ async fn graceful_shutdown_causes_no_loss_or_duplicates() {
     verdict.assert_clean();
     assert_eq!(verdict.rejected, 0, "{verdict}");
     assert_eq!(verdict.unacknowledged_delivered, 0, "delivered but not acknowledged: {verdict}");
-    assert!(verdict.held > 500, "{verdict}");
     harness.assert_no_errors_logged();
 }
 
@@ -43,21 +35,22 @@ async fn graceful_shutdown_causes_no_loss_or_duplicates() {
 async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
     let mut harness = Harness::start(seed(), &[]).await;
     let mut client = RawClient::connect(broker_endpoint(&harness.proxy.namesrv).await).await;
-    let due_ms = harness.ledger.clock.wall_ms() + BURST_DELAY_MS;
+    harness.pause_deliveries().await;
     for _ in 0..BURST_SIZE {
-        let plan = harness.ledger.next_due_at(1, due_ms);
+        let plan = harness.ledger.next_delayed_by(1, 1);
         client.send(plan.request(), plan.number as i32).await;
     }
     for number in 0..BURST_SIZE {
         let response = client.response(number as i32).await;
         harness.ledger.record_response(number as u64, classify_response(&response));
     }
+    harness.resume_deliveries().await;
     let is_send = |code: i32| matches!(code, 10 | 310 | 320);
     harness
         .broker
         .until("the burst to start", |log| log.requests.iter().any(|seen| is_send(seen.code())))
         .await;
-    harness.stop(GRACE);
+    harness.stop();
     let before = harness.ledger.verdict();
     assert!(
         before.arrivals > 0 && before.lost.len() > BURST_SIZE / 4,

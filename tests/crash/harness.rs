@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rocketmq_timer_proxy::clock::Clock;
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
 use tempfile::TempDir;
@@ -17,10 +18,12 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval};
 
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, SendOutcome};
 use crate::load::{Endpoint, Load};
+use crate::message_generator::TOPICS;
 use crate::support::TEST_TIMEOUT;
 use crate::support::client::RawClient;
+use crate::support::http::request;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
 use crate::support::process::{ProxyProcess, Settings};
 
@@ -105,6 +108,37 @@ impl Harness {
         tokio::time::sleep(pause).await;
     }
 
+    /// Waits until the load has got this many messages held and relayed since the test began.
+    pub(crate) async fn await_accepted(&self, held: usize, relayed: usize) {
+        let count = |outcome| self.ledger.count(outcome);
+        let is_enough =
+            async || count(SendOutcome::Held) >= held && count(SendOutcome::Relayed) >= relayed;
+        poll_until("enough accepted messages", is_enough).await;
+    }
+
+    /// Keeps the held messages pending, also across restarts.
+    pub(crate) async fn pause_deliveries(&self) {
+        self.change_pauses("PUT", r#"{"for": "1h"}"#).await;
+    }
+
+    pub(crate) async fn resume_deliveries(&self) {
+        self.change_pauses("DELETE", "").await;
+    }
+
+    async fn change_pauses(&self, method: &str, body: &str) {
+        for topic in TOPICS {
+            let path = format!("/api/v1/pauses?topic={topic}");
+            let response = request(&self.proxy.admin, method, &path, &[], body).await;
+            assert_eq!(response.status, 200, "{response:?}");
+        }
+    }
+
+    /// Waits until the ledger's clock has advanced this far.
+    pub(crate) async fn await_elapsed(&self, ms: i64) {
+        let until_ms = self.ledger.clock.wall_ms() + ms;
+        poll_until("the clock", async || self.ledger.clock.wall_ms() > until_ms).await;
+    }
+
     // === Process lifecycle ===
 
     pub(crate) fn kill(&mut self) {
@@ -130,12 +164,13 @@ impl Harness {
         self.kill();
     }
 
-    /// Sends SIGTERM and asserts that the proxy exits in time with code 0.
-    pub(crate) fn stop(&mut self, timeout: Duration) {
+    /// Sends SIGTERM and asserts that the proxy exits with code 0, within its grace period.
+    pub(crate) fn stop(&mut self) {
         self.endpoint.send_modify(|endpoint| endpoint.address = None);
         self.proxy.terminate();
-        let status = self.proxy.exit_within(timeout);
-        assert_eq!(status.code(), Some(0), "{}", self.proxy.log());
+        let status = self.proxy.exit_within(TEST_TIMEOUT);
+        let log = self.proxy.log();
+        assert!(status.success() && !log.contains("grace period expired"), "{status}: {log}");
         self.broker.clear_requests();
     }
 

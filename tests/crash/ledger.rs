@@ -145,6 +145,17 @@ impl Ledger {
         plan
     }
 
+    /// Like [`Self::next`], with a fixed relative delay, which is held however late it arrives.
+    pub(crate) fn next_delayed_by(&self, run: usize, delay_ms: i64) -> MessagePlan {
+        self.add_message(run, |number, now_ms| {
+            MessagePlan::delayed_by(self.seed, number, now_ms, delay_ms)
+        })
+    }
+
+    pub(crate) fn count(&self, outcome: SendOutcome) -> usize {
+        self.lock().entries.iter().filter(|entry| entry.outcome == Some(outcome)).count()
+    }
+
     pub(crate) fn record_response(&self, number: u64, outcome: SendOutcome) {
         let mut state = self.lock();
         let entry = &mut state.entries[number as usize];

@@ -12,6 +12,7 @@ use crate::support::client::{send_v1, send_v2};
 /// The longest delay of the kinds with millisecond precision.
 const MAX_DELAY_MS: i64 = 4_000;
 const MAX_BODY_BYTES: usize = 1_500;
+pub(crate) const TOPICS: [&str; 2] = ["Orders", "Carts"];
 
 /// The delay property that a message uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +64,11 @@ impl MessagePlan {
     pub(crate) fn due_at(seed: u64, number: u64, now_ms: EpochMs, due_ms: EpochMs) -> Self {
         let (kind, delay_ms) = (DelayKind::StartDeliverTime, due_ms - now_ms);
         Self { seed, number, kind, delay_ms, sent_ms: now_ms }
+    }
+
+    /// Generates message `number` with a fixed relative delay.
+    pub(crate) fn delayed_by(seed: u64, number: u64, now_ms: EpochMs, delay_ms: i64) -> Self {
+        Self { seed, number, kind: DelayKind::TimerDelayMs, delay_ms, sent_ms: now_ms }
     }
 
     /// The earliest time at which a broker may receive the message. A relative delay starts on
@@ -123,7 +129,7 @@ impl MessagePlan {
         }
         let mut body = vec![0; rng.random_range(0..=MAX_BODY_BYTES)];
         rng.fill_bytes(&mut body);
-        let (topic, queue) = (["Orders", "Carts"][rng.random_range(0..2)], rng.random_range(0..4));
+        let (topic, queue) = (TOPICS[rng.random_range(0..2)], rng.random_range(0..4));
         match rng.random() {
             true => send_v2(topic, queue, &properties, Bytes::from(body)),
             false => send_v1(topic, queue, &properties, Bytes::from(body)),

@@ -24,6 +24,7 @@ async fn kill_repeatedly(harness: &mut Harness, kills: usize) {
         harness.restart().await;
     }
     harness.random_pause(100..500).await;
+    harness.await_accepted(50 * kills, 10 * kills).await;
     load.stop().await;
 }
 
@@ -36,9 +37,6 @@ async fn no_message_is_lost_or_early_after_random_kills() {
     let verdict = harness.ledger.verdict();
     println!("{kills} kills: {verdict}");
     verdict.assert_clean();
-    // Check that there was real load. A disk stall of 2 s may have caused a few rejections.
-    assert!(verdict.held > 50 * kills && verdict.relayed > 10 * kills, "{verdict}");
-
     // Completions survive another kill, and their segments are removed even without new traffic.
     harness.kill();
     harness.restart().await;

@@ -1,7 +1,6 @@
 //! A restart after SIGKILL as producers see it: a delayed send during recovery waits briefly and is
 //! then held.
 
-use rocketmq_timer_proxy::clock::Clock;
 use tokio::net::TcpStream;
 
 use crate::harness::{Harness, broker_endpoint, poll_until};
@@ -17,15 +16,14 @@ async fn delayed_send_during_recovery_is_held() {
     let mut harness = Harness::start(seed(), &[]).await;
     let endpoint = broker_endpoint(&harness.proxy.namesrv).await;
     let load = harness.start_load();
-    harness.random_pause(300..600).await;
+    harness.await_accepted(100, 0).await;
     load.stop().await;
     for kill in 1..=KILLS {
         harness.kill();
         harness.proxy.spawn();
         poll_until("the broker's port", async || TcpStream::connect(endpoint).await.is_ok()).await;
         let mut client = RawClient::connect(endpoint).await;
-        let due_ms = harness.ledger.clock.wall_ms() + 100;
-        let plan = harness.ledger.next_due_at(kill + 1, due_ms);
+        let plan = harness.ledger.next_delayed_by(kill + 1, 100);
         let response = client.call(plan.request(), 1).await;
         harness.ledger.record_response(plan.number, classify_response(&response));
         assert_eq!(classify_response(&response), SendOutcome::Held, "{:?}", response.header.remark);

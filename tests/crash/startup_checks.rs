@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use rocketmq_timer_proxy::clock::{Clock, ManualClock, SystemClock};
 use rocketmq_timer_proxy::config::Flush;
@@ -110,8 +110,9 @@ async fn directory_of_newer_release_is_rejected_and_unchanged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     let mut harness = Harness::start(4, &[]).await;
+    harness.pause_deliveries().await;
     let load = harness.start_load();
-    harness.random_pause(300..301).await;
+    harness.await_accepted(100, 0).await;
     harness.kill();
     load.stop().await;
     let (_, cluster) = routes(&harness.broker.address());
@@ -134,10 +135,11 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
     for part in ["belong to cluster DefaultCluster, not to other", "--namesrv", "--adopt-store"] {
         assert!(error.contains(part), "{error}");
     }
-    harness.stop(Duration::from_secs(15));
+    harness.stop();
 
     harness.proxy.settings.flags.push("--adopt-store".to_owned());
     harness.restart().await;
+    harness.resume_deliveries().await;
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     assert_eq!(get(&harness.proxy.admin, "/ready").await.0, 200);

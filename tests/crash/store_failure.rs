@@ -1,11 +1,10 @@
 //! Tests `--on-store-failure` with a data directory that fails while the proxy runs.
 
-use std::time::Duration;
-
 use rocketmq_timer_proxy::remoting::command::Command;
 use tokio::io::AsyncWriteExt;
 
 use crate::harness::{Harness, broker_endpoint, get, poll_until};
+use crate::support::TEST_TIMEOUT;
 use crate::support::client::{RawClient, send_v2};
 
 /// Enough far messages to force a write to slot files with the minimum `--near-memory`.
@@ -53,7 +52,7 @@ async fn failed_store_exits_the_process_when_configured() {
             break;
         }
     }
-    let status = harness.proxy.exit_within(Duration::from_secs(15));
+    let status = harness.proxy.exit_within(TEST_TIMEOUT);
     let log = harness.proxy.log();
     assert_eq!(status.code(), Some(1), "{log}");
     let last = log.lines().last().unwrap();
