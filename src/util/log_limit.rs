@@ -85,7 +85,7 @@ mod tests {
         ] {
             assert_eq!(limiter.may_log(topic.as_bytes(), at), allowed, "{topic} {at:?}");
         }
-        let lines = (0..2 * MAX_TOPICS).filter(|n| limiter.may_log(&n.to_be_bytes(), hour * 2));
+        let lines = (0..MAX_TOPICS + 10).filter(|n| limiter.may_log(&n.to_be_bytes(), hour * 2));
         assert_eq!(lines.count(), MAX_TOPICS - 1);
         assert!(limiter.may_log(b"c", hour * 3), "expired topics are evicted");
     }

@@ -49,7 +49,9 @@ impl Node {
         let broker = ScriptedPeer::broker().await;
         let namesrv = namesrv_for(&[("broker-a", 0, &broker.address())]).await;
         let dir = tempfile::tempdir().unwrap();
-        let process = ProxyProcess::start(Settings::new(binary(), namesrv.address(), dir.path()));
+        let settings = Settings::new(binary(), namesrv.address(), dir.path());
+        crate::support::data_dir::create_small(&settings.data_dir);
+        let process = ProxyProcess::start(settings);
         let start_ms = SystemClock::new().wall_ms();
         Self { process, start_ms, _cluster: [broker, namesrv], dir }
     }

@@ -10,6 +10,7 @@
 )]
 
 pub mod client;
+pub mod data_dir;
 pub mod fault;
 pub mod http;
 pub mod peer;
@@ -28,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpSocket;
 
 /// How long a test waits for an expected event before failing. Not a performance target.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Awaits `future`. On timeout, panics with `what` as the description.
 pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {

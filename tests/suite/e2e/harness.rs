@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use crate::compat::http::Admin;
 use crate::support::client::RawClient;
 use crate::support::peer::{Act, ReceivedRequest, Reply, ScriptedPeer};
-use crate::support::{bytes, with_timeout};
+use crate::support::{bytes, data_dir, with_timeout};
 
 /// The initial wall time: a whole second, unrelated to the real clock.
 pub(crate) const START: EpochMs = 1_800_000_000_000;
@@ -153,6 +153,7 @@ impl Proxy {
     ) -> Self {
         let mut settings = settings(&name_servers, dir.path().join("data"));
         change(&mut settings);
+        data_dir::create_small(&settings.config.data_dir);
         let app = App::start(settings, Arc::new(clock)).await.unwrap();
         let metrics = app.metrics.clone();
         Self { app, metrics, ports: BTreeMap::new(), _namesrv: None, dir }
@@ -313,7 +314,7 @@ pub(crate) async fn namesrv_for(brokers: &[(&str, i64, &str)]) -> ScriptedPeer {
 pub(crate) async fn until(what: &str, mut done: impl FnMut() -> bool) {
     with_timeout(what, async {
         while !done() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
     .await;
