@@ -2,6 +2,7 @@
 //! copies of a message that such a peer owns.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
@@ -203,4 +204,34 @@ async fn an_upgrade_does_not_forget_an_attempt_from_before_the_clock_was_set_bac
             assert_eq!(change(&current, "DELETE", &id, "").await["outcome"], outcome, "{delay_s}");
         }
     }
+}
+
+/// That release has no application tokens, so it would ignore the topics of one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_token_changes_nothing_at_a_peer_of_release_0cd96f6() {
+    let broker = ScriptedPeer::broker().await;
+    let namesrv = name_server(&broker).await;
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let start = |binary: PathBuf, dir: &Path, shop_line: &str, flags: &[&str]| {
+        let tokens = dir.join("tokens");
+        std::fs::write(&tokens, format!("{shop_line}\nann full token-of-the-operator")).unwrap();
+        let mut settings = Settings::new(binary, namesrv.address(), dir).flags(flags);
+        settings.flags.push(format!("--admin-token-file={}", tokens.display()));
+        ProxyProcess::start(settings)
+    };
+    let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    let older = start(older, dirs[0].path(), "shop full token-of-the-shop", &[]);
+    let shop = "shop app token-of-the-shop Orders";
+    let current = start(crate::BINARY.into(), dirs[1].path(), shop, &["--peers", &older.admin]);
+    hold(&current, "A", 3_600).await;
+    hold(&older, "A", 3_600).await;
+    let properties = "UNIQ_KEY\u{1}A\u{2}TIMER_DELAY_SEC\u{1}3600";
+    assert_eq!(call(&older, send_v2("Rides", 0, properties, "x")).await.header.code, 0);
+
+    let token = [("authorization", "Bearer token-of-the-shop")];
+    let cancelled = request(&current.admin, "DELETE", "/api/v1/timers/A", &token, "").await.json();
+
+    assert_eq!(cancelled["complete"], false, "{cancelled}");
+    let pending = request(&older.admin, "GET", "/api/v1/timers", &token, "").await.json();
+    assert_eq!(pending["messages"].as_array().map(Vec::len), Some(2), "{pending}");
 }

@@ -11,7 +11,6 @@ use crate::support::client::send_v2;
 use crate::support::http::request;
 use crate::support::process::{ProxyProcess, Settings};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_rocketmq-timer-proxy");
 const SHOP: &str = "shop app token-of-the-shop Orders, Refunds";
 
 struct Node {
@@ -22,12 +21,12 @@ struct Node {
 }
 
 impl Node {
-    fn start(binary: &str, cluster: &Cluster, shop_line: &str, flags: &[&str]) -> Self {
+    fn start(cluster: &Cluster, shop_line: &str, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("tokens");
         std::fs::write(&file, format!("{shop_line}\nann full token-of-the-operator")).unwrap();
         let mut settings =
-            Settings::new(binary, cluster.name_server.address(), dir.path()).flags(flags);
+            Settings::new(crate::BINARY, cluster.name_server.address(), dir.path()).flags(flags);
         settings.flags.push(format!("--admin-token-file={}", file.display()));
         let process = ProxyProcess::start(settings);
         let admin = Admin::at(&process.admin);
@@ -78,7 +77,7 @@ impl Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_other_request_is_forbidden() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
-    let node = Node::start(BINARY, &cluster, SHOP, &[]);
+    let node = Node::start(&cluster, SHOP, &[]);
     let document = node.shop.call("GET /api/v1/openapi.json").await.json();
     let mut allowed = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
@@ -113,8 +112,8 @@ async fn every_other_request_is_forbidden() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_reach_all_copies_and_no_other_topic() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
-    let peer = Node::start(BINARY, &cluster, SHOP, &[]);
-    let node = Node::start(BINARY, &cluster, SHOP, &[&peer.as_peer()]);
+    let peer = Node::start(&cluster, SHOP, &[]);
+    let node = Node::start(&cluster, SHOP, &[&peer.as_peer()]);
     let mut id = String::new();
     for name in ["D", "C", "B", "A"] {
         for owner in [&node, &peer] {
@@ -156,7 +155,7 @@ async fn changes_reach_all_copies_and_no_other_topic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_headers_of_a_peer_grant_nothing() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
-    let node = Node::start(BINARY, &cluster, SHOP, &[]);
+    let node = Node::start(&cluster, SHOP, &[]);
     node.hold(&cluster, "Rides", "A").await;
     let copies = r#"{"of": [{"id": "1", "topic": "Rides", "acceptedMs": 0, "dueMs": 0}]}"#;
     for (suffix, method, path, body, status) in [
@@ -180,33 +179,25 @@ async fn the_headers_of_a_peer_grant_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_cannot_apply_the_topics_makes_a_result_incomplete() {
-    let released = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6")
-        .expect("run this test through tests/run.sh, which provides the release");
+async fn a_peer_applies_the_topics_of_the_token() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
-    for (binary, line) in
-        [(BINARY, "shop app token-of-the-shop Rides"), (&released, "shop full token-of-the-shop")]
-    {
-        let peer = Node::start(binary, &cluster, line, &[]);
-        let node = Node::start(BINARY, &cluster, SHOP, &[&peer.as_peer()]);
-        for (owner, topic) in [(&node, "Orders"), (&peer, "Orders"), (&peer, "Rides")] {
-            owner.hold(&cluster, topic, "A").await;
-        }
-        let cancelled = node.shop.ok("DELETE /api/v1/timers/A").await.json();
-        // In a shallow clone this build stands in for the release, and applies the topics.
-        assert_eq!(cancelled["complete"], peer.pending("Orders").await.is_empty(), "{cancelled}");
-        assert_eq!(peer.pending("Rides").await.len(), 1);
+    let peer = Node::start(&cluster, "shop app token-of-the-shop Rides", &[]);
+    let node = Node::start(&cluster, SHOP, &[&peer.as_peer()]);
+    for (owner, topic) in [(&node, "Orders"), (&peer, "Orders"), (&peer, "Rides")] {
+        owner.hold(&cluster, topic, "A").await;
     }
+    let cancelled = node.shop.ok("DELETE /api/v1/timers/A").await.json();
+    assert_eq!(cancelled["complete"], peer.pending("Orders").await.is_empty(), "{cancelled}");
+    assert_eq!(peer.pending("Rides").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_applies_the_topics_and_shows_keys_after_a_takeover() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
-    let owner =
-        Node::start(BINARY, &cluster, SHOP, &["--journal", "--name=a", "--journal-lease=2s"]);
+    let owner = Node::start(&cluster, SHOP, &["--journal", "--name=a", "--journal-lease=2s"]);
     owner.operator.wait_for("GET /api/v1/journal", r#""role":"owner""#).await;
     let flags = ["--journal", "--name=b", "--standby-for=a", &owner.as_peer()];
-    let standby = Node::start(BINARY, &cluster, SHOP, &flags);
+    let standby = Node::start(&cluster, SHOP, &flags);
     let other = owner.hold(&cluster, "Rides", "A").await;
     owner.hold(&cluster, "Orders", "A").await;
     owner.hold(&cluster, "Orders", "B").await;
