@@ -62,6 +62,12 @@ pub(crate) fn simulate_boot(boot: Option<tokio::time::Instant>) {
     SIMULATED_BOOT.set(boot);
 }
 
+/// Whether this thread runs a simulation.
+#[cfg(test)]
+pub(crate) fn is_simulated() -> bool {
+    SIMULATED_BOOT.get().is_some()
+}
+
 // === SystemClock ===
 
 /// The operating system's clocks.

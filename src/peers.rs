@@ -44,14 +44,15 @@ use crate::net::tls::UpstreamConnector;
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
+use crate::util::slowdown::RequestTimeout;
 
 /// The timeout for requests that a peer handles within a second.
-pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(1_400);
+pub(crate) const SHORT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_400);
 /// While a request is in flight, the peer is pinged, to tell a slow request from a frozen process.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
-const PING_TIMEOUT: Duration = Duration::from_millis(1_100);
+const PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_100);
 /// The ping timeout for a peer whose last request failed.
-const SUSPECT_PING_TIMEOUT: Duration = Duration::from_millis(400);
+const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
 
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -192,14 +193,14 @@ impl Peers {
 
     /// Starts a fan-out that authenticates with the proxy's own token.
     pub(crate) fn fan_out(self: &Arc<Self>) -> FanOut {
-        FanOut::new(self, self.own_token(), SHORT_TIMEOUT)
+        FanOut::new(self, self.own_token(), SHORT_TIMEOUT.get())
     }
 
     /// For the search for a send's cancelled retries.
     pub(crate) fn fan_out_for_retries(self: &Arc<Self>) -> FanOut {
         /// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
-        const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
-        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT).for_messages(Extent::Cancels)
+        const LOOKUP_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(15);
+        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT.get()).for_messages(Extent::Cancels)
     }
 
     /// Tells the peers that this proxy is shutting down empty, so that they stop expecting it.
@@ -261,7 +262,8 @@ impl Peers {
         };
         let ping = async |limit| send(&Request::get(path::LIVE), limit).await;
         let is_suspect = self.suspects.contains(&client.address);
-        let mut ping_timeout = if is_suspect { SUSPECT_PING_TIMEOUT } else { PING_TIMEOUT };
+        let mut ping_timeout =
+            if is_suspect { SUSPECT_PING_TIMEOUT.get() } else { PING_TIMEOUT.get() };
         if !peer.is_configured {
             // Another host may have taken over the address, and must not get the token or request.
             let store = ping(ping_timeout).await?.header(header::STORE);
@@ -272,7 +274,7 @@ impl Peers {
             loop {
                 sleep(PING_INTERVAL).await;
                 match ping(ping_timeout).await {
-                    Ok(_) => ping_timeout = PING_TIMEOUT,
+                    Ok(_) => ping_timeout = PING_TIMEOUT.get(),
                     Err(err) => break err,
                 }
             }

@@ -52,6 +52,7 @@ use crate::config::failover::TopicDurations;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::remoting::stored;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, LookupError, Lsn, Store, TimerId};
+use crate::util::slowdown::RequestTimeout;
 
 /// The maximum number of messages that one request may show or change.
 pub(crate) const MAX_MESSAGES: usize = 10_000;
@@ -60,7 +61,7 @@ pub(crate) const MAX_UNCONFIRMED: usize = 100;
 /// The maximum number of records that a bulk request may match.
 pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
 /// The timeout for lookups and for bulk changes.
-pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const BULK_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TimerError {

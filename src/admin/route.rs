@@ -24,10 +24,11 @@ use super::handlers::extract::PeerTimeout;
 use crate::api::Merged;
 use crate::api::problem::{PROBLEM_JSON, Problem};
 use crate::peers::SHORT_TIMEOUT;
+use crate::util::slowdown::RequestTimeout;
 
 const JSON: &str = "application/json";
 /// For requests that may scan the store or change thousands of messages.
-const LONG_TIMEOUT: Duration = Duration::from_secs(35);
+const LONG_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(35);
 
 pub(super) struct Route {
     pub(super) path: &'static str,
@@ -72,7 +73,7 @@ impl Route {
             description: format!("{name}: "),
             method,
             handler: on(filter, handler),
-            peer_timeout: SHORT_TIMEOUT,
+            peer_timeout: SHORT_TIMEOUT.get(),
             policy: RoutePolicy::DEFAULT,
             is_public: false,
             operation,
@@ -97,7 +98,7 @@ impl Route {
     }
 
     pub(super) fn slow(self) -> Self {
-        Self { peer_timeout: LONG_TIMEOUT, ..self }
+        Self { peer_timeout: LONG_TIMEOUT.get(), ..self }
     }
 
     pub(super) fn limits(mut self, limits: BodyLimits) -> Self {

@@ -12,7 +12,6 @@ mod send_conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -45,9 +44,10 @@ use crate::timers::{TimerService, text};
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
+use crate::util::slowdown::RequestTimeout;
 
 const GET_ALL_TOPIC_LIST_FROM_NAMESERVER: i32 = 206;
-const TOPIC_LIST_TIMEOUT: Duration = Duration::from_millis(500);
+const TOPIC_LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 /// Deliveries per second.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -124,7 +124,7 @@ impl StatusService {
             topic_list: Vec<String>,
         }
         let request = Command::request(GET_ALL_TOPIC_LIST_FROM_NAMESERVER, &[], Bytes::new());
-        let response = timeout(TOPIC_LIST_TIMEOUT, self.nameservers.request(request)).await;
+        let response = timeout(TOPIC_LIST_TIMEOUT.get(), self.nameservers.request(request)).await;
         let listed =
             response.ok().and_then(|it| serde_json::from_slice::<TopicList>(&it.ok()?.body).ok());
         let held = self.counts().into_iter().flatten().map(|it| text(&it.topic));

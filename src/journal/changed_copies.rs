@@ -25,9 +25,10 @@ use crate::remoting::stored;
 use crate::store::{
     Changed, Completion, Found, Held, Identity, LookupError, MessageKey, PageOrder, TimerId,
 };
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a message may be withdrawn by another request.
-const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
+const WITHDRAWAL_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -206,7 +207,7 @@ impl ChangedCopies {
                 discarded.push(record);
                 continue;
             }
-            let deadline = Instant::now() + WITHDRAWAL_TIMEOUT;
+            let deadline = Instant::now() + WITHDRAWAL_TIMEOUT.get();
             while !store.has_completed(record).await {
                 ensure!(Instant::now() < deadline, "a message is in an unresolved handoff");
                 sleep(POLL_INTERVAL).await;

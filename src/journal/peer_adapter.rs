@@ -1,7 +1,6 @@
 //! Implements [`PeerCancels`] with the timer service and the real peers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
@@ -11,8 +10,9 @@ use crate::clock::EpochMs;
 use crate::peers::Peers;
 use crate::store::{Found, TimerId};
 use crate::timers::{Operation, Retry, Timer, TimerService};
+use crate::util::slowdown::RequestTimeout;
 
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+const CANCEL_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct PeerAdapter {
@@ -51,7 +51,7 @@ impl PeerCancels for PeerAdapter {
         Box::pin(async move {
             let mut timers = [Timer::from(record)];
             self.timers
-                .apply(&mut timers, Operation::Cancel, Instant::now() + CANCEL_TIMEOUT)
+                .apply(&mut timers, Operation::Cancel, Instant::now() + CANCEL_TIMEOUT.get())
                 .await;
             let [Timer { state, local_id, .. }] = timers;
             match state.may_be_held() && !self.timers.store.is_unconfirmed(local_id) {

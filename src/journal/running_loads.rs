@@ -20,13 +20,14 @@ use crate::clock::EpochMs;
 use crate::peers::Extent;
 use crate::store::{DueHistogram, Filter, Hold, LookupNames, PageCheck, TopicCounter};
 use crate::sync::Mutex;
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a lookup waits for its matches, plus a millisecond per name.
-const LOOKUP_WAIT: Duration = Duration::from_millis(500);
+const LOOKUP_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
 /// How long a list waits for the scan of the index.
-const SCAN_WAIT: Duration = Duration::from_secs(10);
+const SCAN_WAIT: RequestTimeout = RequestTimeout::from_secs(10);
 /// How long a list waits for its page after that, plus a millisecond per message.
-const PAGE_WAIT: Duration = Duration::from_secs(2);
+const PAGE_WAIT: RequestTimeout = RequestTimeout::from_secs(2);
 /// A page is loaded with this many further messages, because some may complete before it is read.
 const SPARE_MESSAGES: usize = 512;
 /// A bulk request with 100,000 names may find each message by its id and by its key.
@@ -162,7 +163,7 @@ impl RunningLoad {
     /// The lookup goes on in any case, because the store may have other matches.
     async fn load_matches(&self, names: Arc<LookupNames>) {
         let name_count = names.ids.len().max(names.hashes.len());
-        let wait = LOOKUP_WAIT + Duration::from_millis(name_count as u64);
+        let wait = LOOKUP_WAIT.get() + Duration::from_millis(name_count as u64);
         let result = timeout(wait, self.request_matches(names)).await;
         if let Err(cause) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::debug!(%cause, "a lookup cannot load its copies");
@@ -184,10 +185,10 @@ impl RunningLoad {
         self.load_all();
         let count = limit.saturating_add(SPARE_MESSAGES).min(MAX_MATCHES);
         let load = async {
-            let places = timeout(SCAN_WAIT, self.first_unloaded(filter, count)).await??;
+            let places = timeout(SCAN_WAIT.get(), self.first_unloaded(filter, count)).await??;
             let last = places.last().filter(|_| places.len() == count);
             let unloaded_from_ms = last.map(|(due_ms, _)| *due_ms);
-            let wait = PAGE_WAIT + Duration::from_millis(places.len() as u64);
+            let wait = PAGE_WAIT.get() + Duration::from_millis(places.len() as u64);
             timeout(wait, self.request(places)).await??;
             anyhow::Ok(unloaded_from_ms)
         };

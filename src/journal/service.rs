@@ -23,14 +23,15 @@ use crate::dispatch::permit::PermitSource;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Replicated};
 use crate::sync::Mutex;
+use crate::util::slowdown::RequestTimeout;
 
 pub(super) const NO_REPLICATED_QUEUE: &str = "no journal queue is writable and replicated";
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a check-back waits for the copies to be current.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(1_500);
+const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// An import may be many megabytes.
-const IMPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const IMPORT_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FORMER_QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -162,7 +163,7 @@ impl Journal {
             if queue.outbox.lock().is_empty() {
                 return self.check_importable(broker);
             }
-            queue.require_replicated(queue.confirm_stored(IMPORT_TIMEOUT).await)
+            queue.require_replicated(queue.confirm_stored(IMPORT_TIMEOUT.get()).await)
         };
         join_all(brokers.map(flush)).await.into_iter().collect()
     }
@@ -191,7 +192,7 @@ impl Journal {
             let (sender, appended) = oneshot::channel();
             queue.outbox.lock().add_cancels(&own, Box::new(|it| drop(sender.send(it))));
             queue.wakeup.notify_one();
-            let result = timeout(IMPORT_TIMEOUT, appended).await;
+            let result = timeout(IMPORT_TIMEOUT.get(), appended).await;
             let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
                 && !queue.is_slave_behind();
             if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(is_done) }
@@ -208,7 +209,7 @@ impl Journal {
     /// of this proxy's queues on renamed brokers. An import could not recognize them before.
     pub(crate) async fn await_recovery(&self) -> Result<(), String> {
         self.queues.loads.load_all();
-        let deadline = Instant::now() + IMPORT_TIMEOUT;
+        let deadline = Instant::now() + IMPORT_TIMEOUT.get();
         let is_missing = |queue: &Queue| {
             queue.is_own() && !matches!(queue.role(), Role::Owner | Role::Retired | Role::Forced)
         };
@@ -281,7 +282,7 @@ impl Journal {
                 Mode::Forced | Mode::Retired => return Ok(copies),
                 Mode::Local if is_current && is_unchanged => return Ok(copies),
                 // Waiting for a handback would release both proxies at the same instant.
-                Mode::Local if since_boot() < since + CATCH_UP_TIMEOUT => {
+                Mode::Local if since_boot() < since + CATCH_UP_TIMEOUT.get() => {
                     sleep(POLL_INTERVAL).await;
                 }
                 _ => {

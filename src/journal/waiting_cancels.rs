@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::store::{DelayCallback, TimerId};
+use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the time after which a request reports a cancel as undecided.
-const MAX_WAIT: Duration = Duration::from_millis(500);
+const MAX_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
 
 struct WaitingCancel {
     /// That of its change in the outbox.
@@ -43,8 +44,8 @@ impl WaitingCancels {
 
     /// Delays those that have waited too long, unless the queue is working off a backlog.
     pub(super) fn delay_overdue(&mut self, now: Duration) {
-        if now >= self.progress + MAX_WAIT {
-            self.delay_until(now.saturating_sub(MAX_WAIT));
+        if now >= self.progress + MAX_WAIT.get() {
+            self.delay_until(now.saturating_sub(MAX_WAIT.get()));
         }
     }
 

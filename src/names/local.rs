@@ -18,9 +18,10 @@ use crate::remoting::message_id;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::backoff::Backoff;
+use crate::util::slowdown::RequestTimeout;
 
 /// Less than a peer waits for the response.
-const STEP_TIMEOUT: Duration = Duration::from_millis(900);
+const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// A name has one message, apart from those of unfinished sends.
 const MAX_KEY_HASHES: usize = 16;
 /// A round is over by then.
@@ -70,7 +71,7 @@ impl NameService {
         }
         // Before the lookup: a withdrawal that is not open any more has ended.
         let open = self.open.stamp_of(of);
-        let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT).await {
+        let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
             Err(cause) => return (failure(&cause), Vec::new()),
         };
@@ -104,7 +105,7 @@ impl NameService {
         deadline: Instant,
     ) -> Result<Vec<Found>, LookupError> {
         let query = query_of(of);
-        let find = self.timers.store.find_named(&query, MAX_BULK_RECORDS, STEP_TIMEOUT);
+        let find = self.timers.store.find_named(&query, MAX_BULK_RECORDS, STEP_TIMEOUT.get());
         timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy))
     }
 
@@ -138,7 +139,8 @@ impl NameService {
             Some(journal) => journal.confirm(&hold.lane, record.lsn).await.is_ok(),
             None => true,
         };
-        let is_waiting = timeout_at(Instant::now() + STEP_TIMEOUT, timers.store.is_unsent(record));
+        let is_waiting =
+            timeout_at(Instant::now() + STEP_TIMEOUT.get(), timers.store.is_unsent(record));
         let is_usable = is_waiting.await == Ok(Ok(true))
             && !hold.is_maybe_sent()
             && !timers.maybe_sent_before_start(record.lsn, hold)
@@ -157,7 +159,7 @@ impl NameService {
         withdrawal: &NameWithdrawal,
         only_broker: Option<&str>,
     ) -> NameResult {
-        let deadline = Instant::now() + STEP_TIMEOUT;
+        let deadline = Instant::now() + STEP_TIMEOUT.get();
         let name = self.table.enter(of.clone());
         name.observe(withdrawal.below);
         self.timers.record_changes(&withdrawal.key_hashes);
@@ -208,7 +210,8 @@ impl NameService {
         records: Vec<Found>,
     ) -> NameResult {
         self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(of, records, withdrawal.cause, Instant::now() + STEP_TIMEOUT).await
+        self.withdraw_records(of, records, withdrawal.cause, Instant::now() + STEP_TIMEOUT.get())
+            .await
     }
 
     async fn withdraw_records(

@@ -37,7 +37,7 @@ impl NameService {
         let steps = names.into_iter().map(|of| NameStep { of, action: NameAction::Find(search) });
         let find = self.run_everywhere(&self.send_rounds, steps.collect());
         let found =
-            timeout_at(Instant::now() + SUBMIT_TIMEOUT, find).await.map_err(|_| TIMED_OUT)?;
+            timeout_at(Instant::now() + SUBMIT_TIMEOUT.get(), find).await.map_err(|_| TIMED_OUT)?;
         if found.iter().any(|it| it.pending > 0 || it.has_open_commit) {
             return Ok(true);
         }

@@ -18,11 +18,12 @@ use crate::api::names::{
 use crate::clock::since_boot;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
+use crate::util::slowdown::RequestTimeout;
 
 /// A later send is rejected: its producer may have given up, and sent a newer message.
-pub(super) const SUBMIT_TIMEOUT: Duration = Duration::from_millis(2_000);
+pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_000);
 /// Clients wait for 3 s.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_600);
+const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
 pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
 
 /// One message of a request.
@@ -250,7 +251,7 @@ impl NameService {
         mut send: NamedSend,
         submit: impl FnOnce(Vec<Hold>) -> F,
     ) -> Result<Applied, String> {
-        let deadline = send.started + SUBMIT_TIMEOUT;
+        let deadline = send.started + SUBMIT_TIMEOUT.get();
         let search = timeout_at(deadline, self.search(&send)).await;
         let (found, records) = search.map_err(|_| TIMED_OUT)??;
         self.check_may_submit(&send.broker, deadline)?;
@@ -402,7 +403,7 @@ impl NameService {
             applied.late = late.into_iter().flatten().next();
             join_all(replaces.iter().map(withdraw)).await;
         };
-        let _is_open_anyway = timeout_at(send.started + RESPONSE_TIMEOUT, both).await;
+        let _is_open_anyway = timeout_at(send.started + RESPONSE_TIMEOUT.get(), both).await;
     }
 
     async fn withdraw(
@@ -425,7 +426,7 @@ impl NameService {
                     }
                 }
             };
-            let results = timeout_at(send.started + RESPONSE_TIMEOUT, run).await;
+            let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
             for (step, result) in steps.iter().zip(results.unwrap_or_else(timed_out)) {
                 if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {

@@ -121,6 +121,6 @@ async fn is_stopped(peer: &str) -> bool {
     let Ok(address) = peer.parse::<std::net::SocketAddr>() else {
         return matches!(timeout(DNS_TIMEOUT, lookup_host(peer)).await, Ok(Err(_)));
     };
-    let connected = timeout(SHORT_TIMEOUT, TcpStream::connect(address)).await;
+    let connected = timeout(SHORT_TIMEOUT.get(), TcpStream::connect(address)).await;
     matches!(connected, Ok(Err(err)) if err.kind() == ErrorKind::ConnectionRefused)
 }

@@ -47,9 +47,10 @@ use crate::upstream::order::OrderTopics;
 use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 use crate::util::log_limit::LogLimiter;
+use crate::util::slowdown::RequestTimeout;
 
 /// How long to wait for a broker's response. Shorter than the client's own timeout.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(2_500);
+const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// A lookup counts until its response is written.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.

@@ -6,7 +6,6 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -21,9 +20,10 @@ use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{DeliverySubscription, Hold, HoldCallback, HoldError, Outcome};
+use crate::util::slowdown::RequestTimeout;
 
 /// Clients time out after 3 s.
-pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONFIRM_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 const UNCONFIRMED_REMARK: &str = "the batch is stored, but its cancels or the delivery of its messages without a delay \
                            are not confirmed yet";
 
@@ -56,7 +56,7 @@ impl RequestContext {
             }
             this.shared.count_accepted(&outcomes);
             let mut response = pending.batch_response(&outcomes);
-            let deadline = Instant::now() + CONFIRM_TIMEOUT;
+            let deadline = Instant::now() + CONFIRM_TIMEOUT.get();
             let stored = StoredBatch { deliveries, recalls, deadline };
             this.confirm_batch(requests, stored, &mut response).await;
             this.respond((response, None), permit);

@@ -48,7 +48,7 @@ impl RequestContext {
         let topic = text(topic_of(request));
         let send =
             requests.names().begin(Sender::Producer, &self.port.broker.name, &topic, members);
-        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        let deadline = Instant::now() + CONFIRM_TIMEOUT.get();
         let this = Arc::clone(self);
         let requests = Arc::clone(requests);
         self.spawn(Box::pin(async move {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use super::log::lock_and_format;
 use crate::config::Flush;
 use crate::disk::{Fault, NoFault};
+use crate::util::slowdown::RequestTimeout;
 
 /// Bytes that each in-memory message counts against `--near-memory`.
 pub const NEAR_BYTES: u64 = 32;
+const HOLD_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 
 /// Options for opening a store.
 pub struct Options {
@@ -44,7 +46,7 @@ impl Options {
             scrub_rate: 0,
             min_free: 0,
             history: Duration::ZERO,
-            stall: Duration::from_secs(2),
+            stall: HOLD_TIMEOUT.get(),
             fault: Arc::new(NoFault),
         }
     }

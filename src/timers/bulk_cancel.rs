@@ -42,7 +42,7 @@ impl TimerService {
         is_forwarded: bool,
         scope: &TopicScope,
     ) -> Result<BulkResults, TimerError> {
-        let deadline = Instant::now() + BULK_TIMEOUT;
+        let deadline = Instant::now() + BULK_TIMEOUT.get();
         let mut names =
             Names { scope, topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
         let mut distinct = HashMap::with_capacity(lines.len());

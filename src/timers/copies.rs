@@ -116,7 +116,8 @@ impl TimerService {
         request: &ChangeCopies,
     ) -> Result<BulkResults, TimerError> {
         let sends = &request.of;
-        let limit = if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT } else { CHANGE_TIMEOUT };
+        let limit =
+            if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT.get() } else { CHANGE_TIMEOUT.get() };
         let deadline = Instant::now() + limit;
         let hashes: Vec<_> = sends.iter().filter_map(|it| it.key_hash).collect();
         self.prepare_change(hashes, &[]).await.check_empty()?;

@@ -14,9 +14,10 @@ use super::TimerService;
 use super::copies::{IfUnknown, LateSend, Retry};
 use crate::api::cancelled_keys::MAX_KEY_HASHES;
 use crate::peers::Peers;
+use crate::util::slowdown::RequestTimeout;
 
 /// Less than the 3 s for which producers wait by default.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Further sends wait for room.
 const MAX_QUEUED_SENDS: usize = 4 * MAX_KEY_HASHES;
@@ -42,7 +43,7 @@ impl LateSendChecker {
 
     /// Fails with the reason if the sends must be rejected.
     pub(crate) async fn check(&self, sends: &[LateSend]) -> Result<(), String> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT.get();
         let checks = sends.iter().map(|send| self.check_one(send, deadline));
         try_join_all(checks).await.map(drop)
     }

@@ -12,12 +12,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
 use crate::sync::{Mutex, MutexGuard};
+use crate::util::slowdown::RequestTimeout;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
 /// The keys of a half message are forgotten once later ones have this many.
 const MAX_KEYS: usize = 200_000;
-const COMMIT_TIMEOUT: Duration = Duration::from_millis(600);
+const COMMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PendingCommits {
@@ -190,7 +191,7 @@ impl PendingCommits {
             return Vec::new();
         }
         let end = self.lock().next_number.min(number);
-        let deadline = Instant::now() + COMMIT_TIMEOUT;
+        let deadline = Instant::now() + COMMIT_TIMEOUT.get();
         let mut open = hashes.to_vec();
         loop {
             open.retain(|hash| self.lock().has_pending_before(*hash, end));

@@ -136,13 +136,13 @@ impl TimerService {
             |it: &Timer| it.state.may_be_held() && !matches!(it.state, TimerState::InDoubt(_));
         let (mut held, mut others): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_held);
         let read = self.read_content_hashes(held.iter_mut().chain(&mut others).collect());
-        with_deadline(Instant::now() + BULK_TIMEOUT, read).await?;
+        with_deadline(Instant::now() + BULK_TIMEOUT.get(), read).await?;
         let mut saved = None;
         if !held.is_empty() {
             let save = timeout(BACKUP_TIMEOUT, self.save(&held, &token));
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
-        self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT).await;
+        self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT.get()).await;
         let mut results = Results::default();
         for timer in others.iter().chain(&held) {
             self.add_result_with_send(timer, Operation::Cancel, &mut results);

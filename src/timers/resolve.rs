@@ -19,14 +19,15 @@ use crate::store::{
     CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
     TimerId,
 };
+use crate::util::slowdown::RequestTimeout;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How many operations are started before yielding to other tasks.
 const OPERATIONS_PER_YIELD: usize = 500;
 /// A lookup waits this long for the store's threads, plus a millisecond per message.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// How much longer a lookup waits before it fails.
-const SECOND_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const SECOND_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
 const UNCONFIRMED: &str =
     "this proxy has withdrawn it, but a takeover can undo that until the journal has the cancel";
@@ -54,7 +55,7 @@ impl Operation {
 impl TimerService {
     /// Finds out the state of every timer that has a record and no history.
     pub(crate) async fn inspect(&self, timers: &mut [Timer]) {
-        self.apply(timers, Operation::Inspect, Instant::now() + BULK_TIMEOUT).await;
+        self.apply(timers, Operation::Inspect, Instant::now() + BULK_TIMEOUT.get()).await;
     }
 
     /// Like [`Self::inspect`], but fails if the store does not respond in time. A record outlives
@@ -65,7 +66,7 @@ impl TimerService {
         if unknown.is_empty() {
             return Ok(());
         }
-        let deadline = Instant::now() + SECOND_PROBE_TIMEOUT;
+        let deadline = Instant::now() + SECOND_PROBE_TIMEOUT.get();
         Box::pin(with_deadline(deadline, self.resolve_unknown(unknown))).await
     }
 
@@ -178,7 +179,8 @@ impl TimerService {
         mut deadline: Instant,
     ) {
         if operation == Operation::Inspect {
-            deadline = Instant::now() + PROBE_TIMEOUT + Duration::from_millis(timers.len() as u64);
+            deadline =
+                Instant::now() + PROBE_TIMEOUT.get() + Duration::from_millis(timers.len() as u64);
         }
         let mut started = Vec::with_capacity(timers.len());
         for timer in timers {
@@ -322,7 +324,8 @@ impl TimerService {
     pub(super) async fn replace_reassigned(&self, timers: &mut [Timer]) {
         let mut timers: Vec<_> = timers.iter_mut().collect();
         let mut selected = self.selected_ids(&timers);
-        self.follow_reassignments(&mut timers, &mut selected, Instant::now() + BULK_TIMEOUT).await;
+        self.follow_reassignments(&mut timers, &mut selected, Instant::now() + BULK_TIMEOUT.get())
+            .await;
     }
 
     /// For [`Self::follow_reassignments`]. `None` without a journal, where nothing is reassigned.

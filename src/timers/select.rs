@@ -18,9 +18,10 @@ use crate::store::{
     Candidates, Filter, Found, HistoryQuery, HistoryRecord, KeyQuery, KeyRequest, LookupError,
     Mark, TimerId,
 };
+use crate::util::slowdown::RequestTimeout;
 
 /// Outcomes that are still unknown after this time are reported as undecided.
-pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_millis(900);
+pub(super) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selector {
@@ -107,11 +108,11 @@ impl TimerService {
         selector: &Selector,
         expect: Option<usize>,
     ) -> Result<Selection, TimerError> {
-        let mut deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut deadline = Instant::now() + CHANGE_TIMEOUT.get();
         self.prepare_change_of(selector.topic_and_key().1, selector.id()).await?;
         let candidates = self.candidates(selector, deadline - Instant::now()).await?;
         if candidates.omitted > 0 {
-            deadline = Instant::now() + CHANGE_TIMEOUT;
+            deadline = Instant::now() + CHANGE_TIMEOUT.get();
         }
         let select = self.select_for_change(selector, candidates, expect);
         let timers = with_deadline(deadline, select).await?;
@@ -238,7 +239,7 @@ impl TimerService {
     ) -> Result<Candidates, LookupError> {
         let query = selector.query();
         let find = self.store.find_candidates(&query, MAX_MESSAGES, patience);
-        let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT, find).await?;
+        let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT.get(), find).await?;
         candidates.open.retain(|it| selector.admits(it));
         candidates.completed.retain(|it| selector.admits(it));
         Ok(candidates)
@@ -262,7 +263,7 @@ impl TimerService {
     async fn records(&self, selector: &Selector) -> Result<Vec<Found>, LookupError> {
         let mut records = self.store.lookup(&selector.query(), MAX_MESSAGES + 1).await?;
         if records.len() > MAX_MESSAGES {
-            match self.candidates(selector, BULK_TIMEOUT).await {
+            match self.candidates(selector, BULK_TIMEOUT.get()).await {
                 Ok(candidates) => return Ok(candidates.into_records()),
                 // The first ones are shown, unless that could hide all that are selected.
                 Err(LookupError::TooMany)

@@ -1,15 +1,14 @@
 //! Finds out whether this proxy has held the message of a transaction, by its marks.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::TimerService;
 use crate::clock::EpochMs;
 use crate::store::{Found, HistoryGap, HistoryQuery, LookupError};
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a search waits for the store to recover and open its key index.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 
 const CANCEL_FILES_LOST: &str = "the message may have been cancelled, but cancel files are missing \
     or corrupt, or expired while the clock was ahead, or a proxy has left soon after its \
@@ -34,7 +33,7 @@ impl TimerService {
         marks: &[String],
     ) -> Result<TransactionSearch, LookupError> {
         let names: Vec<_> = marks.iter().map(String::as_bytes).collect();
-        self.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
+        self.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT.get()).await?;
         match self.store.find_all_intact(Some(topic), &names, &[], names.len()).await {
             Ok(mut records) => {
                 if let Some((_, record)) = records.pop() {

@@ -2,8 +2,6 @@
 //!
 //! The cancel is final in this store, so only its reported outcome changes.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::resolve::with_deadline;
@@ -12,8 +10,9 @@ use super::timer::{Timer, TimerState};
 use super::{MAX_BULK_RECORDS, TimerService};
 use crate::api::changes::{Outcome, Results};
 use crate::store::{HistoryQuery, LaneKey, LookupError, UnreplicatedCancels};
+use crate::util::slowdown::RequestTimeout;
 
-const HISTORY_TIMEOUT: Duration = Duration::from_millis(500);
+const HISTORY_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 fn explain(cancels: &UnreplicatedCancels) -> String {
     let cause = &cancels.cause;
@@ -63,7 +62,7 @@ impl TimerService {
         if results.messages.iter().any(|it| it.outcome == Outcome::Undecided) {
             return;
         }
-        let deadline = Instant::now() + HISTORY_TIMEOUT;
+        let deadline = Instant::now() + HISTORY_TIMEOUT.get();
         if self.explain_unreplicated(query, deadline).await.is_some() {
             add_unconfirmed(results, Err(LookupError::Unconfirmed));
         }

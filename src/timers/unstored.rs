@@ -1,14 +1,14 @@
 //! Keeps a cancel or reschedule from missing a message that no lookup finds yet.
 
 use std::collections::HashSet;
-use std::time::Duration;
 
 use super::{TimerError, TimerService};
 use crate::clock::since_boot;
 use crate::store::{TimerId, unique_key_hash};
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a request waits for a slow disk.
-const WRITE_TIMEOUT: Duration = Duration::from_millis(600);
+const WRITE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 
 /// The ids and key hashes of messages that are still being committed, checked or written.
 pub(super) struct Unstored(HashSet<u64>);
@@ -40,7 +40,7 @@ impl TimerService {
         let committing = self.commits.wait(&key_hashes).await;
         let mut names = key_hashes;
         names.extend(ids.iter().flatten().map(|id| id.0));
-        let mut unstored = self.store.wait_for_holds(names, WRITE_TIMEOUT).await;
+        let mut unstored = self.store.wait_for_holds(names, WRITE_TIMEOUT.get()).await;
         unstored.extend(committing);
         Unstored(unstored)
     }
@@ -63,6 +63,6 @@ impl TimerService {
     ) -> Result<(), TimerError> {
         let mut names = vec![unique_key_hash(key)];
         names.extend(id.map(|id| id.0));
-        Unstored(self.store.wait_for_holds(names, WRITE_TIMEOUT).await).check_empty()
+        Unstored(self.store.wait_for_holds(names, WRITE_TIMEOUT.get()).await).check_empty()
     }
 }

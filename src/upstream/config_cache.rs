@@ -10,11 +10,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::broker_config::{AccountStatus, BrokerConfig};
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a request waits for a current value. Clients time out after 3 s.
-const WAIT_TIMEOUT: Duration = Duration::from_millis(1_500);
+const WAIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// How long a request waits for a newer value than the current one.
-const REREAD_TIMEOUT: Duration = Duration::from_millis(500);
+const REREAD_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 /// What is known about a broker's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +87,8 @@ impl ConfigCache {
     /// The state, after a short wait if it is not current.
     pub(crate) async fn get(&self) -> ConfigState {
         let deadline = {
-            let (entry, new_deadline) = (self.entry.borrow(), || Instant::now() + WAIT_TIMEOUT);
+            let (entry, new_deadline) =
+                (self.entry.borrow(), || Instant::now() + WAIT_TIMEOUT.get());
             match &entry.state {
                 state if state.is_complete() => return state.clone(),
                 ConfigState::Unknown => new_deadline(),
@@ -111,12 +113,12 @@ impl ConfigCache {
             if is_recent(&entry) || !entry.state.is_complete() {
                 return entry.state.clone();
             }
-            *entry.reread_deadline.get_or_init(|| now + REREAD_TIMEOUT)
+            *entry.reread_deadline.get_or_init(|| now + REREAD_TIMEOUT.get())
         };
         self.reread_needed.notify_one();
         if now < deadline {
             let mut changes = self.entry.subscribe();
-            drop(timeout_at(now + REREAD_TIMEOUT, changes.wait_for(is_recent)).await);
+            drop(timeout_at(now + REREAD_TIMEOUT.get(), changes.wait_for(is_recent)).await);
         }
         self.peek()
     }

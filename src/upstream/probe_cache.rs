@@ -10,12 +10,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::util::backoff::Backoff;
+use crate::util::slowdown::RequestTimeout;
 
 /// How long messages wait for a probe. Together with up to 2 s for the disk, this stays below the
 /// clients' 3 s timeout.
-pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const FIRST_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// Timeout for retries, which no message waits for.
-pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RETRY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 /// Backoff after an inconclusive probe.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(32));
 /// Consecutive inconclusive probes before giving up, which takes over a minute.
@@ -149,7 +150,7 @@ impl<A: Prober> ProbeCache<A> {
     /// Probes until a result is conclusive or the attempts run out. Callers wait only for the
     /// first.
     async fn run_probes(&self, key: &Bytes, sample: &A::Sample) {
-        let (mut time_limit, mut backoff) = (FIRST_PROBE_TIMEOUT, RETRY_BACKOFF);
+        let (mut time_limit, mut backoff) = (FIRST_PROBE_TIMEOUT.get(), RETRY_BACKOFF);
         for _ in 0..MAX_ATTEMPTS {
             match timeout(time_limit, self.prober.probe(key, sample)).await.ok().flatten() {
                 Some(ProbeVerdict::Accepted) => break,
@@ -162,7 +163,7 @@ impl<A: Prober> ProbeCache<A> {
                 }
             }
             sleep(backoff.next()).await;
-            time_limit = RETRY_TIMEOUT;
+            time_limit = RETRY_TIMEOUT.get();
         }
         self.publish(
             key,

@@ -12,12 +12,13 @@ use tokio::time::{Instant, timeout};
 
 use super::nameservers::NameServers;
 use crate::remoting::route::queue_count;
+use crate::util::slowdown::RequestTimeout;
 
 const MAX_CACHED_TOPICS: usize = 10_000;
 /// Maximum age of a count that is used to reject a message.
 const MAX_COUNT_AGE: Duration = Duration::from_secs(1);
 /// Kept short because messages wait for the refresh.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+const REFRESH_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 pub(super) struct QueueCounts {
     broker: String,
@@ -51,7 +52,8 @@ impl QueueCounts {
         let is_fresh =
             self.counts.get(topic).is_some_and(|counted| counted.1.elapsed() < MAX_COUNT_AGE);
         if !is_fresh {
-            let route = timeout(REFRESH_TIMEOUT, self.nameservers.route(topic)).await.ok()?.ok()?;
+            let route =
+                timeout(REFRESH_TIMEOUT.get(), self.nameservers.route(topic)).await.ok()?.ok()?;
             self.update(topic, &route.body);
         }
         let count = self.counts.get(topic)?.0;

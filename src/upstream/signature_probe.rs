@@ -17,9 +17,10 @@ use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, SEND_MESSAGE};
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
 use crate::remoting::send::SIGNATURE;
+use crate::util::slowdown::RequestTimeout;
 
 const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_200);
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
 /// How long a verified sender is not probed again.
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const MAX_CACHED_SENDERS: usize = 10_000;
@@ -84,7 +85,7 @@ impl SignatureProbe {
             }
             Ok(())
         };
-        Box::pin(timeout(PROBE_TIMEOUT, probe)).await.unwrap_or(Err(ProbeError::Unknown))
+        Box::pin(timeout(PROBE_TIMEOUT.get(), probe)).await.unwrap_or(Err(ProbeError::Unknown))
     }
 
     /// Verifies the signature of this request.
@@ -122,9 +123,9 @@ impl SignatureProbe {
         request.header.code = code;
         let exchange = async {
             let client = self.pool.client(&self.cluster.master(&self.broker)?).await.ok()?;
-            client.call(request, PROBE_TIMEOUT).await.ok()
+            client.call(request, PROBE_TIMEOUT.get()).await.ok()
         };
-        let response = timeout(PROBE_TIMEOUT, exchange).await.ok().flatten();
+        let response = timeout(PROBE_TIMEOUT.get(), exchange).await.ok().flatten();
         let response = response.ok_or(ProbeError::Unknown)?;
         let (code, remark) = (response.header.code, response.remark());
         if acl::is_denial(code, &remark) {

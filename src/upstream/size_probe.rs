@@ -5,8 +5,6 @@
 //! is larger than all earlier ones is preceded by a probe of its size. The probe is marked as a
 //! rolled back transaction: the broker writes it to the commit log, but to no queue or index.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -24,9 +22,10 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::send::{ROLLED_BACK, is_too_large};
 use crate::sync::Mutex;
+use crate::util::slowdown::RequestTimeout;
 
 /// Clients time out after 3 s.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// No broker has a limit this low.
 const MIN_PROBED_BYTES: usize = 1_024;
 /// Leaves room for the properties that the broker adds.
@@ -108,7 +107,7 @@ impl SizeProbe {
             }
             Some(verdict)
         };
-        let verdict = Box::pin(timeout(PROBE_TIMEOUT, probe)).await;
+        let verdict = Box::pin(timeout(PROBE_TIMEOUT.get(), probe)).await;
         verdict.ok().flatten().unwrap_or(SizeVerdict::NoResponse)
     }
 
@@ -126,7 +125,7 @@ impl SizeProbe {
     /// Uses a connection of its own, because a broker closes it on a frame that is too large.
     async fn send(&self, request: Command, grant: Option<Grant>) -> Option<SizeVerdict> {
         let client = self.pool.own(&self.cluster.master(&self.broker)?).await.ok()?;
-        let response = client.call(client.sign(request, grant), PROBE_TIMEOUT).await.ok()?;
+        let response = client.call(client.sign(request, grant), PROBE_TIMEOUT.get()).await.ok()?;
         Some(classify(response.header.code, &response.remark()))
     }
 }

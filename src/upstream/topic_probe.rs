@@ -147,7 +147,7 @@ impl Prober for TopicProber {
         }
         let client = self.pool.client(&address).await.ok()?;
         let request = client.sign(probe_request(send)?, *grant);
-        let response = client.call(request, RETRY_TIMEOUT).await.ok()?;
+        let response = client.call(request, RETRY_TIMEOUT.get()).await.ok()?;
         let code = response.header.code;
         let remark = response.remark();
         let failed_as_intended = match is_retry_topic(topic) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
+use super::slowdown;
 use crate::clock::since_boot;
 
 /// Nice values range up to 19, the lowest priority.
@@ -42,7 +43,7 @@ pub(crate) fn keep_database_priority() -> Result<(), rocksdb::Error> {
 
 /// Gives RocksDB's threads the lowest priority, unless [`keep_database_priority`] has been called.
 pub(crate) fn lower_database_priority() -> Result<(), rocksdb::Error> {
-    if !DATABASES_NEED_CPU.load(Ordering::Acquire) {
+    if !DATABASES_NEED_CPU.load(Ordering::Acquire) && !slowdown::is_set() {
         let mut env = rocksdb::Env::new()?;
         env.lower_thread_pool_cpu_priority();
         env.lower_high_priority_thread_pool_cpu_priority();
@@ -51,6 +52,9 @@ pub(crate) fn lower_database_priority() -> Result<(), rocksdb::Error> {
 }
 
 fn set_nice(nice: i32) {
+    if slowdown::is_set() {
+        return;
+    }
     // On Linux, this affects only the calling thread.
     if let Err(err) = rustix::process::setpriority_process(None, nice) {
         tracing::debug!(%err, "cannot lower the priority of a background thread");

@@ -33,6 +33,7 @@ use self::producer::Producer;
 use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
+use crate::client::CLIENT_TIMEOUT;
 use crate::endpoint::Endpoint;
 use crate::model::Model;
 use crate::ports::ReservedPorts;
@@ -63,6 +64,15 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 
+/// The timeouts of the proxies and their clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Timeouts {
+    /// No result depends on the speed of the machine.
+    Long,
+    /// As in production, for a test that lets them expire.
+    Short,
+}
+
 struct Member {
     /// Stays the same when the machine is replaced.
     endpoint: Endpoint,
@@ -83,6 +93,7 @@ impl Member {
         let mut settings =
             Settings { listen, admin, ..Settings::new(crate::BINARY, namesrv, dir.path()) }
                 .flags(&["--scrub-rate=0B", "--journal", &name, &lease]);
+        settings.has_short_timeouts = true;
         settings.binary = crate::variable("BINARY").unwrap_or(settings.binary);
         Self { endpoint, settings, process: None, dir, _ports: ports }
     }
@@ -101,7 +112,7 @@ struct Group {
 }
 
 impl Group {
-    /// Two proxies with journals, not started yet.
+    /// Two proxies with journals and the timeouts of a release, not started yet.
     fn new(namesrv: &str, lease: Duration) -> Self {
         Self {
             members: [A, B].map(|side| Member::new(side, namesrv, lease)).into(),
@@ -111,6 +122,18 @@ impl Group {
             has_small_segments: true,
             stores: 0,
         }
+    }
+
+    /// Call this before the proxies start, and before clients are created.
+    fn set_timeouts(&mut self, timeouts: Timeouts) {
+        for member in &mut self.members {
+            member.settings.has_short_timeouts = timeouts == Timeouts::Short;
+        }
+    }
+
+    /// How long a client of these proxies waits for a response.
+    fn client_timeout(&self) -> Duration {
+        if self.members[A].settings.has_short_timeouts { CLIENT_TIMEOUT } else { TIMEOUT }
     }
 
     /// Makes the proxies peers and each other's standby, and starts them.
@@ -189,7 +212,8 @@ impl Group {
     }
 
     fn producer(&self) -> Producer {
-        Producer::new(self.members.iter().map(|member| member.endpoint.clone()).collect())
+        let endpoints = self.members.iter().map(|member| member.endpoint.clone());
+        Producer::new(endpoints.collect(), self.client_timeout())
     }
 
     fn api(&self, at: Side, method: &str, path: &str, body: &str) -> Response {
@@ -260,10 +284,11 @@ impl Drop for Group {
 }
 
 /// A model broker with the topic, and two proxies that are not started yet.
-fn group_on_model(setup: Setup) -> (Model, Group) {
+fn group_on_model(setup: Setup, timeouts: Timeouts) -> (Model, Group) {
     let broker = Model::start(setup);
     broker.create_topic(TOPIC);
     let mut group = Group::new(&broker.namesrv(), SHORT_LEASE);
+    group.set_timeouts(timeouts);
     // A busy machine must not turn a code 0 into 11.
     (0..2).for_each(|side| group.flags(side).push("--journal-wait=2s".into()));
     (broker, group)

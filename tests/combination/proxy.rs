@@ -10,7 +10,7 @@ use crate::accounts::{Account, acl_file};
 use crate::clock::{Clock, Timeline};
 use crate::process::{ProxyProcess, Settings};
 use crate::raw_http;
-use crate::scenario::{AclMode, Setup};
+use crate::scenario::{AclMode, Scenario, Step};
 
 /// Creates an empty data directory. Different numbers give different store and message ids.
 pub(crate) fn create_store(data_dir: &Path, number: u64) {
@@ -55,7 +55,8 @@ impl Timer {
 }
 
 impl Proxy {
-    pub(crate) fn start(setup: Setup, namesrv: &str) -> (Self, Timeline) {
+    pub(crate) fn start(scenario: &Scenario, namesrv: &str) -> (Self, Timeline) {
+        let setup = scenario.setup;
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let (path, key) = (dir.path().to_str().unwrap(), Account::Proxy.key());
         let secret_file = format!("{path}/secret");
@@ -80,6 +81,7 @@ impl Proxy {
             flags.extend(["--near-memory", "64KiB"]);
         }
         let mut settings = Settings::new(crate::BINARY, namesrv, dir.path()).flags(&flags);
+        settings.has_short_timeouts = scenario.steps.iter().any(Step::causes_timeouts);
         let (clock, timeline) =
             setup.store.map(|store| Clock::install(&mut settings, store.time_of_day_ms)).unzip();
         create_store(&settings.data_dir, 0);

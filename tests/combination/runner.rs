@@ -45,7 +45,7 @@ pub(crate) fn run(scenario: &Scenario, backend: &dyn Backend) -> Report {
         let (Step::Inject(codes, fault), Some(model)) = (step, backend.model()) else { break };
         model.inject(codes, *fault);
     }
-    let (proxy, clock) = Proxy::start(scenario.setup, &backend.namesrv());
+    let (proxy, clock) = Proxy::start(scenario, &backend.namesrv());
     let mut runner = Runner {
         scenario,
         setup: scenario.setup,

@@ -120,6 +120,13 @@ pub(crate) enum Step {
     Damage(Completions, Damage),
 }
 
+impl Step {
+    /// Whether requests may run into the proxy's timeouts after this step.
+    pub(crate) fn causes_timeouts(&self) -> bool {
+        matches!(self, Self::Inject(..) | Self::BreakIndex | Self::FillDisk | Self::Timeout(_))
+    }
+}
+
 /// The files that say which messages of a slot file have completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Completions {

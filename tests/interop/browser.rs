@@ -11,7 +11,7 @@ use crate::http::blocking_request;
 use crate::ports::ReservedPorts;
 
 /// Long enough for a page to render on a busy machine.
-const BROWSER_TIMEOUT: Duration = Duration::from_secs(30);
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A browser with one open page. Dropping it closes the browser.
 pub(crate) struct Browser {

@@ -209,6 +209,14 @@ impl Driver {
         })
     }
 
+    /// Waits, because a client that outlives its proxy may block the driver until a timeout.
+    fn stop_client(&self, command: &str, name: &str) {
+        let id = self.begin(&json!({"cmd": command, "name": name}));
+        if !std::thread::panicking() {
+            self.finish(id);
+        }
+    }
+
     fn received(&self, consumer: &str) -> Vec<Message> {
         self.output.state().messages.get(consumer).cloned().unwrap_or_default()
     }
@@ -354,7 +362,7 @@ impl<'a> Producer<'a> {
 
 impl Drop for Producer<'_> {
     fn drop(&mut self) {
-        self.driver.begin(&json!({"cmd": "producer.stop", "name": self.name}));
+        self.driver.stop_client("producer.stop", &self.name);
     }
 }
 
@@ -430,7 +438,7 @@ impl<'a> Consumer<'a> {
 
 impl Drop for Consumer<'_> {
     fn drop(&mut self) {
-        self.driver.begin(&json!({"cmd": "consumer.stop", "name": self.name}));
+        self.driver.stop_client("consumer.stop", &self.name);
     }
 }
 

@@ -13,11 +13,13 @@ use std::time::Duration;
 use crate::ports::ReservedPorts;
 
 const ANY_PORT: &str = "127.0.0.1:0";
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How much of the proxy's log a failing test prints.
 const LOG_TAIL_BYTES: usize = 4000;
 /// The prefix of the environment variables that the proxy reads.
 const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+/// `.cargo/config.toml` sets it.
+const SLOWDOWN_VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN";
 
 /// Options for starting a proxy.
 #[derive(Debug, Clone)]
@@ -39,6 +41,9 @@ pub struct Settings {
     pub env: Vec<(&'static str, OsString)>,
     /// The soft and hard open file limit. `None` inherits them.
     pub open_files: Option<u64>,
+    /// Whether the proxy has the timeouts of a release build. By default they are longer, so that a
+    /// slow machine does not change a result. Only tests that let them expire need the short ones.
+    pub has_short_timeouts: bool,
 }
 
 impl Settings {
@@ -57,6 +62,7 @@ impl Settings {
             flags: Vec::new(),
             env: Vec::new(),
             open_files: None,
+            has_short_timeouts: false,
         }
     }
 
@@ -87,7 +93,8 @@ impl Settings {
             command.arg(&self.binary);
         }
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with(ENV_PREFIX) {
+            let is_kept = name == SLOWDOWN_VARIABLE && !self.has_short_timeouts;
+            if name.to_string_lossy().starts_with(ENV_PREFIX) && !is_kept {
                 command.env_remove(name);
             }
         }

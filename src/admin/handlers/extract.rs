@@ -66,7 +66,7 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             Some(Permission::Application(topics)) => TopicScope::Only(Arc::clone(topics)),
             None => TopicScope::Only(Arc::default()),
         };
-        let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT, |PeerTimeout(it)| *it);
+        let timeout = parts.extensions.get().map_or(SHORT_TIMEOUT.get(), |PeerTimeout(it)| *it);
         let peers = FanOut::new(&api.peers, token.clone(), timeout);
         let peers = if caller == Caller::User { peers } else { peers.local_only() };
         let is_for_messages = parts.uri.path().starts_with(path::TIMERS);

@@ -30,12 +30,13 @@ use crate::upstream::UpstreamError;
 use crate::upstream::client::{Request, UpstreamResponse};
 use crate::upstream::cluster::{Cluster, replica_ids};
 use crate::upstream::nameservers::NameServers;
+use crate::util::slowdown::RequestTimeout;
 
 /// During an outage, how long to wait for a name server before serving the cached route. An
 /// unresponsive name server would use up the client's whole 3 s timeout.
 const OUTAGE_WAIT: Duration = Duration::from_millis(500);
 /// How long a route that contradicts the broker table waits for the table to be refreshed.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
+const REFRESH_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(250);
 /// The `MQVersion` ordinal of 4.9.4. Name servers quote broker ids if both they and the client have
 /// at least this version.
 const STANDARD_JSON_VERSION: i32 = 401;
@@ -230,7 +231,7 @@ impl Responder {
         let brokers = broker_addresses(&response.frame.body()).map_err(rewrite_error)?;
         if self.cluster.add_unless_conflicting(&brokers) {
             // The route is valid either way, since its ports follow the table.
-            drop(timeout(REFRESH_TIMEOUT, self.cluster.refresh()).await);
+            drop(timeout(REFRESH_TIMEOUT.get(), self.cluster.refresh()).await);
         }
         let ensured = self.endpoints.ensure(brokers.keys()).await;
         ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))

@@ -213,7 +213,7 @@ impl LocalRequests {
         let _lock = self.commits.locks.acquire(key.clone()).await;
         let mut commit =
             Commit { number: pending.number(), ..Commit::new(request.clone(), admission, key) };
-        match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT).await {
+        match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT.get()).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
                 // Clients send commits one-way, so only the log shows this.

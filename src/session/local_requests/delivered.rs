@@ -61,7 +61,7 @@ impl LocalRequests {
         let pull = [&position[..], &IMMEDIATE_PULL_FIELDS].concat();
         let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
         let broker = self.parts.cluster.master(text(&details.broker)?)?;
-        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT).await?;
+        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
         let message = BrokerMessage::read(&response.body)?;
         (response.header.code == SUCCESS && is_delivery_of(history, &message))
             .then_some(Delivered { broker, message })
@@ -77,7 +77,7 @@ impl LocalRequests {
         let (topic, key) = (ext_bytes(query, "topic"), ext_bytes(query, "key"));
         let wanted = HistoryQuery::default().or_key(Some(topic), key);
         let search = self.parts.store.query_history(wanted, MAX_EXAMINED_MESSAGES);
-        let Ok(Ok(mut history)) = timeout(HELD_SEARCH_TIMEOUT, search).await else {
+        let Ok(Ok(mut history)) = timeout(HELD_SEARCH_TIMEOUT.get(), search).await else {
             return results;
         };
         let broker = &origin.admission.broker.name;

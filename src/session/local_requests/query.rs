@@ -2,7 +2,6 @@
 //! delivered messages are fetched from the broker.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use tokio::time::timeout;
 
@@ -22,9 +21,10 @@ use crate::store::{Held, LookupError, TimerId};
 use crate::timers::{Timer, TimerState};
 use crate::upstream::broker_config::BrokerAclMode;
 use crate::upstream::config_cache::ConfigState;
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a search of held or delivered messages may delay the broker's response.
-pub(super) const HELD_SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(super) const HELD_SEARCH_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// Limits on the held messages in one response. Brokers also return at most 64.
 const MAX_RESULTS: usize = 64;
 const MAX_RESULT_BYTES: usize = 4 << 20;
@@ -84,7 +84,7 @@ impl LocalRequests {
         origin: &RequestOrigin,
         admitted: &Admitted,
     ) -> Command {
-        let held = timeout(HELD_SEARCH_TIMEOUT, self.held_messages(request, origin));
+        let held = timeout(HELD_SEARCH_TIMEOUT.get(), self.held_messages(request, origin));
         let response = self.call_broker(&origin.address, request.clone(), None, QUERY_TIMEOUT);
         let (response, held) = tokio::join!(response, held);
         let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));

@@ -30,12 +30,13 @@ use crate::disk::run_parallel;
 use crate::store::far::Checkpoint;
 use crate::store::message::{Lsn, TimerId};
 use crate::sync::{Condvar, Mutex, MutexGuard, RwLock};
+use crate::util::slowdown::RequestTimeout;
 
 /// A bulk lookup is split across threads only if it has enough keys.
 const MAX_LOOKUP_THREADS: usize = 4;
 const MIN_KEYS_PER_THREAD: usize = 4_096;
 /// How long a query waits for the index to catch up, or for the timerlog writer.
-pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 /// Delay before opening the database, to keep startup fast. A lookup ends it early.
 const OPEN_DELAY: Duration = Duration::from_secs(1);
 /// Under load, several checkpoints are indexed together, because a few large SST files need less
@@ -213,7 +214,7 @@ impl KeyIndex {
         self.request_generation(required);
         let mut progress = self.progress.subscribe();
         let done = progress.wait_for(|current| current.failed || current.generation >= required);
-        match tokio::time::timeout(QUERY_TIMEOUT, done).await {
+        match tokio::time::timeout(QUERY_TIMEOUT.get(), done).await {
             Ok(Ok(progress)) if !progress.failed => Ok(()),
             _ => Err(NotReady),
         }

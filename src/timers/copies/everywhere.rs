@@ -81,7 +81,7 @@ impl TimerService {
 impl<'a> CopyRound<'a> {
     fn new(timers: &'a TimerService, peers: &'a mut FanOut, operation: Operation) -> Self {
         let missing = Merged { body: (), unanswered: Vec::new(), problems: Vec::new() };
-        Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT, missing }
+        Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
     }
 
     /// Not every owner reports the content in the first round.

@@ -3,8 +3,6 @@
 //! If only one proxy has messages with the key, it decides alone. Otherwise all report their
 //! candidates, and a second round cancels the chosen one and its copies.
 
-use std::time::Duration;
-
 use hyper::{Method, StatusCode};
 use tokio::time::Instant;
 
@@ -20,9 +18,10 @@ use crate::api::{Merge, Merged, header, path};
 use crate::peers::FanOut;
 use crate::timers::resolve::Operation;
 use crate::timers::{TimerError, TimerService};
+use crate::util::slowdown::RequestTimeout;
 
 /// What remains for the local messages if a peer has used up the time.
-const MIN_LOCAL_TIME: Duration = Duration::from_millis(500);
+const MIN_LOCAL_TIME: RequestTimeout = RequestTimeout::from_millis(500);
 
 const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this unique key and \
     due time, and a peer of an earlier release may have cancelled its own; look them up, and cancel \
@@ -62,7 +61,7 @@ impl TimerService {
                 && first.body.selected.is_empty()
                 && !has_decided_alone(&first.body);
             let step = (!is_alone).then_some(&RecallStep::Select);
-            let deadline = own.deadline.max(Instant::now() + MIN_LOCAL_TIME);
+            let deadline = own.deadline.max(Instant::now() + MIN_LOCAL_TIME.get());
             let own = self.recall_among(recall, step, Selection { deadline, ..own }).await;
             first.body.merge(own.map_err(TimerError::from)?);
         }

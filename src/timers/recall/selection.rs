@@ -1,7 +1,5 @@
 //! Finds this proxy's messages with the key of a recall, and how well each fits it.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::decision::needs_content;
@@ -16,9 +14,10 @@ use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
 use crate::timers::resolve::{Operation, with_deadline};
 use crate::timers::timer::{Timer, TimerState};
 use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
+use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the clients' timeout of 3 s.
-const RECALL_TIMEOUT: Duration = Duration::from_millis(2_500);
+const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 
 /// This proxy's messages with the key of a recall.
 pub(super) struct Selection {
@@ -28,7 +27,7 @@ pub(super) struct Selection {
 
 impl TimerService {
     pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
-        let deadline = Instant::now() + RECALL_TIMEOUT;
+        let deadline = Instant::now() + RECALL_TIMEOUT.get();
         self.prepare_change_of(recall.key.as_bytes(), None).await?;
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
         Ok(Selection { timers, deadline })
@@ -94,7 +93,8 @@ impl TimerService {
     async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
         let Recall { topic, key, due_ms, .. } = recall;
         let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
-        let candidates = self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT).await?;
+        let candidates =
+            self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());
         let is_target = |it: &RecallCandidate| due_ms.is_none() || it.fit >= Fit::CurrentDue;
         let targets = timers.iter().map(|it| self.recall_candidate(recall, it)).filter(is_target);

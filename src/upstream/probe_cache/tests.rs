@@ -158,13 +158,14 @@ async fn inconclusive_probe_accepts_messages_and_retries() {
     assert_eq!(harness.take_verdicts(), [(1, ProbeVerdict::Accepted)]);
     assert!(harness.is_cached("busy"));
     assert_eq!(harness.verdicts.recv().await, Some((0, ProbeVerdict::Accepted)));
-    assert_eq!(started.elapsed(), FIRST_PROBE_TIMEOUT);
-    assert!(started.elapsed() < Duration::from_secs(2), "too close to the clients' timeout");
+    assert_eq!(started.elapsed(), FIRST_PROBE_TIMEOUT.get());
+    let limit = RequestTimeout::from_secs(2).get();
+    assert!(started.elapsed() < limit, "too close to the clients' timeout");
     for _ in 0..2 {
         let (_, reply) = harness.probes.recv().await.unwrap();
         reply.send(Some(ProbeVerdict::Accepted)).unwrap();
     }
-    assert!(started.elapsed() < 2 * FIRST_PROBE_TIMEOUT + Duration::from_millis(250));
+    assert!(started.elapsed() < 2 * FIRST_PROBE_TIMEOUT.get() + Duration::from_millis(250));
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,6 +66,7 @@ impl Deployment {
         let admin_ports = NAMES.map(|_| ReservedPorts::new(1));
         let settings = [A, B].map(|at| Settings {
             admin: admin_ports[at].address(),
+            has_short_timeouts: true,
             ..Settings::new(&binary, namesrv_link.address(), dirs[at].path())
         });
         Self {

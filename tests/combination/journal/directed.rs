@@ -24,7 +24,7 @@ mod upgrade;
 use serde_json::Value;
 
 use super::producer::{Index, Producer};
-use super::{A, Group, Side, TOPIC, group_on_model};
+use super::{A, Group, Side, TOPIC, Timeouts, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
@@ -43,7 +43,11 @@ struct Test {
 
 impl Test {
     fn new(setup: Setup) -> Self {
-        let (broker, group) = group_on_model(setup);
+        Self::with_timeouts(setup, Timeouts::Long)
+    }
+
+    fn with_timeouts(setup: Setup, timeouts: Timeouts) -> Self {
+        let (broker, group) = group_on_model(setup, timeouts);
         Self { producer: group.producer(), group, broker }
     }
 

@@ -17,7 +17,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use self::sender::{NamedSender, named};
-use super::{A, B, Group, Side, TOPIC, group_on_model};
+use super::{A, B, Group, Side, TOPIC, Timeouts, group_on_model};
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::model::Model;
@@ -39,7 +39,7 @@ struct Test {
 impl Test {
     /// Two proxies with journals, not started yet.
     fn with_journals(setup: Setup) -> Self {
-        let (broker, group) = group_on_model(setup);
+        let (broker, group) = group_on_model(setup, Timeouts::Long);
         Self { sender: NamedSender::new(&group), group, broker }
     }
 
@@ -50,6 +50,13 @@ impl Test {
             this.group.flags(side).retain(|flag| flag.starts_with("--scrub-rate"));
         }
         this
+    }
+
+    /// For a test that lets timeouts expire. Call it before the proxies start.
+    fn with_short_timeouts(mut self) -> Self {
+        self.group.set_timeouts(Timeouts::Short);
+        self.sender = NamedSender::new(&self.group);
+        self
     }
 
     fn single(flags: &[&str]) -> Self {
@@ -188,7 +195,7 @@ impl Test {
     fn expect_exit(&self, at: Side, arguments: &[&str], code: i32) -> String {
         let Output { status, stdout, stderr } = self.run(at, arguments);
         let text = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
-        assert_eq!(status.code(), Some(code), "{arguments:?}: {text}");
+        assert_eq!(status.code(), Some(code), "{arguments:?}: {status}: {text}");
         text
     }
 }

@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use super::{Endpoint, GROUP, Group, Side, TOPIC};
 use crate::accounts::Sender;
 use crate::child_guard::{now_ms, poll_until};
-use crate::client::{CLIENT_TIMEOUT, Client, Transaction, Transactions, broker_address, brokers};
+use crate::client::{Client, Transaction, Transactions, broker_address, brokers};
 use crate::producer::{record, send_request};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
@@ -55,6 +55,7 @@ pub(super) struct SentMessage {
 
 pub(super) struct Producer {
     endpoints: Vec<Endpoint>,
+    timeout: Duration,
     clients: BTreeMap<(Side, Option<String>), Client>,
     /// The name of the broker that gets the requests. By default, the first one in the route.
     pub(super) broker: Option<String>,
@@ -69,10 +70,11 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(endpoints: Vec<Endpoint>) -> Self {
+    pub(super) fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Self {
         let (clients, broker, transactions, body, messages, report) = Default::default();
         Self {
             endpoints,
+            timeout,
             clients,
             broker,
             transactions,
@@ -123,7 +125,8 @@ impl Producer {
     /// Code -1 means no response.
     fn call(&mut self, at: Side, request: Packet) -> Packet {
         let request = Sender::Publisher.sign(Packet { language: self.language, ..request });
-        let response = self.connect(at).and_then(|client| client.call(request, CLIENT_TIMEOUT));
+        let timeout = self.timeout;
+        let response = self.connect(at).and_then(|client| client.call(request, timeout));
         response.unwrap_or_else(|| Packet::new(-1, &[]))
     }
 

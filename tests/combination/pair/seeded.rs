@@ -87,7 +87,7 @@ impl Case for Scenario {
 }
 
 fn run(scenario: &Scenario) -> Report {
-    let mut pair = Pair::start(scenario.peers, |_, _| {});
+    let mut pair = Pair::start(scenario.peers, |_, settings| settings.has_short_timeouts = true);
     scenario.steps.iter().for_each(|step| pair.step(step));
     pair.finish();
     pair.into_report()

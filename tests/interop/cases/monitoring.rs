@@ -11,7 +11,7 @@ use crate::harness::{self, assert_held};
 use crate::proxy::ProxyProcess;
 
 /// Per-topic metrics are sampled only every few seconds.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(120);
 const PREFIX: &str = "rocketmq_timer_proxy_";
 
 fn metric_names(text: &str) -> BTreeSet<&str> {

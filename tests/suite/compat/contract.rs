@@ -137,7 +137,7 @@ fn collect_process_behavior(contract: &mut Vec<String>) {
         "for wrong usage",
     );
     proxy.terminate();
-    add_exit_code(proxy.exit_within(Duration::from_secs(30)).code(), "after SIGTERM");
+    add_exit_code(proxy.exit_within(crate::support::TEST_TIMEOUT).code(), "after SIGTERM");
     contract.push(format!("ready line {ready}"));
     contract.push("page /".to_owned());
     contract.extend(endpoints.iter().map(|endpoint| format!("page {endpoint}")));

@@ -257,7 +257,12 @@ async fn a_request_that_reaches_its_limit_is_incomplete() {
     };
     let first = token(&other).await;
     let (_, response) = other.http_json("DELETE", &format!("{range}&confirm={first}"), "").await;
-    assert!(response["complete"] == false && response["more"] == true);
+    assert_eq!(
+        [&response["complete"], &response["more"]],
+        [false, true],
+        "{:.300}",
+        response.to_string()
+    );
     assert_eq!(outcomes(&response), ["never"; 10_000]);
     for (token, code, remaining) in [(first, 1, 500), (token(&owner).await, 0, 0)] {
         let args = ["cancel", "--topic", "Orders", "--to", "2h", "--confirm", &token];

@@ -24,8 +24,9 @@ use crate::session::local_requests::LocalRequests;
 use crate::store::LookupError;
 use crate::store::LookupNames;
 use crate::timers::{PendingCommits, TransactionSearch, text};
+use crate::util::slowdown::RequestTimeout;
 
-const SEARCH_WAIT: Duration = Duration::from_millis(500);
+const SEARCH_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
 /// How long a commit waits for an operator to restore a history file. It only prevents a duplicate.
 const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 /// The born time comes from the producer's clock.
@@ -63,7 +64,7 @@ impl LocalRequests {
         if !self.may_be_repeated(half, commit) {
             return Ok(None);
         }
-        let permit = timeout(SEARCH_WAIT, self.commits.searches.acquire()).await;
+        let permit = timeout(SEARCH_WAIT.get(), self.commits.searches.acquire()).await;
         // The semaphore is never closed.
         permit.map(Result::ok).map_err(|_| CommitError::retry("many late commits are waiting"))
     }

@@ -114,7 +114,7 @@ impl LocalRequests {
                     result = &mut attempt => result,
                     // The broker may be executing the commit, which the next run would repeat.
                     () = stopping.reached(Stage::Draining) => {
-                        let result = timeout(RESPONSE_TIMEOUT, attempt).await;
+                        let result = timeout(RESPONSE_TIMEOUT.get(), attempt).await;
                         result.unwrap_or_else(|_| Err(CommitError::retry("shutting down")))
                     }
                 }

@@ -82,7 +82,8 @@ impl Finder {
         // Fails until recovery has published the first checkpoint.
         self.key_index.latest()?;
         for _ in 0..MAX_SCAN_ATTEMPTS {
-            let cut = queue.snapshot(purpose, QUERY_TIMEOUT).map_err(|_| LookupError::Busy)?;
+            let cut =
+                queue.snapshot(purpose, QUERY_TIMEOUT.get()).map_err(|_| LookupError::Busy)?;
             match scan(&cut.unwrap_or_else(|| self.files.segments.snapshot())) {
                 Err(err) if err.kind() == io::ErrorKind::NotFound => {}
                 result => return result.map_err(|err| lookup_io_error(&err)),

@@ -19,7 +19,7 @@ use crate::journal::{A, B, Group, Side, TOPIC};
 use crate::random::run_seeds;
 use crate::report::{Case, Report};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Decision, HOUR, Kind};
+use crate::scenario::{Decision, HOUR, Kind, Setup};
 use crate::wire::response::{BUSY, NOT_CANCELLED, OK};
 use crate::wire::{Packet, Record};
 
@@ -217,7 +217,14 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn run(scenario: &Scenario) -> Report {
-    let mut test = if scenario.proxies == 1 { Test::single(&[]) } else { Test::journal_pair() };
+    let is_pair = scenario.proxies > 1;
+    let create = if is_pair { Test::with_journals } else { Test::new };
+    let mut test = create(Setup::default()).with_short_timeouts();
+    if is_pair {
+        test.group.start_pair();
+    } else {
+        test.start(A);
+    }
     let is_over = &AtomicBool::new(false);
     let mut report = Report::default();
     let mut operations = Vec::new();

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use crate::accounts::Sender;
 use crate::child_guard::now_ms;
-use crate::client::{CLIENT_TIMEOUT, Client, Transaction, Transactions, broker_address};
+use crate::client::{Client, Transaction, Transactions, broker_address};
 use crate::endpoint::Endpoint;
 use crate::journal::{GROUP, Group, Side, TOPIC};
 use crate::producer::{record, send_request};
@@ -46,6 +47,7 @@ pub(super) fn with_expiry(mut record: Record, lateness_ms: i64) -> Record {
 
 pub(super) struct NamedSender {
     endpoints: Vec<Endpoint>,
+    timeout: Duration,
     clients: BTreeMap<Side, Client>,
     pub(super) transactions: Transactions,
     pub(super) credentials: Sender,
@@ -57,6 +59,7 @@ impl NamedSender {
             endpoints: group.members.iter().map(|member| member.endpoint.clone()).collect(),
             clients: BTreeMap::new(),
             transactions: Transactions::default(),
+            timeout: group.client_timeout(),
             credentials: Sender::Publisher,
         }
     }
@@ -72,10 +75,11 @@ impl NamedSender {
 
     fn call(&mut self, at: Side, request: Packet) -> Packet {
         let request = self.credentials.sign(request);
+        let timeout = self.timeout;
         let Some(client) = self.connect(at) else { return Packet::new(CLOSED, &[]) };
         let start_ms = now_ms();
-        client.call(request, CLIENT_TIMEOUT).unwrap_or_else(|| {
-            let has_waited = now_ms() - start_ms >= CLIENT_TIMEOUT.as_millis() as i64;
+        client.call(request, timeout).unwrap_or_else(|| {
+            let has_waited = now_ms() - start_ms >= timeout.as_millis() as i64;
             Packet::new(if has_waited { TIMED_OUT } else { CLOSED }, &[])
         })
     }

@@ -19,6 +19,8 @@ public final class JavaRecipes {
         this.topic = topic;
         producer = new DefaultMQProducer("producers-" + topic);
         producer.setNamesrvAddr(namesrv);
+        // The default of 3 s is too short for a new JVM on a busy machine.
+        producer.setSendMsgTimeout(60_000);
         producer.start();
     }
 
