@@ -1,5 +1,5 @@
-//! Fuzz targets for the parsers. `tests/fuzz.sh` runs them under libFuzzer, and the unit tests run
-//! them on their seeds. A target that needs private items is in its module's `fuzz.rs`.
+//! Fuzz targets for the parsers. `tests/run.sh fuzz` runs them under libFuzzer, and the unit tests
+//! run them on their seeds. A target that needs private items is in its module's `fuzz.rs`.
 
 #![expect(clippy::unwrap_used, reason = "a target reports a fault by panicking")]
 

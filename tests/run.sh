@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# All tests: installs what they need (Debian), fetches the jars of stock RocketMQs, compiles the Java driver, then runs
-# `cargo test --locked` with whatever arguments this script was given. Fails if anything fails; nothing is skipped.
+# The entry point of all tests and lints. It installs what they need (Debian). See --help.
 set -euo pipefail
 shopt -s extglob
 
@@ -9,94 +8,120 @@ for part in report cache install jars go clients processes released; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
+for part in prepare groups; do
+    # shellcheck source=/dev/null
+    source "$ROOT/tests/scripts/lib/$part.sh"
+done
 
-# export_release VARIABLE RELEASE: the path of its binary. A shallow clone uses this build instead.
-export_release() {
-    local path=$CARGO_TARGET_DIR/debug/rocketmq-timer-proxy
-    ! has_release "$2" || build_release path "$2"
-    export "$1=$path"
+# The interop tests of the default run. They need only one 4.9.7 cluster and the 4.9.7 client.
+readonly MAIN_PATHS=(
+    boundary_values:: crash:: delay_properties:: deleted_topics:: leftover_properties:: levels:: message_fidelity::
+    new_topics:: recall::lookup recall::timer_del rejections:: relative_delay:: request_reply:: without_proxy::
+    order::sends_with order::sharding_key transactions::message_reused java_4_9_7
+)
+# The combination tests that start a JVM or a browser.
+readonly HEAVY_COMBINATIONS=(stock:: released:: console::)
+
+usage() {
+    cat <<'TEXT'
+Usage: tests/run.sh [SUITE [ARGUMENT]...]
+
+Times are for two cores, once everything is built. An asterisk means that the suite needs root.
+
+For each change:
+  (none)*       6 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
+                       and the main paths on a stock 4.9.7 cluster with the Java client.
+  --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
+                       the console, the packages, and earlier releases as peers.
+  lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the library's compatibility with each
+                       release. "lint --write" also formats the console.
+  --all*       18 min  The three above, as in CI.
+  --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
+
+Before a release:
+  interop      12 min  Every client can send with a delay to every line of 4.x, and survives a failover.
+  conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
+  operations*  30 min  A pair keeps its promises during routine operations under load. Takes a test filter.
+  alerts*      20 min  Each fault raises its alert in a real Prometheus. Takes a test filter.
+  soak        110 min  The crash, load and random tests pass with many more seeds. Has its own --help.
+  fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
+  walkthrough*  5 min  The commands of docs/guide/production.md work as written. Takes a binary.
+  portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
+                       tarball, or builds one.
+  openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
+TEXT
 }
 
-# export_clients: installs the clients of tests/interop/cases/other_clients.rs. The default leaves the large downloads
-# to tests/interop.sh.
-export_clients() {
-    local name default='ons node python'
-    if [[ $(uname -m) != x86_64 ]]; then
-        say "Leaving out the Python client, which is available only for x86-64"
-        default='ons node'
-    fi
-    export ROCKETMQ_TIMER_PROXY_TEST_CLIENTS="${ROCKETMQ_TIMER_PROXY_TEST_CLIENTS:-$default ${ROCKETMQ_TIMER_PROXY_TEST_MORE_CLIENTS:-}}"
-    for name in $ROCKETMQ_TIMER_PROXY_TEST_CLIENTS; do
-        install_client "$name"
-        export "ROCKETMQ_TIMER_PROXY_TEST_CLIENT_${name^^}=$(client_dir "$name")"
-    done
+run_default() {
+    prepare_main_paths
+    build_tests --lib --bins --test suite --test crash --test interop
+    start_group unit memory --lib --bins -- --test-threads 4
+    start_group suite memory --test suite -- --test-threads 8
+    start_group crash disk --test crash -- --test-threads 2
+    start_group main-paths disk --test interop -- --test-threads 1 "${MAIN_PATHS[@]}"
+    await_groups
 }
 
-# test_in_memory ARGUMENT...: runs `cargo test` with the tests' files in memory, if there is room. Real syncs only cost
-# time where the loss of unsynced writes is simulated; the other targets use the disk.
-test_in_memory() {
-    local files parent=${TMPDIR:-/tmp} free_kib
-    free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
-    ((free_kib < 8 << 20)) || parent=/dev/shm
-    TMPDIR=$parent scratch_dir files
-    TMPDIR=$files unclaimed cargo test --locked --no-fail-fast "$@"
+run_rest() {
+    prepare_everything
+    build_tests --test interop --test combination --test conformance
+    start_group combination memory --test combination -- --test-threads 8 "${HEAVY_COMBINATIONS[@]/#/--skip=}"
+    start_group heavy-combination memory --test combination -- --test-threads 2 "${HEAVY_COMBINATIONS[@]}"
+    start_group interop disk --test interop -- --test-threads 4 "${MAIN_PATHS[@]/#/--skip=}"
+    start_group conformance disk --test conformance --
+    start_group doc disk --doc --
+    await_groups
 }
 
-# run_all: the interop tests run one at a time and mostly wait for brokers, so they and the short targets run beside
-# the long ones.
-run_all() {
-    local log=$CACHE/logs/interop-tests.log background status=0 target others=()
-    for target in tests/!(combination|suite|fuzz)/main.rs; do
-        others+=(--test "$(basename "$(dirname "$target")")")
-    done
-    unclaimed cargo test --locked --no-run
-    say "The interop, conformance and crash tests run in the background (log: $log)"
-    # A background command ignores Ctrl-C by default.
-    unclaimed env --default-signal=INT cargo test --locked --no-fail-fast "${others[@]}" >"$log" 2>&1 &
-    background=$!
-    test_in_memory --lib --bins || status=$?
-    unclaimed cargo test --locked --test combination || status=$?
-    test_in_memory --test suite || status=$?
-    unclaimed cargo test --locked --doc || status=$?
-    wait "$background" || status=$?
-    cat "$log"
-    return "$status"
+# cargo_test ARGUMENT...
+cargo_test() {
+    prepare_everything
+    unclaimed cargo test --locked "$@"
+}
+
+run_interop() {
+    export ROCKETMQ_TIMER_PROXY_TEST_BROKERS='4.3.0 4.7.1 4.9.7'
+    # The clients' default heartbeat and route intervals.
+    export ROCKETMQ_TIMER_PROXY_TEST_CLIENT_INTERVAL_MS=30000
+    prepare_everything spring java5
+    unclaimed cargo test --locked --test interop -- --nocapture --include-ignored --test-threads 1 \
+        other_clients recipes_work_with_spring every_version cases::failover
 }
 
 main() {
-    trap clean_up EXIT
+    local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
+    case $suite in
+        -h | --help) usage && exit ;;
+        conformance | fuzz | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
+        --all | --rest | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
+        '' | alerts | operations | -*) ;;
+        *) usage_error "there is no suite $suite" ;;
+    esac
+    trap 'stop_groups; clean_up' EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM
+    cd "$ROOT"
+    ulimit -n "$(ulimit -Hn)"
     prepare_cache
     install_needed
-    local version
-    for version in 4.3.0 4.7.1 4.8.0-broker 4.9.7 5.3.3 5.3.3-broker ${ROCKETMQ_TIMER_PROXY_TEST_MORE_JARS:-}; do
-        fetch_jars "$version"
-        export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//[.-]/_}=$(jars_dir "$version")"
-    done
-    for version in 4.3.0 4.9.7 5.3.3; do
-        compile_java "$version"
-        export "ROCKETMQ_TIMER_PROXY_TEST_CLASSES_${version//./_}=$(classes_dir "$version")"
-    done
-    compile_go
-    ROCKETMQ_TIMER_PROXY_TEST_GO=$(go_driver)
-    export ROCKETMQ_TIMER_PROXY_TEST_GO
-    export_clients
-    install_browser
-    ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER=$(command -v chromedriver)
-    fetch_prometheus
-    fetch_validators
-    export ROCKETMQ_TIMER_PROXY_TEST_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate
-    export ROCKETMQ_TIMER_PROXY_TEST_CHROMEDRIVER ROCKETMQ_TIMER_PROXY_TEST_PROMTOOL=$CACHE/promtool/usr/bin/promtool
-    claim_target
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED 1e5166b
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_PEER 89519ed
-    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6 0cd96f6
-    say "Running all tests (target folder: $CARGO_TARGET_DIR)"
-    cd "$ROOT"
-    if (($# == 0)); then
-        run_all
-    else
-        unclaimed cargo test --locked "$@"
-    fi
+    case $suite in
+        '') run_default; report_totals ;;
+        --rest) run_rest; report_totals ;;
+        --all)
+            run_default
+            run_rest
+            tests/scripts/lint.sh || record_failure lint
+            report_totals
+            ;;
+        interop) run_interop ;;
+        openapi) export_jars openapi; cargo_test --test interop -- --ignored generated_client ;;
+        alerts) cargo_test --test combination -- --include-ignored --test-threads "${jobs:-8}" "alerts::${2:-}" ;;
+        operations)
+            cargo_test --test combination -- --ignored --nocapture --test-threads "${jobs:-2}" \
+                "journal::operations::${2:-}"
+            ;;
+        *) cargo_test "$@" ;;
+    esac
 }
 
 main "$@"

@@ -1,6 +1,6 @@
 # promtool test rules deploy/monitoring/alerts.test.yml
 #
-# Sequences that need exact timing, at Prometheus's default intervals. tests/alerts.sh causes the
+# Sequences that need exact timing, at Prometheus's default intervals. tests/run.sh alerts causes the
 # real fault of each alert.
 rule_files: [alerts.yml]
 evaluation_interval: 1m

@@ -1,8 +1,8 @@
 //! The broker behavior that the proxy relies on, by release and commit log, with the evidence.
 //!
 //! No other module compares version codes. Every capability is worded so that lacking it is the
-//! conservative case, and a release that is not listed has none. `tests/conformance.sh` tests the
-//! table against stock brokers.
+//! conservative case, and a release that is not listed has none. `tests/run.sh conformance` tests
+//! the table against stock brokers.
 
 use std::fmt;
 use std::ops::RangeInclusive;

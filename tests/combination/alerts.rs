@@ -1,7 +1,7 @@
 //! Causes the fault of each alert in real proxies, which a real Prometheus scrapes with the shipped
 //! configuration. One fault must fire one alert, once, and `status` must name the same cause.
 //!
-//! `tests/alerts.sh` runs the faults. The default run only checks the shipped files.
+//! `tests/run.sh alerts` runs the faults. The default run only checks the shipped files.
 
 mod brokers;
 mod dashboard;

@@ -1,5 +1,5 @@
 //! Broker settings and routine changes of a cluster. Each test starts its own stock cluster, so
-//! they run only with `./tests/conformance.sh changes`.
+//! they run only with `./tests/run.sh conformance changes`.
 
 mod brokers;
 mod name_servers;

@@ -12,9 +12,9 @@ const START: &str = "<!-- conformance results -->\n";
 const END: &str = "<!-- end of conformance results -->";
 
 #[test]
-#[ignore = "rewrites a page: ./tests/conformance.sh page"]
+#[ignore = "rewrites a page: ./tests/run.sh conformance page"]
 fn write() {
-    assert!(variable::<String>("RESULTS").is_some(), "run ./tests/conformance.sh page");
+    assert!(variable::<String>("RESULTS").is_some(), "run ./tests/run.sh conformance page");
     let page = fs::read_to_string(PAGE).unwrap();
     let (before, rest) = page.split_once(START).expect("the start marker");
     let (_, after) = rest.split_once(END).expect("the end marker");

@@ -1,5 +1,5 @@
 //! The seed of every random test. It is fixed, so that a run can be repeated;
-//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` overrides it, and `tests/soak.sh` sets fresh ones.
+//! `ROCKETMQ_TIMER_PROXY_TEST_SEED` overrides it, and `tests/run.sh soak` sets fresh ones.
 
 use proptest::test_runner::{Config, RngSeed};
 

@@ -20,7 +20,7 @@ use crate::wire::response::BUSY;
 pub(super) const UNREACHABLE: &str = "TimerProxyBrokerUnreachable page broker-unreachable";
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_broker_of_a_pair() {
     let mut test = Deployment::new().pair();
     test.with_due_messages(|| test.set_broker_link(Refuse));
@@ -32,7 +32,7 @@ fn dead_broker_of_a_pair() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn frozen_broker_of_a_pair() {
     let mut test = Deployment::new().pair();
     test.with_due_messages(|| test.set_broker_link(Stall));
@@ -44,7 +44,7 @@ fn frozen_broker_of_a_pair() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_broker_during_an_upgrade() {
     let mut test = Deployment::new();
     test.settings[B].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
@@ -55,7 +55,7 @@ fn dead_broker_during_an_upgrade() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn one_of_two_brokers_leaves_the_name_server() {
     let test = Deployment::new();
     let other = Model::start(Setup::default());
@@ -71,7 +71,7 @@ fn one_of_two_brokers_leaves_the_name_server() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn the_only_broker_leaves_the_name_server_while_nothing_is_due() {
     let mut test = Deployment::new().single();
     test.hold_everywhere(HOUR);
@@ -85,7 +85,7 @@ fn the_only_broker_leaves_the_name_server_while_nothing_is_due() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn broker_keeps_restarting() {
     const CAUSE: &str = r#"rocketmq_timer_proxy:cause{code="broker-unreachable"}"#;
     let mut test = Deployment::new();
@@ -105,7 +105,7 @@ fn broker_keeps_restarting() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn overloaded_broker() {
     let mut test = Deployment::new().single();
     test.with_due_messages(|| test.broker.inject(ALL_SENDS, Fault::Reject(BUSY)));
@@ -116,7 +116,7 @@ fn overloaded_broker() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_name_server() {
     let mut test = Deployment::new().pair();
     test.hold_everywhere(HOUR);
@@ -139,7 +139,7 @@ fn first_start(fault: impl FnOnce(&Deployment)) -> Deployment {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn first_start_without_a_name_server() {
     let mut test = first_start(|test| test.set_namesrv_link(Refuse));
     test.expect("TimerProxyNoNameServer page no-name-server");
@@ -148,14 +148,14 @@ fn first_start_without_a_name_server() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn first_start_without_a_broker() {
     let mut test = first_start(|test| test.broker.unregister());
     test.expect("TimerProxyNoBroker page no-broker");
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn different_delay_levels() {
     let mut test = Deployment::new();
     test.flag(A, "--delay-levels=1s 2s");
@@ -174,7 +174,7 @@ fn with_account() -> Deployment {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn changed_secret() {
     let mut test = with_account().pair();
     test.with_due_messages(|| test.broker.set_changed_secrets(&[Account::Proxy]));
@@ -185,7 +185,7 @@ fn changed_secret() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn whitelisted_proxy() {
     let mut test = with_account();
     test.flag(A, "--acl=probe");
@@ -194,7 +194,7 @@ fn whitelisted_proxy() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn unknown_acl_setting() {
     let mut test = with_account();
     test.flag(A, "--acl=probe");
@@ -221,7 +221,7 @@ fn start_address_server(list: Arc<Mutex<String>>) -> String {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn address_server_lists_nothing() {
     let mut test = Deployment::new();
     let list = Arc::new(Mutex::new(test.settings[A].upstream.clone()));

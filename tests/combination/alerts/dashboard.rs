@@ -37,7 +37,7 @@ fn assert_filled(test: &Deployment, panels: &[Value], select: fn(&str) -> &str) 
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn an_idle_proxy_fills_every_visible_panel() {
     let mut test = Deployment::new();
     test.start(A);
@@ -46,7 +46,7 @@ fn an_idle_proxy_fills_every_visible_panel() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn a_busy_proxy_fills_every_panel_without_a_fallback() {
     let mut test = Deployment::new();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
@@ -61,7 +61,7 @@ fn a_busy_proxy_fills_every_panel_without_a_fallback() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn a_takeover_is_not_charted_as_accepted() {
     let mut test = Deployment::new().pair();
     let has_accepted = |test: &Deployment| {

@@ -33,7 +33,7 @@ fn install_fault(test: &mut Deployment, variable: &'static str) -> PathBuf {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn failed_sync() {
     let mut test = Deployment::new();
     let marker = install_fault(&mut test, "TEST_SYNC_FAILS");
@@ -50,7 +50,7 @@ fn failed_sync() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn slow_sync() {
     let mut test = Deployment::new();
     let marker = install_fault(&mut test, "TEST_SYNC_IS_SLOW");
@@ -64,7 +64,7 @@ fn slow_sync() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn recovery_hangs() {
     let mut test = Deployment::new();
     let marker = install_fault(&mut test, "TEST_READ_HANGS");
@@ -79,7 +79,7 @@ fn recovery_hangs() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn volume_shrinks_below_min_free() {
     let volume = tempfile::tempdir().unwrap();
     let _mount = Tmpfs::mount(volume.path(), 20 << 10);
@@ -125,7 +125,7 @@ fn start_damaged(test: &mut Deployment) {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn corruption_before_the_first_scrape() {
     let mut test = Deployment::new();
     start_damaged(&mut test);
@@ -133,7 +133,7 @@ fn corruption_before_the_first_scrape() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn corruption_at_an_earlier_release() {
     let mut test = Deployment::new();
     test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
@@ -142,7 +142,7 @@ fn corruption_at_an_earlier_release() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn key_index_cannot_be_created() {
     let test = Deployment::new();
     let index = test.settings[A].data_dir.join("keys");
@@ -160,7 +160,7 @@ fn key_index_cannot_be_created() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn directory_of_another_cluster() {
     let mut test = Deployment::new();
     test.start(A);
@@ -175,7 +175,7 @@ fn directory_of_another_cluster() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn returning_peer_cannot_save_a_pause() {
     let mut test = Deployment::new();
     for (at, other) in [(A, B), (B, A)] {
@@ -212,7 +212,7 @@ fn roll_timerlog(test: &Deployment) {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn the_cancels_of_a_slot_are_deleted() {
     let mut test = Deployment::new().single();
     let cancelled = test.hold(A, TOPICS[0], Kind::Single, 30 * HOUR);

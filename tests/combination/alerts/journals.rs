@@ -21,7 +21,7 @@ const JOURNAL_A: &str = "RTP_JOURNAL_a";
 const BLOCKED: &str = "TimerProxyJournalBlocked page journal-unavailable";
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn broker_rejects_appends() {
     let mut test = Deployment::new().pair();
     test.with_due_messages(|| test.broker.inject(ALL_SENDS, Fault::Reject(BUSY)));
@@ -33,7 +33,7 @@ fn broker_rejects_appends() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn topic_cannot_be_created() {
     let mut test = Deployment::new();
     test.broker.configure(|it| it.creates_topics = false);
@@ -49,7 +49,7 @@ fn topic_cannot_be_created() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_slave() {
     let mut test = Deployment::new().pair();
     test.broker.configure(|it| it.stored_code = NO_SLAVE);
@@ -60,7 +60,7 @@ fn dead_slave() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn asynchronous_broker() {
     let test = Deployment::new();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
@@ -68,7 +68,7 @@ fn asynchronous_broker() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn slow_reads() {
     let mut test = Deployment::new().pair();
     test.broker.inject(&[PULL], Fault::Slow(7_000));
@@ -78,7 +78,7 @@ fn slow_reads() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn foreign_entry() {
     let mut test = Deployment::new().pair();
     test.broker.append(JOURNAL_A, |_| b"written by another program".to_vec());
@@ -100,7 +100,7 @@ fn block_compaction(test: Deployment) -> Deployment {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn full_broker_deletes_entries() {
     let mut test = block_compaction(Deployment::new());
     test.broker.expire(JOURNAL_A, 20);
@@ -110,7 +110,7 @@ fn full_broker_deletes_entries() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn an_earlier_release_cannot_compact() {
     let mut test = Deployment::new();
     test.settings[A].binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
@@ -120,7 +120,7 @@ fn an_earlier_release_cannot_compact() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn broker_disk_is_too_full_to_compact() {
     let mut test = block_compaction(Deployment::new());
     test.expect("TimerProxyJournalProblems ticket journal-compaction-paused");
@@ -129,7 +129,7 @@ fn broker_disk_is_too_full_to_compact() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn standby_is_reconfigured() {
     let mut test = Deployment::new().pair();
     test.settings[B].flags.retain(|it| !it.starts_with("--standby-for"));
@@ -142,7 +142,7 @@ fn standby_is_reconfigured() {
 
 /// Two faults, so two pages.
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn owner_dies_and_its_standby_cannot_read_the_journal() {
     let mut test = Deployment::new().pair();
     test.hold_everywhere(HOUR);
@@ -158,7 +158,7 @@ fn owner_dies_and_its_standby_cannot_read_the_journal() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn proxy_was_removed_with_its_messages() {
     let mut test = Deployment::new();
     test.enable_journal(B);
@@ -171,7 +171,7 @@ fn proxy_was_removed_with_its_messages() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn entries_expire_and_the_lost_directory_returns() {
     let mut test = Deployment::new();
     test.enable_journal(A);
@@ -196,7 +196,7 @@ fn entries_expire_and_the_lost_directory_returns() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn peer_cannot_keep_a_copy_of_an_expired_file() {
     const EXPIRED: &str = "TimerProxyMessagesExpired ticket messages-expired";
     let mut test = Deployment::new();
@@ -213,7 +213,7 @@ fn peer_cannot_keep_a_copy_of_an_expired_file() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn clocks_differ() {
     const SKEW_MS: i64 = 30_000;
     let mut test = Deployment::new();
@@ -241,7 +241,7 @@ fn lose_disk(batches: usize, delay_ms: i64) -> Deployment {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn recovery_waits_for_a_long_lease() {
     let mut test = Deployment::new();
     test.enable_journal(A);
@@ -257,7 +257,7 @@ fn recovery_waits_for_a_long_lease() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn recovery_exceeds_near_memory() {
     let mut test = lose_disk(30, 280_000);
     test.flag(A, "--near-memory=64KiB");
@@ -267,7 +267,7 @@ fn recovery_exceeds_near_memory() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn broker_is_renamed_before_a_recovery() {
     let test = lose_disk(1, HOUR);
     test.broker.rename_broker("broker-c");
@@ -279,7 +279,7 @@ fn broker_is_renamed_before_a_recovery() {
 
 /// Two faults, so two alerts.
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn unjournaled_messages_wait_for_a_silent_peer() {
     let mut test = Deployment::new();
     test.broker.create_topic(JOURNAL_A);

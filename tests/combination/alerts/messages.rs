@@ -17,7 +17,7 @@ use crate::wire::response::{BUSY, FORBIDDEN};
 use crate::wire::{Packet, offset_of};
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn near_memory_is_full() {
     let mut test = Deployment::new();
     test.flag(A, "--near-memory=64KiB");
@@ -40,7 +40,7 @@ fn delete_topics(test: &Deployment) {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn deleted_topics() {
     let mut test = Deployment::new().pair();
     delete_topics(&test);
@@ -51,7 +51,7 @@ fn deleted_topics() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn restart_with_parked_messages() {
     const PARKED: &str = "TimerProxyMessagesParked ticket messages-parked";
     let mut test = Deployment::new();
@@ -71,7 +71,7 @@ fn restart_with_parked_messages() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn rate_limit_is_too_low() {
     let mut test = Deployment::new().single();
     test.hold_everywhere(HOUR);
@@ -89,7 +89,7 @@ fn rate_limit_is_too_low() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn messages_expire_during_a_pause() {
     let mut test = Deployment::new();
     test.flag(A, format!("--expire-after={}=1s", TOPICS[0]));
@@ -102,7 +102,7 @@ fn messages_expire_during_a_pause() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn a_busy_pair_with_a_paused_topic_raises_nothing() {
     let mut test = Deployment::new().pair();
     test.command(A, &["pause", TOPICS[1]]);
@@ -122,7 +122,7 @@ fn prepare(test: &Deployment) -> Packet {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn half_message_cannot_be_read() {
     let mut test = Deployment::new().single();
     let commit = prepare(&test);
@@ -134,7 +134,7 @@ fn half_message_cannot_be_read() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn commit_waits_a_day_for_a_peer() {
     let mut test = Deployment::new();
     let (mut clock, mut timeline) = Clock::install(&mut test.settings[A], 0);
@@ -157,7 +157,7 @@ fn commit_waits_a_day_for_a_peer() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn interrupted_evacuation() {
     let mut test = Deployment::new().single();
     test.start(B);
@@ -176,7 +176,7 @@ fn interrupted_evacuation() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn read_only_topics() {
     let mut test = Deployment::new().single();
     test.with_due_messages(|| {

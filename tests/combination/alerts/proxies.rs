@@ -11,7 +11,7 @@ use crate::pair::relay::{Mode, Relay};
 use crate::scenario::HOUR;
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_proxy_of_a_pair() {
     let mut test = Deployment::new().pair();
     test.hold_everywhere(HOUR);
@@ -28,7 +28,7 @@ fn dead_proxy_of_a_pair() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn peers_cannot_reach_each_other() {
     let mut test = Deployment::new();
     let relays = [Relay::start(), Relay::start()];
@@ -45,7 +45,7 @@ fn peers_cannot_reach_each_other() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn too_many_clients() {
     let mut test = Deployment::new();
     test.settings[A].open_files = Some(512);
@@ -56,7 +56,7 @@ fn too_many_clients() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn expired_certificate() {
     let mut test = Deployment::new();
     let authority = TestCa::new(&test.path(A, ""), "authority");
@@ -73,7 +73,7 @@ fn expired_certificate() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn job_has_another_name() {
     let mut test = Deployment::new();
     let mut files = Files::accelerated();
@@ -84,7 +84,7 @@ fn job_has_another_name() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn rules_do_not_know_a_code() {
     let mut test = Deployment::new();
     let mut files = Files::accelerated();
@@ -96,7 +96,7 @@ fn rules_do_not_know_a_code() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn a_restart_of_twenty_seconds_raises_nothing() {
     let mut test = Deployment::new().single();
     test.await_series("up == 1");

@@ -40,7 +40,7 @@ fn start_cluster(test: &mut Deployment, broker_ip: &str) -> StockCluster {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn dead_broker_of_a_pair() {
     const NO_SLAVE: &str = "TimerProxyJournalNotReplicated ticket journal-not-replicated";
     let mut test = Deployment::new();
@@ -54,7 +54,7 @@ fn dead_broker_of_a_pair() {
 }
 
 #[test]
-#[ignore = "run by tests/alerts.sh"]
+#[ignore = "run by tests/run.sh alerts"]
 fn unresolvable_broker_address() {
     let mut test = Deployment::new();
     // The resolver rejects an empty label without asking a DNS server.

@@ -1,5 +1,5 @@
 //! Routine operations on a pair of proxies in front of two stock brokers, as the guide describes
-//! them. `tests/operations.sh` runs these tests.
+//! them. `tests/run.sh operations` runs these tests.
 //!
 //! ```text
 //! traffic ─► proxy a ─┬─► broker-a ─┬─► consumer

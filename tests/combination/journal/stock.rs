@@ -1,5 +1,5 @@
 //! Two mutual standbys lose their machines in turn, under load, in front of replicated stock
-//! brokers. `tests/soak.sh` runs the long forms.
+//! brokers. `tests/run.sh soak` runs the long forms.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};

@@ -18,7 +18,7 @@ const NEW_NAME: &str = "new-broker";
 const MAX_LATENESS_MS: i64 = 10_000;
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_broker_drained_by_its_permission_gets_messages_on_time() {
     drain(|fixture| {
         let broker = fixture.stock.broker();
@@ -31,7 +31,7 @@ fn a_broker_drained_by_its_permission_gets_messages_on_time() {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_broker_drained_at_the_name_server_gets_messages_on_time() {
     drain(|fixture| {
         mqadmin(fixture, &format!("wipeWritePerm -b {BROKER_NAME}"), "wipe write perm")
@@ -72,7 +72,7 @@ fn drain(remove_permission: impl Fn(&Fixture<'_>)) {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_renamed_broker_with_the_same_store_gets_its_messages() {
     let java = Java::start();
     let mut fixture = start(&java, "");
@@ -89,14 +89,14 @@ fn a_renamed_broker_with_the_same_store_gets_its_messages() {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_renamed_broker_with_an_empty_store_needs_a_redirect() {
     replace_broker(await_new_name);
 }
 
 /// The proxy retries this delivery before the name server can tell it of the change.
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn an_overdue_message_does_not_go_to_another_broker_at_the_same_address() {
     replace_broker(|_, _| {});
 }
@@ -138,7 +138,7 @@ fn replace_broker(before_due: impl Fn(&Fixture<'_>, &Proxy)) {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn an_import_into_a_cluster_with_other_names_follows_redirects() {
     let java = Java::start();
     let dir = tempfile::tempdir().unwrap();

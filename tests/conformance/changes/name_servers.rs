@@ -49,7 +49,7 @@ fn respond(mut stream: &TcpStream, list: &str) -> std::io::Result<()> {
 /// The broker registers with two name servers. The list changes from one, which is killed, to the
 /// other.
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn the_proxy_follows_an_address_server() {
     let java = Java::start();
     let mut fixture = start(&java, "");

@@ -9,7 +9,7 @@ use crate::ledger::{Due, Ledger};
 use crate::stock::Plan;
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn messages_that_are_due_together_keep_their_born_times() {
     let java = Java::start();
     let fixture = start(&java, "");
@@ -31,7 +31,7 @@ fn messages_that_are_due_together_keep_their_born_times() {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_send_to_a_retry_topic_is_held_unless_it_has_a_level() {
     const RETRY_TOPIC: &str = "%RETRY%billing";
     let java = Java::start();

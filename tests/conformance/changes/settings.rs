@@ -16,7 +16,7 @@ const LEVELS: &str = "4s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h
 const LEVELS_SETTING: &str = "messageDelayLevel";
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn the_delay_levels_of_the_broker_apply() {
     let java = Java::start();
     let fixture = start(&java, &format!("{LEVELS_SETTING}={LEVELS}"));
@@ -42,7 +42,7 @@ fn the_delay_levels_of_the_broker_apply() {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn status_and_check_show_delay_levels_that_differ() {
     let java = Java::start();
     let fixture = start(&java, &format!("{LEVELS_SETTING}={LEVELS}"));
@@ -79,13 +79,13 @@ fn status_and_check_show_delay_levels_that_differ() {
 
 /// This release reports the new limit, but keeps the old one until it restarts.
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_raised_size_limit_gives_the_verdict_of_4_7_1() {
     assert!(!accepts_after_raising_the_size_limit("4.7.1"));
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_raised_size_limit_gives_the_verdict_of_4_9_7() {
     assert!(accepts_after_raising_the_size_limit("4.9.7"));
 }

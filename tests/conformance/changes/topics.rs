@@ -32,7 +32,7 @@ fn broker_has_topic(fixture: &Fixture<'_>) -> bool {
 
 /// The messages come due while the proxy's cached route still has the topic.
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_deleted_topic_stays_deleted_and_its_messages_are_parked() {
     let java = Java::start();
     let fixture = Fixture::start(&java, Plan { topics: &[(TOPIC, 8)], ..PLAN });
@@ -59,7 +59,7 @@ fn a_deleted_topic_stays_deleted_and_its_messages_are_parked() {
 }
 
 #[test]
-#[ignore = "./tests/conformance.sh changes"]
+#[ignore = "./tests/run.sh conformance changes"]
 fn a_delayed_send_to_a_deleted_topic_is_rejected_after_the_cache_expires() {
     let java = Java::start();
     let fixture = start(&java, "autoCreateTopicEnable=false");

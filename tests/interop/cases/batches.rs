@@ -20,34 +20,41 @@ fn sends(topic: &str) -> Vec<Send> {
 }
 
 #[test]
-fn each_batch_message_is_delivered_at_its_own_due_time() {
+fn each_message_has_its_own_due_time_with_java_4_9_7() {
+    check_batch(Client::JAVA_4_9_7);
+}
+
+#[test]
+fn each_message_has_its_own_due_time_with_other_clients() {
+    [Client::JAVA_4_3_0, Client::JAVA_4_9_7_BINARY, Client::JAVA_5_3_3]
+        .into_iter()
+        .for_each(check_batch);
+}
+
+fn check_batch(client: Client) {
     let harness = harness::lock();
-    for client in
-        [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_4_9_7_BINARY, Client::JAVA_5_3_3]
-    {
-        let java = harness.driver(client);
-        let topic = harness.topic("Batch", 2);
-        let proxy = harness.proxy();
-        let direct_consumer = harness.direct_consumer(&topic);
-        let producer = Producer::start(&java, &proxy.namesrv);
+    let java = harness.driver(client);
+    let topic = harness.topic("Batch", 2);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = Producer::start(&java, &proxy.namesrv);
 
-        let sent = producer.must_send(&Send::batch(&sends(&topic)));
+    let sent = producer.must_send(&Send::batch(&sends(&topic)));
 
-        assert_ne!(sent.result().offset_id.offset & (1 << 62), 0, "relayed: {sent:?}");
-        let ids: Vec<_> = sent.result().msg_id.split(',').collect();
-        assert_eq!(ids.len(), DELAYS_MS.len(), "{sent:?}");
-        assert_eq!(sent.result().offset_msg_id.split(',').count(), DELAYS_MS.len());
-        let messages = direct_consumer.messages(DELAYS_MS.len(), RECEIVE_TIMEOUT);
-        let keys: BTreeSet<_> = messages.iter().map(|message| message.uniq_key.as_str()).collect();
-        assert_eq!(keys, ids.into_iter().collect(), "{client:?}");
-        for (delay_ms, count) in [(0, 2), (900, 1), (1_500, 1), (2_400, 1)] {
-            let body = format!("after {delay_ms}");
-            let with_body = messages.iter().filter(|message| message.body.as_ref() == Some(&body));
-            assert_eq!(with_body.clone().count(), count, "{body}");
-            with_body.for_each(|message| DueWindow::after(&sent, delay_ms).check(message));
-        }
-        assert_eq!(harness.stored_count(&topic, 2), 5, "{client:?}");
+    assert_ne!(sent.result().offset_id.offset & (1 << 62), 0, "relayed: {sent:?}");
+    let ids: Vec<_> = sent.result().msg_id.split(',').collect();
+    assert_eq!(ids.len(), DELAYS_MS.len(), "{sent:?}");
+    assert_eq!(sent.result().offset_msg_id.split(',').count(), DELAYS_MS.len());
+    let messages = direct_consumer.messages(DELAYS_MS.len(), RECEIVE_TIMEOUT);
+    let keys: BTreeSet<_> = messages.iter().map(|message| message.uniq_key.as_str()).collect();
+    assert_eq!(keys, ids.into_iter().collect(), "{client:?}");
+    for (delay_ms, count) in [(0, 2), (900, 1), (1_500, 1), (2_400, 1)] {
+        let body = format!("after {delay_ms}");
+        let with_body = messages.iter().filter(|message| message.body.as_ref() == Some(&body));
+        assert_eq!(with_body.clone().count(), count, "{body}");
+        with_body.for_each(|message| DueWindow::after(&sent, delay_ms).check(message));
     }
+    assert_eq!(harness.stored_count(&topic, 2), 5, "{client:?}");
 }
 
 /// With auto-batching, the 5.3.3 client combines messages sent within a few milliseconds.

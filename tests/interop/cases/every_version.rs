@@ -1,6 +1,6 @@
 //! Single, batch and transactional delayed sends, and recall, for each client and broker version.
-//! Prints the results for docs/reference/compatibility.md. `tests/interop.sh` runs all broker
-//! versions; `tests/run.sh` runs one.
+//! Prints the results for docs/reference/compatibility.md. `tests/run.sh interop` runs all broker
+//! versions; `--all` runs one.
 
 use std::process::Command;
 use std::time::Duration;

@@ -24,10 +24,10 @@ fn run(command: &mut Command, dir: &Path) -> String {
 }
 
 #[test]
-#[ignore = "takes a minute; run tests/openapi.sh"]
+#[ignore = "takes a minute; run tests/run.sh openapi"]
 fn a_generated_java_client_cancels_a_message() {
     let jars = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_JARS_openapi")
-        .expect("run this test through tests/openapi.sh, which provides the generator");
+        .expect("run this test through tests/run.sh openapi, which provides the generator");
     let harness = harness::lock();
     let topic = harness.topic("Generated", 1);
     let dir = tempfile::tempdir().unwrap();

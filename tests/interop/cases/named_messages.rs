@@ -65,7 +65,7 @@ fn recipes_work_with_java_5_3_3() {
 }
 
 #[test]
-#[ignore = "needs a large download; run tests/interop.sh"]
+#[ignore = "needs a large download; run tests/run.sh interop"]
 fn recipes_work_with_spring() {
     check_recipes(&RecipeClient::spring());
 }

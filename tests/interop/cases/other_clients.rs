@@ -1,6 +1,6 @@
 //! The ONS SDK, RocketMQ-Spring, the newest Java client, Python and Node.js, each through the proxy
 //! and with a direct connection. tests/clients/README.md describes their drivers.
-//! `tests/interop.sh` runs all clients on all broker versions; `tests/run.sh` runs some on one.
+//! `tests/run.sh interop` runs all clients on all broker versions; `--all` runs some on one.
 
 mod table;
 

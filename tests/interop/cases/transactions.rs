@@ -30,51 +30,58 @@ fn transaction(topic: &str, body: &str) -> Send {
 }
 
 #[test]
-fn committed_message_is_delivered_at_its_due_time() {
+fn commit_keeps_the_due_time_with_java_4_9_7() {
+    check_commits(Client::JAVA_4_9_7);
+}
+
+#[test]
+fn commit_keeps_the_due_time_with_other_clients() {
+    [Client::JAVA_4_3_0, Client::JAVA_5_3_3].into_iter().for_each(check_commits);
+}
+
+fn check_commits(client: Client) {
     let harness = harness::lock();
-    for client in [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3] {
-        let java = harness.driver(client);
-        let topic = harness.topic("Transaction", 2);
-        let proxy = harness.proxy();
-        let direct_consumer = harness.direct_consumer(&topic);
-        let producer = producer(&java, &proxy.namesrv);
+    let java = harness.driver(client);
+    let topic = harness.topic("Transaction", 2);
+    let proxy = harness.proxy();
+    let direct_consumer = harness.direct_consumer(&topic);
+    let producer = producer(&java, &proxy.namesrv);
 
-        let mut dues = Vec::new();
-        for (kind, value) in KINDS {
-            let due = now_ms() + DELAY_MS;
-            let value = if value == 0 { due } else { value };
-            let sent = producer.must_send(&transaction(&topic, kind).property(kind, value));
-            let after = match kind {
-                "TIMER_DELAY_SEC" => DueWindow::after(&sent, value * 1_000),
-                "TIMER_DELAY_MS" => DueWindow::after(&sent, value),
-                _ => DueWindow::at(due),
-            };
-            dues.push((kind, after));
-        }
-        producer.must_send(
-            &transaction(&topic, "never").with("local", "rollback").property("TIMER_DELAY_MS", 900),
-        );
-        let plain = producer.must_send(&transaction(&topic, "plain"));
-
-        let messages = direct_consumer.messages(dues.len() + 1, RECEIVE_TIMEOUT);
-        for (kind, due) in dues {
-            let message = find(&messages, kind);
-            due.check(message);
-            assert_eq!(message.properties.get("TRAN_MSG"), None, "{message:?}");
-            let keeps_property = matches!(kind, "__STARTDELIVERTIME");
-            assert_eq!(
-                message.properties.contains_key("__STARTDELIVERTIME"),
-                keeps_property,
-                "{message:?}"
-            );
-        }
-        let plain_message = find(&messages, "plain");
-        assert_eq!(
-            plain_message.properties["TRAN_MSG"], "true",
-            "the broker should have committed it: {plain:?}"
-        );
-        assert_eq!(harness.stored_count(&topic, 2), 5, "{client:?}");
+    let mut dues = Vec::new();
+    for (kind, value) in KINDS {
+        let due = now_ms() + DELAY_MS;
+        let value = if value == 0 { due } else { value };
+        let sent = producer.must_send(&transaction(&topic, kind).property(kind, value));
+        let after = match kind {
+            "TIMER_DELAY_SEC" => DueWindow::after(&sent, value * 1_000),
+            "TIMER_DELAY_MS" => DueWindow::after(&sent, value),
+            _ => DueWindow::at(due),
+        };
+        dues.push((kind, after));
     }
+    producer.must_send(
+        &transaction(&topic, "never").with("local", "rollback").property("TIMER_DELAY_MS", 900),
+    );
+    let plain = producer.must_send(&transaction(&topic, "plain"));
+
+    let messages = direct_consumer.messages(dues.len() + 1, RECEIVE_TIMEOUT);
+    for (kind, due) in dues {
+        let message = find(&messages, kind);
+        due.check(message);
+        assert_eq!(message.properties.get("TRAN_MSG"), None, "{message:?}");
+        let keeps_property = matches!(kind, "__STARTDELIVERTIME");
+        assert_eq!(
+            message.properties.contains_key("__STARTDELIVERTIME"),
+            keeps_property,
+            "{message:?}"
+        );
+    }
+    let plain_message = find(&messages, "plain");
+    assert_eq!(
+        plain_message.properties["TRAN_MSG"], "true",
+        "the broker should have committed it: {plain:?}"
+    );
+    assert_eq!(harness.stored_count(&topic, 2), 5, "{client:?}");
 }
 
 #[test]

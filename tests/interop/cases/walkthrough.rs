@@ -1,4 +1,4 @@
-//! `tests/walkthrough.sh` runs the English walkthrough, so its translation must not differ.
+//! `tests/run.sh walkthrough` runs the English walkthrough, so its translation must not differ.
 
 const ENGLISH: &str = include_str!("../../../docs/guide/production.md");
 const CHINESE: &str = include_str!("../../../docs/guide/production.zh-CN.md");

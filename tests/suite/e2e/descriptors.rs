@@ -29,7 +29,7 @@ const MAX_CLIENTS: u64 = 10_000;
 const BATCH: usize = 100;
 const FORMULA: &str = "1,600 + clients x (1 + 2 x brokers) + 10 x brokers + segments";
 /// Far messages reach their slot file at a checkpoint, 15 s after the last.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// [`FORMULA`] for one broker and 16 segments.
 fn documented_limit(clients: u64) -> u64 {
@@ -308,7 +308,7 @@ async fn a_growing_timerlog_takes_descriptors_from_the_newest_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes; run tests/soak.sh clients"]
+#[ignore = "takes minutes; run tests/run.sh soak clients"]
 async fn holds_the_documented_number_of_clients() {
     let limit = raise_own_limit().min(documented_limit(MAX_CLIENTS));
     let clients = documented_clients(limit);

@@ -53,7 +53,7 @@ fn anonymous_bytes(proxy: &ProxyProcess) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes; run tests/soak.sh memory"]
+#[ignore = "takes minutes; run tests/run.sh soak memory"]
 async fn skewed_workloads_fit_the_documented_memory() {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/capacity.md");
     let guide = std::fs::read_to_string(guide).unwrap();

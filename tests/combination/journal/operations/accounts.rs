@@ -14,7 +14,7 @@ use crate::journal::{Side, TOPIC};
 use crate::scenario::HOUR;
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn another_cluster_with_acl_shares_the_name_server() {
     let mut site = Site::start();
     site.event("an unrelated cluster with ACL joins the name server", |site| {
@@ -35,7 +35,7 @@ fn another_cluster_with_acl_shares_the_name_server() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn an_account_is_added() {
     let mut site = Site::start();
     site.event("a rolling update adds --access-key, Empty", |site| {
@@ -74,7 +74,7 @@ fn an_account_is_added() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn acl_is_turned_on() {
     let mut site = Site::new(Servers::with_two_masters(""));
     [A, B].into_iter().for_each(|side| use_acl(&mut site, side));
@@ -130,7 +130,7 @@ fn resend_with_an_account(site: &Site) {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_secret_is_rotated() {
     const NEW_SECRET: &str = "Rotated-secret";
     let mut site = Site::new(Servers::with_two_masters("aclEnable=true"));

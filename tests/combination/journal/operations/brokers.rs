@@ -10,7 +10,7 @@ use crate::ports::ReservedPorts;
 use crate::scenario::HOUR;
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn the_servers_are_restarted() {
     let mut site = Site::start();
     site.event("cancels during a broker restart", |site| {
@@ -63,7 +63,7 @@ fn the_servers_are_restarted() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn the_cluster_is_upgraded() {
     let mut site = Site::start();
     site.event("rolling upgrade of the cluster from 4.9.7 to 5.3.3", |site| {
@@ -80,7 +80,7 @@ fn the_cluster_is_upgraded() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_broker_is_renamed() {
     let mut site = Site::start();
     // The old queue stays for an hour, and the redirect with it.
@@ -98,13 +98,13 @@ fn a_broker_is_renamed() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn brokers_are_added_and_removed_with_disks() {
     add_and_remove(Disk::Kept);
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn brokers_are_added_and_removed_without_disks() {
     add_and_remove(Disk::Empty);
 }
@@ -158,7 +158,7 @@ fn remove(site: &mut Site, id: NodeId) {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn synchronous_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     let roles = ["brokerRole=SYNC_MASTER", "brokerId=1\nbrokerRole=SLAVE"];
@@ -168,7 +168,7 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn dledger_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     // A second group of three would be too much for a small machine.

@@ -22,7 +22,7 @@ use crate::wire::{Packet, Record, request};
 const MIB: usize = 1 << 20;
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn an_older_backup_is_restored() {
     let mut site = Site::start();
     for disk in DISKS {
@@ -65,7 +65,7 @@ const DISK_MIB: usize = 256;
 const COMMIT_LOG_MIB: usize = 8;
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_broker_with_a_nearly_full_disk_deletes_entries() {
     let mut servers = Servers::new(RELEASE_4);
     let settings = format!(
@@ -161,7 +161,7 @@ fn delete_entries(site: &Site, id: NodeId) {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_broker_is_busy_now_and_then() {
     const PENDING_MIB: usize = 12;
     let mut site = Site::new(Servers::with_two_masters(""));

@@ -9,13 +9,13 @@ use crate::journal::{NAMES, Side};
 const TAKEN_OVER: &str = "journal-taken-over";
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_group_is_scaled_on_its_disks() {
     scale(Disk::Kept);
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_group_is_scaled_on_empty_disks() {
     scale(Disk::Empty);
 }
@@ -71,7 +71,7 @@ fn retire(site: &Site, of: Side) {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_proxy_is_evacuated() {
     let mut site = Site::new(Servers::with_two_masters(""));
     site.set_flag(A, "--lame-duck", "10s");
@@ -98,7 +98,7 @@ fn a_proxy_is_evacuated() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_pair_moves_to_another_cluster() {
     const NEW_NAMES: [(&str, &str); 2] = [(BROKER_A, "new-a"), (BROKER_B, "new-b")];
     let mut site = Site::start();

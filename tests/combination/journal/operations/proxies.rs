@@ -13,7 +13,7 @@ use crate::producer::send_request;
 use crate::scenario::{HOUR, Kind, Send};
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_pair_is_restarted() {
     let mut site = Site::start();
     for (disk, memory) in DISKS.into_iter().zip(["32MiB", "16MiB"]) {
@@ -30,13 +30,13 @@ fn a_pair_is_restarted() {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_pair_is_upgraded_on_its_disks() {
     upgrade(Disk::Kept);
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_pair_is_upgraded_on_empty_disks() {
     upgrade(Disk::Empty);
 }
@@ -62,7 +62,7 @@ fn upgrade(disk: Disk) {
 }
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn a_proxy_is_frozen() {
     let mut site = Site::start();
     site.event("a frozen proxy resumes with sends in its socket", |site| {

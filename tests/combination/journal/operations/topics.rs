@@ -14,7 +14,7 @@ const DELETE_TOPIC_IN_BROKER: i32 = 215;
 const DELETE_TOPIC_IN_NAMESRV: i32 = 216;
 
 #[test]
-#[ignore = "./tests/operations.sh"]
+#[ignore = "./tests/run.sh operations"]
 fn the_topic_and_a_setting_change() {
     let mut site = Site::start();
     site.event("a topic gets more queues, and then fewer", |site| {

@@ -34,7 +34,7 @@ pub(super) struct Traffic<'a> {
     acknowledged: Mutex<BTreeSet<String>>,
 }
 
-/// The clients' heartbeat and route refresh interval. `tests/interop.sh` sets the stock 30 s.
+/// The clients' heartbeat and route refresh interval. `tests/run.sh interop` sets the stock 30 s.
 pub(super) fn client_interval_ms() -> i64 {
     let value = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_INTERVAL_MS");
     value.map_or(1_000, |ms| ms.parse().expect("milliseconds"))

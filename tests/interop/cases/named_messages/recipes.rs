@@ -29,7 +29,7 @@ impl RecipeClient {
 
     pub(super) fn spring() -> RecipeClient {
         let dir = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_SPRING")
-            .expect("run this test through tests/interop.sh, which provides RocketMQ-Spring");
+            .expect("run this test through tests/run.sh interop, which provides RocketMQ-Spring");
         // The runner is among the classes of every Java version, and uses no client itself.
         let runner = from_env(&dir_variable("CLASSES", "5.3.3"));
         RecipeClient {

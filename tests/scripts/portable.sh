@@ -2,11 +2,11 @@
 # Runs the quickstart with the release tarball, in a root file system that has no libraries and
 # with only the system calls of Linux 3.10. The name server is found by a host name. Needs root.
 #
-# Usage: tests/portable.sh [TARBALL]. Without a tarball, deploy/package.sh builds one.
+# Usage: tests/run.sh portable [TARBALL]. Without a tarball, deploy/package.sh builds one.
 set -euo pipefail
 shopt -s extglob
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install processes; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"

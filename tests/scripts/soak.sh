@@ -1,22 +1,28 @@
 #!/usr/bin/env bash
-# The long forms (about 110 minutes): the public items beside those of the last release, a store that crashes 2,000 times in a
-# row, a proxy that is killed 200 times under load, feature combinations against stock brokers and for 30 minutes against the
-# model broker, cancels under store faults for 30 minutes, two proxies for 10 minutes, lost machines with the journal,
-# and what ten million far messages and a full near level cost, with a start after
-# kill -9. Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
-#
-# `tests/soak.sh cancels` runs only the cancels, with one proxy, a pair and a journal side by side.
-# `tests/soak.sh clients` holds 10,000 clients under the documented open file limit, or as many as the hard limit allows.
-# `tests/soak.sh simulation` runs 10,000 seeds of the journal's simulation, or JOURNAL_SEEDS.
-# `tests/soak.sh memory` checks the documented memory formula with skewed workloads.
+# The long forms of the crash, load and random tests. See --help.
 set -euo pipefail
 shopt -s extglob
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
+
+usage() {
+    cat <<'TEXT'
+Usage: tests/run.sh soak [PART]
+
+Without a part it takes about 110 minutes. A store crashes 2,000 times, and a proxy is killed 200 times under load.
+Features combine at random, machines are lost, and ten million messages are held.
+Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
+
+  cancels     30 min  cancels with retries, clock steps, tiny budgets, imports and corrupt files
+  clients      4 min  10,000 clients, or as many as the hard limit of open files allows
+  memory              the memory formula of the capacity guide, with skewed workloads
+  simulation  20 min  10,000 seeds of the journal's simulation, or JOURNAL_SEEDS; not part of the whole
+TEXT
+}
 
 # soak_cancels SECONDS FILTER...: the combination tests that have the timeout workload.
 soak_cancels() {
@@ -37,7 +43,8 @@ soak_memory() {
 }
 
 main() {
-    [[ $* == @(|cancels|clients|memory|simulation) ]] || fail "usage: tests/soak.sh [cancels|clients|memory|simulation]"
+    [[ $* != @(-h|--help) ]] || { usage && exit; }
+    [[ $* == @(|cancels|clients|memory|simulation) ]] || usage_error "there is no part $*"
     prepare_cache
     install_needed
     claim_target
@@ -62,7 +69,6 @@ main() {
         say "OK"
         return
     fi
-    tests/semver.sh
     for round in 0 1 2; do
         say "Running the tests that need no Java with ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round))"
         ROCKETMQ_TIMER_PROXY_TEST_SEED=$((seed + round)) cargo test --locked --lib --test suite --test crash

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/guide/production.md as written, with the Debian package, stock RocketMQ and Prometheus.
 # Each host has its own network and mount namespace. Only systemctl and scp are substitutes. Needs root.
-# Usage: tests/walkthrough.sh [BINARY]; the default is a debug build.
+# Usage: tests/run.sh walkthrough [BINARY]; the default is a debug build.
 set -euo pipefail
 shopt -s extglob
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install jars processes cluster; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"

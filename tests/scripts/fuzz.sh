@@ -3,7 +3,7 @@
 set -euo pipefail
 shopt -s extglob
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
@@ -14,7 +14,7 @@ mapfile -t TARGETS < <(sed -n 's/^    Target { name: "\([^"]*\)".*/\1/p' "$ROOT/
 
 usage() {
     cat <<-TEXT
-		Usage: tests/fuzz.sh [--seconds N] [TARGET...]
+		Usage: tests/run.sh fuzz [--seconds N] [TARGET...]
 
 		Fuzzes each target for N seconds [default: 600], and exits with 1 if one fails.
 		Targets: ${TARGETS[*]}

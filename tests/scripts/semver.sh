@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Checks that programs written against any release still compile with this source. Takes a minute
-# or two once the dependencies are built and the releases are cached; tests/soak.sh runs it too.
+# or two once the dependencies are built and the releases are cached.
 set -euo pipefail
 shopt -s extglob
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install processes released; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
@@ -15,7 +15,7 @@ main() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
     prepare_cache
-    install_needed
+    install_compilers
     install_semver_checks
     claim_target
     scratch_dir SCRATCH

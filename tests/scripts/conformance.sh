@@ -2,11 +2,13 @@
 # The conformance suite: installs what it needs (Debian), fetches the jars of the selected releases and runs tests/conformance.
 set -euo pipefail
 
-ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 for part in report cache install jars; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
+# shellcheck source=/dev/null
+source "$ROOT/tests/scripts/lib/prepare.sh"
 
 readonly CLIENT=4.9.7
 # The brokers of tests/conformance/changes.
@@ -18,7 +20,7 @@ PAGE=''
 
 usage() {
     cat <<'EOF'
-Usage: tests/conformance.sh [SELECTION]...
+Usage: tests/run.sh conformance [SELECTION]...
 
 Runs the same cases on stock brokers of every release and mode in tests/conformance/matrix.txt.
 Without a selection it does "matrix changes page". It continues after a failure, and then exits with 1.
@@ -74,12 +76,6 @@ parse_arguments() {
     done
 }
 
-# export_jars VERSION
-export_jars() {
-    fetch_jars "$1"
-    export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${1//[.-]/_}=$(jars_dir "$1")"
-}
-
 prepare() {
     local release releases=("${COMBINATIONS[@]%:*}")
     prepare_cache
@@ -88,9 +84,7 @@ prepare() {
     for release in "${releases[@]}"; do
         export_jars "$release-broker"
     done
-    export_jars "$CLIENT"
-    compile_java "$CLIENT"
-    export "ROCKETMQ_TIMER_PROXY_TEST_CLASSES_${CLIENT//./_}=$(classes_dir "$CLIENT")"
+    export_java_clients "$CLIENT"
     export ROCKETMQ_TIMER_PROXY_TEST_COMBINATIONS="${COMBINATIONS[*]}"
     # Cargo runs the tests in another directory.
     ROCKETMQ_TIMER_PROXY_TEST_RESULTS=$(realpath -m "${ROCKETMQ_TIMER_PROXY_TEST_RESULTS:-$CACHE/conformance}")

@@ -1,0 +1,113 @@
+# shellcheck shell=bash
+# Runs groups of tests side by side, shows their progress, and adds up their results.
+# Needs report.sh, cache.sh and processes.sh.
+
+readonly GROUP_LOGS=$CACHE/logs/tests
+readonly PROGRESS_SECONDS=15
+# The process id of each running group, by name.
+declare -A RUNNING_GROUPS=()
+STARTED_GROUPS=()
+# Groups and other steps that have ended with an error.
+FAILED_STEPS=()
+
+# build_tests TARGET...
+build_tests() {
+    quietly "$CACHE/logs/build-tests.log" "Building the tests" unclaimed cargo test --locked --no-run "$@" || exit 1
+}
+
+# start_group NAME memory|disk ARGUMENT...: runs `cargo test` in the background. The arguments must contain `--`.
+# With "memory", the tests' files are in memory if there is room: real syncs would only cost time.
+start_group() {
+    local name=$1 medium=$2 files parent=${TMPDIR:-/tmp} free_kib
+    shift 2
+    free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
+    [[ $medium == disk ]] || ((free_kib < 8 << 20)) || parent=/dev/shm
+    TMPDIR=$parent scratch_dir files
+    mkdir -p "$GROUP_LOGS"
+    : >"$GROUP_LOGS/$name.log"
+    # The test harness reports durations only with this variable. The compiler must not see it.
+    local -a timed=(--config 'target."cfg(all())".runner=["env", "RUSTC_BOOTSTRAP=1"]') durations=()
+    [[ $1 == --doc ]] || durations=(-Z unstable-options --report-time)
+    # Job control gives the group a process group, by which stop_groups ends it.
+    set -m
+    TMPDIR=$files unclaimed cargo "${timed[@]}" test --locked --no-fail-fast "$@" "${durations[@]}" \
+        >"$GROUP_LOGS/$name.log" 2>&1 </dev/null &
+    set +m
+    RUNNING_GROUPS[$name]=$!
+    STARTED_GROUPS+=("$name")
+}
+
+stop_groups() {
+    local pid
+    for pid in "${RUNNING_GROUPS[@]}"; do
+        kill -TERM -- "-$pid" 2>/dev/null || true
+        wait "$pid" 2>/dev/null || true
+    done
+}
+
+# record_failure STEP
+record_failure() {
+    FAILED_STEPS+=("$1")
+}
+
+# Returns when all groups have ended.
+await_groups() {
+    local name next=$((SECONDS + PROGRESS_SECONDS))
+    say "Running the tests (logs: $GROUP_LOGS)"
+    while ((${#RUNNING_GROUPS[@]} > 0)); do
+        sleep 0.5
+        for name in "${!RUNNING_GROUPS[@]}"; do
+            is_running "${RUNNING_GROUPS[$name]}" || finish_group "$name"
+        done
+        if ((SECONDS >= next && ${#RUNNING_GROUPS[@]} > 0)); then
+            next=$((SECONDS + PROGRESS_SECONDS))
+            print_progress "${!RUNNING_GROUPS[@]}"
+        fi
+    done
+}
+
+# finish_group NAME
+finish_group() {
+    local log=$GROUP_LOGS/$1.log status=0
+    wait "${RUNNING_GROUPS[$1]}" || status=$?
+    unset "RUNNING_GROUPS[$1]"
+    print_progress "$1"
+    ((status != 0)) || return 0
+    record_failure "$1"
+    grep -vE '^test .* \.\.\. (ok|ignored)|has been running for over' "$log" >&2 || true
+}
+
+# print_progress NAME...: one line.
+print_progress() {
+    local name
+    printf '    %2d:%02d' $((SECONDS / 60)) $((SECONDS % 60))
+    for name in "$@"; do
+        awk -v name="$name" '
+            /^running [0-9]+ tests?$/ { total += $2 }
+            /^test .* \.\.\. ignored/ { total-- }
+            /^test .* \.\.\. ok/ { done++ }
+            /^test .* \.\.\. FAILED/ { done++; failed++ }
+            END { printf "  %s %d/%d%s", name, done, total, failed ? " (" failed " failed)" : "" }
+        ' "$GROUP_LOGS/$name.log"
+    done
+    printf '\n'
+}
+
+# Prints the slowest tests, and the totals as the last line. Fails if anything has failed.
+report_totals() {
+    local name passed failed
+    local -a logs=()
+    for name in "${STARTED_GROUPS[@]}"; do
+        logs+=("$GROUP_LOGS/$name.log")
+    done
+    say "The slowest tests, in seconds, while sharing the machine:"
+    sed -nE 's/^test (\S+) .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' "${logs[@]}" | sort -rn |
+        awk 'NR <= 10 { printf "    %4d %s\n", $1, $2 }'
+    say "Took $((SECONDS / 60)) min $((SECONDS % 60)) s"
+    ((${#FAILED_STEPS[@]} == 0)) || say "Failed: ${FAILED_STEPS[*]}"
+    read -r passed failed < <(awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }' "${logs[@]}")
+    # A lint, or a test binary that crashes, reports no failed test.
+    ((failed > 0)) || failed=${#FAILED_STEPS[@]}
+    printf '%d passed, %d failed\n' "$passed" "$failed"
+    ((failed == 0))
+}

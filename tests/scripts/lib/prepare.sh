@@ -1,0 +1,66 @@
+# shellcheck shell=bash
+# Installs the brokers, clients and tools of the tests, and exports their paths.
+# Needs the parts of deploy/lib that tests/run.sh sources.
+
+# export_jars VERSION...
+export_jars() {
+    local version
+    for version in "$@"; do
+        fetch_jars "$version"
+        export "ROCKETMQ_TIMER_PROXY_TEST_JARS_${version//[.-]/_}=$(jars_dir "$version")"
+    done
+}
+
+# export_java_clients VERSION...: their jars, and the driver compiled against each.
+export_java_clients() {
+    local version
+    export_jars "$@"
+    for version in "$@"; do
+        compile_java "$version"
+        export "ROCKETMQ_TIMER_PROXY_TEST_CLASSES_${version//./_}=$(classes_dir "$version")"
+    done
+}
+
+# export_other_clients [NAME]...: the clients of tests/interop/cases/other_clients.rs. The large ones must be named.
+export_other_clients() {
+    local name default='ons node python'
+    if [[ $(uname -m) != x86_64 ]]; then
+        say "Leaving out the Python client, which is available only for x86-64"
+        default='ons node'
+    fi
+    export ROCKETMQ_TIMER_PROXY_TEST_CLIENTS="${ROCKETMQ_TIMER_PROXY_TEST_CLIENTS:-$default} $*"
+    for name in $ROCKETMQ_TIMER_PROXY_TEST_CLIENTS; do
+        install_client "$name"
+        export "ROCKETMQ_TIMER_PROXY_TEST_CLIENT_${name^^}=$(client_dir "$name")"
+    done
+}
+
+# export_release VARIABLE RELEASE: the path of its binary.
+export_release() {
+    build_release "$1" "$2"
+    export "${1?}"
+}
+
+prepare_main_paths() {
+    export_java_clients 4.9.7
+    claim_target
+}
+
+# prepare_everything [CLIENT]...
+prepare_everything() {
+    local prefix=ROCKETMQ_TIMER_PROXY_TEST
+    export_java_clients 4.3.0 4.9.7 5.3.3
+    export_jars 4.7.1 4.8.0-broker 5.3.3-broker
+    compile_go
+    export_other_clients "$@"
+    install_browser
+    fetch_prometheus
+    fetch_validators
+    export "${prefix}_GO=$(go_driver)" "${prefix}_CHROMEDRIVER=$(command -v chromedriver)" \
+        "${prefix}_KUBERNETES_VALIDATE=$CACHE/validators/bin/kubernetes-validate" \
+        "${prefix}_PROMTOOL=$CACHE/promtool/usr/bin/promtool"
+    claim_target
+    export_release "${prefix}_RELEASED" 1e5166b
+    export_release "${prefix}_RELEASED_PEER" 89519ed
+    export_release "${prefix}_RELEASED_0CD96F6" 0cd96f6
+}

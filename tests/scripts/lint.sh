@@ -1,0 +1,53 @@
+#!/usr/bin/env bash
+# All lints. With --write, it also formats the console.
+set -euo pipefail
+shopt -s extglob
+
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+for part in report cache install jars clients; do
+    # shellcheck source=/dev/null
+    source "$ROOT/deploy/lib/$part.sh"
+done
+
+# lint_scripts --check|--write: everything that is not part of the Cargo package.
+lint_scripts() {
+    local linters
+    linters=$(client_dir lint)
+    say "Linting the shell scripts and the test programs"
+    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/walkthrough/*
+    cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/combination/*/*.c
+    rustfmt --check --edition 2024 tests/fuzz/main.rs
+    cd "$ROOT/tests/clients"
+    "$linters/bin/ruff" check --no-cache python
+    "$linters/bin/ruff" format --no-cache --check python
+    "$linters/node_modules/.bin/eslint" --config "$linters/eslint.config.js" --max-warnings 0 node lint
+    cd "$ROOT/src/admin/console"
+    say "Checking the console"
+    "$linters/node_modules/.bin/tsc" --project .
+    "$linters/node_modules/.bin/eslint" --config "$linters/eslint.console.config.js" --max-warnings 0 .
+    "$linters/node_modules/.bin/prettier" --log-level warn --print-width 120 "$1" .
+}
+
+lint_package() {
+    say "Checking the format, and running clippy"
+    cargo fmt --check
+    cargo clippy --quiet --locked --all-targets -- -D warnings
+    tests/scripts/semver.sh
+}
+
+[[ $* == @(|--write) ]] || fail "usage: tests/run.sh lint [--write]"
+prepare_cache
+install_compilers
+install_rust_components
+install_linters
+command -v shellcheck >/dev/null || apt_install shellcheck
+claim_target
+cd "$ROOT"
+# Both halves mostly use one core.
+lint_package &
+package=$!
+lint_scripts "${1:---check}" &
+status=0
+wait $! || status=1
+wait "$package" || status=1
+exit "$status"
