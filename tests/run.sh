@@ -19,8 +19,8 @@ readonly MAIN_PATHS=(
     new_topics:: recall::lookup recall::timer_del rejections:: relative_delay:: request_reply:: without_proxy::
     order::sends_with order::sharding_key transactions::message_reused java_4_9_7
 )
-# The combination tests that start a JVM or a browser.
-readonly HEAVY_COMBINATIONS=(stock:: released:: console::)
+# The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
+readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load::)
 
 usage() {
     cat <<'TEXT'
@@ -65,9 +65,11 @@ run_default() {
 run_rest() {
     prepare_everything
     build_tests --test interop --test combination --test conformance
-    start_group combination memory --test combination -- --test-threads 8 "${HEAVY_COMBINATIONS[@]/#/--skip=}"
+    start_group interop disk --test interop -- --test-threads 2 "${MAIN_PATHS[@]/#/--skip=}"
+    start_group combination memory --test combination -- --test-threads 7 "${HEAVY_COMBINATIONS[@]/#/--skip=}"
+    await_groups combination
     start_group heavy-combination memory --test combination -- --test-threads 2 "${HEAVY_COMBINATIONS[@]}"
-    start_group interop disk --test interop -- --test-threads 4 "${MAIN_PATHS[@]/#/--skip=}"
+    await_groups interop
     start_group conformance disk --test conformance --
     start_group doc disk --doc --
     await_groups
@@ -85,7 +87,7 @@ run_interop() {
     export ROCKETMQ_TIMER_PROXY_TEST_CLIENT_INTERVAL_MS=30000
     prepare_everything spring java5
     unclaimed cargo test --locked --test interop -- --nocapture --include-ignored --test-threads 1 \
-        other_clients recipes_work_with_spring every_version cases::failover
+        cases::other_clients:: recipes_work_with_spring every_version cases::failover
 }
 
 main() {

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # What the scripts say: progress with times, and failures that name the log to read.
-# Sourced by deploy/quickstart.sh, tests/run.sh and .ci/run.
+# Sourced by the scripts in deploy and tests.
 
 # say TEXT...: one line of progress.
 say() {

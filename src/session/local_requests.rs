@@ -54,7 +54,7 @@ const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 /// A lookup counts until its response is written.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(15);
 
 /// Codes of requests that may concern held messages.
 pub(crate) const CODES: [i32; 5] = [
@@ -187,7 +187,7 @@ impl LocalRequests {
         request: Command,
         origin: &RequestOrigin,
     ) -> Option<Command> {
-        self.call_broker(&origin.address, request, None, QUERY_TIMEOUT).await
+        self.call_broker(&origin.address, request, None, QUERY_TIMEOUT.get()).await
     }
 
     /// Calls a broker on behalf of a client. Returns `None` if there is no response.

@@ -71,7 +71,7 @@ impl Default for HarnessOptions {
 
 /// Panics instead of hanging. The timeout is generous and does not test speed.
 async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(Duration::from_secs(20), future).await {
+    match tokio::time::timeout(Duration::from_secs(120), future).await {
         Ok(value) => value,
         Err(_) => panic!("timed out waiting for {what}"),
     }

@@ -1,8 +1,9 @@
 //! Lets tests run the proxy on a slow or busy machine, with the results of a fast one.
 //!
 //! Most waits of a request are short, because a client gives up after 3 s. In a build with debug
-//! assertions, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies all of them by the same factor, and
-//! background threads keep their normal priority. A release build ignores the variable.
+//! assertions, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same
+//! factor, and background threads keep their normal priority. A release build ignores the variable.
+//! Leases, connection timeouts and the waits of a shutdown are not multiplied.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use crate::ledger::{
     Ledger, MAX_RECORD_DELAY_MS, MEDIAN_SLACK_MS, MIN_KILLS_FOR_MEDIAN, SLACK_MS, SendOutcome,
     Verdict,
 };
-use crate::message_generator::{DelayKind, MessagePlan};
+use crate::message_generator::{DelayKind, MessagePlan, TOPICS};
 use crate::support::seed::seed;
 
 fn violated_rules(verdict: &Verdict) -> Vec<&'static str> {
@@ -60,7 +60,7 @@ async fn restored_old_timerlog_is_detected_as_duplicates() {
     let backup = harness.scratch().join("aside");
     copy_files(&harness.log_dir(), &backup);
     harness.restart().await;
-    harness.resume_deliveries().await;
+    harness.resume_deliveries(&TOPICS).await;
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     // The ledger allows duplicates of what arrives just before a kill.

@@ -3,12 +3,13 @@
 
 use crate::harness::{Harness, broker_endpoint};
 use crate::load::classify_response;
+use crate::message_generator::TOPICS;
 use crate::support::client::RawClient;
 use crate::support::seed::seed;
 
 const SHUTDOWNS: usize = 5;
-/// Messages that are overdue together.
-const BURST_SIZE: usize = 1_500;
+/// Messages that are overdue together, half of them in each topic.
+const BURST_SIZE: usize = 3_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_shutdown_causes_no_loss_or_duplicates() {
@@ -44,7 +45,7 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
         let response = client.response(number as i32).await;
         harness.ledger.record_response(number as u64, classify_response(&response));
     }
-    harness.resume_deliveries().await;
+    harness.resume_deliveries(&TOPICS[..1]).await;
     let is_send = |code: i32| matches!(code, 10 | 310 | 320);
     harness
         .broker
@@ -53,11 +54,12 @@ async fn shutdown_during_a_burst_causes_no_loss_or_duplicates() {
     harness.stop();
     let before = harness.ledger.verdict();
     assert!(
-        before.arrivals > 0 && before.lost.len() > BURST_SIZE / 4,
+        before.arrivals > 0 && before.lost.len() > BURST_SIZE * 5 / 8,
         "the shutdown must interrupt the burst: {before}"
     );
 
     harness.restart().await;
+    harness.resume_deliveries(&TOPICS[1..]).await;
     harness.await_all_delivered().await;
     let verdict = harness.ledger.verdict();
     println!("stopped after {} arrivals: {verdict}", before.arrivals);

@@ -118,19 +118,21 @@ impl Harness {
 
     /// Keeps the held messages pending, also across restarts.
     pub(crate) async fn pause_deliveries(&self) {
-        self.change_pauses("PUT", r#"{"for": "1h"}"#).await;
-    }
-
-    pub(crate) async fn resume_deliveries(&self) {
-        self.change_pauses("DELETE", "").await;
-    }
-
-    async fn change_pauses(&self, method: &str, body: &str) {
         for topic in TOPICS {
-            let path = format!("/api/v1/pauses?topic={topic}");
-            let response = request(&self.proxy.admin, method, &path, &[], body).await;
-            assert_eq!(response.status, 200, "{response:?}");
+            self.change_pause("PUT", topic, r#"{"for": "1h"}"#).await;
         }
+    }
+
+    pub(crate) async fn resume_deliveries(&self, topics: &[&str]) {
+        for topic in topics {
+            self.change_pause("DELETE", topic, "").await;
+        }
+    }
+
+    async fn change_pause(&self, method: &str, topic: &str, body: &str) {
+        let path = format!("/api/v1/pauses?topic={topic}");
+        let response = request(&self.proxy.admin, method, &path, &[], body).await;
+        assert_eq!(response.status, 200, "{response:?}");
     }
 
     /// Waits until the ledger's clock has advanced this far.
@@ -271,7 +273,7 @@ pub(crate) async fn query_cluster_info(namesrv: &str) -> Command {
 
 /// Sends an HTTP GET and returns the status and JSON body.
 pub(crate) async fn get(address: &str, path: &str) -> (u16, serde_json::Value) {
-    let response = crate::support::http::request(address, "GET", path, &[], "").await;
+    let response = request(address, "GET", path, &[], "").await;
     (response.status, response.json())
 }
 

@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::harness::{Harness, get, name_server, poll_until, routes, settings};
+use crate::message_generator::TOPICS;
 use crate::support::client::send_v2;
 use crate::support::peer::ScriptedPeer;
 use crate::support::process::ProxyProcess;
@@ -139,7 +140,7 @@ async fn a_directory_of_another_cluster_waits_until_it_is_adopted() {
 
     harness.proxy.settings.flags.push("--adopt-store".to_owned());
     harness.restart().await;
-    harness.resume_deliveries().await;
+    harness.resume_deliveries(&TOPICS).await;
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     assert_eq!(get(&harness.proxy.admin, "/ready").await.0, 200);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::driver::Sent;
 use crate::http::blocking_request;
 use crate::ports::ReservedPorts;
 use crate::process::{self, Settings};
@@ -86,6 +87,12 @@ impl ProxyProcess {
 
     pub(crate) fn resume(&self, topic: &str) {
         self.change("DELETE", &format!("/api/v1/pauses?topic={topic}"), "");
+    }
+
+    /// Reschedules a held message.
+    pub(crate) fn deliver_now(&self, held: &Sent) {
+        let path = format!("/api/v1/timers/{}", held.result().offset_msg_id);
+        self.change("PATCH", &path, r#"{"due": "0s"}"#);
     }
 
     /// Sends a request to the admin API, and requires status 200.

@@ -43,11 +43,15 @@ install_linters
 command -v shellcheck >/dev/null || apt_install shellcheck
 claim_target
 cd "$ROOT"
-# Both halves mostly use one core.
-lint_package &
+# Both halves mostly use one core. With job control, each has a process group that an interrupt can end.
+set -m
+lint_package </dev/null &
 package=$!
-lint_scripts "${1:---check}" &
+lint_scripts "${1:---check}" </dev/null &
+scripts=$!
+set +m
+trap 'kill -- "-$package" "-$scripts" 2>/dev/null || true; exit 130' INT TERM
 status=0
-wait $! || status=1
+wait "$scripts" || status=1
 wait "$package" || status=1
 exit "$status"

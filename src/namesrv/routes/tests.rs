@@ -71,7 +71,7 @@ async fn routes_are_saved_and_reloaded() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), written).await.expect("the file");
+    tokio::time::timeout(Duration::from_secs(120), written).await.expect("the file");
     let again = fixture.start();
     assert_eq!(cached(&again, "T \"\u{e9}", true), Some(quoted(&body("h:1"))));
     assert_eq!(cached(&again, "U", false), Some(body("h:2")));

@@ -129,7 +129,7 @@ impl LocalRequests {
         push.header.ext.set(MESSAGE_ID_FIELD.into(), id.clone().into());
         // Never signed with the proxy's account: the broker passes all fields on to the consumer,
         // which would get that account's signature of values that the client chose.
-        match self.call_broker(&broker, push, None, QUERY_TIMEOUT).await {
+        match self.call_broker(&broker, push, None, QUERY_TIMEOUT.get()).await {
             Some(response) if is_denial(response.header.code, &response.remark()) => {
                 error_response(&format!(
                     "ACL is enabled, so the request must be signed with the broker's id for the \

@@ -85,7 +85,8 @@ impl LocalRequests {
         admitted: &Admitted,
     ) -> Command {
         let held = timeout(HELD_SEARCH_TIMEOUT.get(), self.held_messages(request, origin));
-        let response = self.call_broker(&origin.address, request.clone(), None, QUERY_TIMEOUT);
+        let response =
+            self.call_broker(&origin.address, request.clone(), None, QUERY_TIMEOUT.get());
         let (response, held) = tokio::join!(response, held);
         let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));
         let held = held.ok().and_then(Result::ok);

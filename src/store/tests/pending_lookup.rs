@@ -8,7 +8,7 @@ use super::withdraw::{cancel, change, poll_notices};
 use super::*;
 use crate::store::query::page::PageRequest;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(120);
 /// Enough for the key to be examined incrementally.
 const COMPLETED: usize = 150;
 

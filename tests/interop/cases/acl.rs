@@ -47,7 +47,6 @@ fn assert_rejected(sent: &Sent, code: i32, remark: &str) {
 
 #[test]
 fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
-    // Take the lock: the machine can run only one extra cluster at a time.
     let cluster = Cluster::start_with_acl("4.9.7", ACCOUNTS);
     let proxy = ProxyProcess::start(&cluster.namesrv);
     let java = Driver::start(&cluster.scratch(), VALID_CLIENT);
@@ -87,8 +86,7 @@ fn send_that_would_fail_acl_at_delivery_is_rejected_early() {
     assert_rejected(&wrong.send(&Send::new("Signed", "x")), 1, "still failed");
     let held = wrong.must_send(&timed(3_600_000));
     assert_held(&held, &proxy);
-    let path = format!("/api/v1/timers/{}", held.result().offset_msg_id);
-    proxy.change("PATCH", &path, r#"{"due": "0s"}"#);
+    proxy.deliver_now(&held);
     // `--acl probe` detects it at send time, with one check per access key and client address.
     let probing = ProxyProcess::start_with(&cluster.namesrv, &["--acl", "probe"]);
     for (client, is_valid) in [(WRONG_SECRET_CLIENT, false), (VALID_CLIENT, true)] {

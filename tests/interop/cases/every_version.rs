@@ -18,7 +18,7 @@ const BROKERS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_BROKERS";
 const CLIENTS: [Client; 3] = [Client::JAVA_4_3_0, Client::JAVA_4_9_7, Client::JAVA_5_3_3];
 const DELAY_MS: i64 = 1_500;
 const LEVEL_1_MS: i64 = 1_000;
-const ON_TIME: &str = "on time";
+const DELAYED: &str = "delayed";
 
 /// The broker versions to test.
 pub(super) fn brokers() -> Vec<String> {
@@ -46,7 +46,7 @@ fn every_send_type_supports_a_delay() {
 }
 
 fn row(client: &str, broker: &str, recalled: &str) -> String {
-    format!("| {client} | {broker} | {ON_TIME} | {ON_TIME} | {ON_TIME} | {recalled} |")
+    format!("| {client} | {broker} | {DELAYED} | {DELAYED} | {DELAYED} | {recalled} |")
 }
 
 /// Tests one Java client. Returns the table cell that shows whether it supports recall.

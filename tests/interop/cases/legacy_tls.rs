@@ -50,7 +50,6 @@ fn check(dir: &Path, namesrv: &str, flags: &str) -> String {
 
 #[test]
 fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy() {
-    // Take the lock: the machine can run only one extra cluster at a time.
     let dir = tempfile::tempdir().unwrap();
     let (dir, path) = (dir.path(), |name: &str| dir.path().join(name).display().to_string());
     let cluster = Cluster::start_with_tls("4.7.1", &issue_version_1(dir, "broker", 1024));
@@ -71,9 +70,10 @@ fn version_1_certificates_and_short_keys_work_unverified_and_name_their_remedy()
     let flags = [&flags[..], &["--upstream-tls", "unverified"]].concat();
     let proxy = ProxyProcess::start_with(&cluster.namesrv, &flags);
     let java = mutual_tls_client(&cluster, &ca, &shop);
-    assert!(!Producer::start(&java, &proxy.namesrv).send(&Send::new("Legacy", "rejected")).ok);
-    let log =
-        || Some(proxy.log()).filter(|log| log.contains("client certificate is X.509 version 1"));
+    let log = || {
+        assert!(!Producer::start(&java, &proxy.namesrv).send(&Send::new("Legacy", "rejected")).ok);
+        Some(proxy.log()).filter(|log| log.contains("client certificate is X.509 version 1"))
+    };
     reissue(dir, "shop", &poll_until(RECEIVE_TIMEOUT, || proxy.log(), log));
 
     let java = mutual_tls_client(&cluster, &ca, &shop);

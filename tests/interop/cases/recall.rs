@@ -55,16 +55,16 @@ fn timer_del_uniqkey_cancels_a_held_message() {
     let topic = harness.topic("Deleted", 1);
     let proxy = harness.proxy();
     let producer = harness.producer(&proxy.namesrv);
-    proxy.pause(&topic);
-    let due = now_ms() + 2_000;
-    let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELAY_MS", 2_000));
-    let last = producer.must_send(&Send::new(&topic, "last").property("TIMER_DELAY_MS", 2_001));
-
+    let due = now_ms() + 3_600_000;
+    let held = producer.must_send(&Send::new(&topic, "never").property("TIMER_DELIVER_MS", due));
+    let last = producer.must_send(&Send::new(&topic, "last").property("TIMER_DELIVER_MS", due + 1));
     let key = held.uniq_key.expect("a key");
     let delete = Send::new(&topic, "x").property("TIMER_DELIVER_MS", due);
     producer.must_send(&delete.property("TIMER_DEL_UNIQKEY", key));
-    proxy.resume(&topic);
+    proxy.deliver_now(&last);
 
+    let is_empty = || (proxy.metric("store_pending") == 0).then_some(());
+    poll_until(RECEIVE_TIMEOUT, || "an empty store".to_owned(), is_empty);
     let messages = harness.direct_consumer(&topic).messages(1, RECEIVE_TIMEOUT);
     assert_eq!(messages[0].uniq_key, last.uniq_key.expect("a key"));
     assert_eq!(harness.stored_count(&topic, 1), 1);

@@ -1,5 +1,5 @@
-//! Request-reply messages. A delayed request is delivered on time, but is rejected immediately if
-//! the sender would time out first.
+//! Request-reply messages. A delayed request is delivered when it is due, but is
+//! rejected immediately if the sender would time out first.
 
 use crate::driver::{Message, Producer, Send};
 use crate::harness::{self, DueWindow, RECEIVE_TIMEOUT};
@@ -8,7 +8,7 @@ const DELAY_MS: i64 = 1500;
 const REQUEST_TIMEOUT_MS: i64 = 120_000;
 
 #[test]
-fn delayed_request_is_delivered_on_time_and_gets_a_reply() {
+fn delayed_request_is_delivered_and_gets_a_reply() {
     let harness = harness::lock();
     let topic = harness.topic("Request", 1);
     let proxy = harness.proxy();

@@ -69,7 +69,6 @@ pub(super) fn mutual_tls_client(cluster: &Cluster, ca: &str, own: &CertFiles) ->
 
 #[test]
 fn mutual_tls_works_with_verified_certificates() {
-    // Take the lock: the machine can run only one extra cluster at a time.
     let dir = tempfile::tempdir().expect("a temporary directory");
     let authority = TestCa::new(dir.path(), "ca");
     let cluster = Cluster::start_with_tls("4.7.1", &authority.issue("127.0.0.1"));

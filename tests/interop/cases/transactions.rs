@@ -1,5 +1,5 @@
 //! Delayed transactional messages, which stock brokers lose or deliver at commit time. Through the
-//! proxy, a committed message is delivered once and on time, a rolled-back message is never
+//! proxy, a committed message is delivered once, not early, a rolled-back message is never
 //! delivered, and the broker's transaction topics do not grow without bound.
 
 use std::time::Duration;

@@ -13,6 +13,7 @@ FAILED_STEPS=()
 # build_tests TARGET...
 build_tests() {
     quietly "$CACHE/logs/build-tests.log" "Building the tests" unclaimed cargo test --locked --no-run "$@" || exit 1
+    say "Running the tests (logs: $GROUP_LOGS)"
 }
 
 # start_group NAME memory|disk ARGUMENT...: runs `cargo test` in the background. The arguments must contain `--`.
@@ -50,11 +51,10 @@ record_failure() {
     FAILED_STEPS+=("$1")
 }
 
-# Returns when all groups have ended.
+# await_groups [NAME]: returns when that group has ended, or all of them.
 await_groups() {
     local name next=$((SECONDS + PROGRESS_SECONDS))
-    say "Running the tests (logs: $GROUP_LOGS)"
-    while ((${#RUNNING_GROUPS[@]} > 0)); do
+    while ((${#RUNNING_GROUPS[@]} > 0)) && [[ $# == 0 || -v RUNNING_GROUPS[$1] ]]; do
         sleep 0.5
         for name in "${!RUNNING_GROUPS[@]}"; do
             is_running "${RUNNING_GROUPS[$name]}" || finish_group "$name"

@@ -179,7 +179,7 @@ async fn the_headers_of_a_peer_grant_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_applies_the_topics_of_the_token() {
+async fn a_peer_that_cannot_apply_the_topics_makes_a_result_incomplete() {
     let cluster = Cluster::start(false, SystemClock::new()).await;
     let peer = Node::start(&cluster, "shop app token-of-the-shop Rides", &[]);
     let node = Node::start(&cluster, SHOP, &[&peer.as_peer()]);
@@ -187,7 +187,8 @@ async fn a_peer_applies_the_topics_of_the_token() {
         owner.hold(&cluster, topic, "A").await;
     }
     let cancelled = node.shop.ok("DELETE /api/v1/timers/A").await.json();
-    assert_eq!(cancelled["complete"], peer.pending("Orders").await.is_empty(), "{cancelled}");
+    assert_eq!(cancelled["complete"], false, "{cancelled}");
+    assert_eq!(peer.pending("Orders").await.len(), 1);
     assert_eq!(peer.pending("Rides").await.len(), 1);
 }
 

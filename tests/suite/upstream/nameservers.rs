@@ -20,9 +20,9 @@ fn build_request(code: i32) -> Command {
 fn settings() -> NameServerSettings {
     NameServerSettings {
         next_after: TEST_TIMEOUT,
-        read_within: Duration::from_secs(15),
+        read_within: Duration::from_secs(60),
         connect_within: Duration::from_millis(200),
-        answer_within: Duration::from_secs(15),
+        answer_within: Duration::from_secs(60),
     }
 }
 

@@ -14,6 +14,7 @@ use crate::accounts::Sender;
 use crate::backend::Backend;
 use crate::child_guard::{now_ms, poll_until};
 use crate::client::{Client, Transactions, broker_address};
+use crate::journal::Timeouts;
 use crate::journal::producer::{By, Index, Promise};
 use crate::journal::{A, B, GROUP, Group, SHORT_LEASE, TOPIC};
 use crate::pair::relay::{Mode, Relay};
@@ -114,7 +115,8 @@ impl Test {
 
 #[test]
 fn a_frozen_proxy_delivers_no_send_whose_retry_was_cancelled() {
-    let mut test = Test::pair();
+    let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
+    test.group.start_pair();
     test.freeze();
     let reused = test.send(B, OK);
     // They are overdue when a resumes.

@@ -99,7 +99,7 @@ fn a_standby_applies_names_to_the_messages_of_a_lost_proxy() {
 
 #[test]
 fn a_retried_replace_that_the_journal_has_missed_survives_a_takeover() {
-    let mut test = Test::with_journals(Setup::default());
+    let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
     // Both attempts must fit into the lease.
     for side in [A, B] {
         let flags = test.group.flags(side);

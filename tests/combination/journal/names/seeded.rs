@@ -309,6 +309,10 @@ fn settle(test: &mut Test) {
             listed["messages"].is_array() && is_empty("problems") && is_empty("unanswered");
         (!has_open_halves && is_complete && is_empty("messages")).then_some(())
     };
-    poll_until(TIMEOUT, || "the last message".into(), is_settled);
+    let describe = || {
+        let listed = test.group.api(A, "GET", "timers", "").body;
+        format!("the last message: {:?} {listed}", test.broker.open_halves())
+    };
+    poll_until(TIMEOUT, describe, is_settled);
     test.await_nothing_pending();
 }

@@ -61,6 +61,7 @@ public final class Driver {
 
     public static void main(String[] args) throws Exception {
         PrintStream out = takeStdout();
+        WarmUp.run();
         Driver driver = new Driver(out);
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         Executor executor = Boolean.getBoolean("driver.concurrent") ? Executors.newCachedThreadPool() : Runnable::run;

@@ -2,6 +2,7 @@ package recipes;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import driver.WarmUp;
 import java.time.Duration;
 import java.time.Instant;
 import org.apache.rocketmq.client.exception.MQBrokerException;
@@ -15,11 +16,12 @@ public final class JavaRecipes {
     private final DefaultMQProducer producer;
     private final String topic;
 
-    public JavaRecipes(String namesrv, String topic) throws MQClientException {
+    public JavaRecipes(String namesrv, String topic) throws Exception {
+        WarmUp.run();
         this.topic = topic;
         producer = new DefaultMQProducer("producers-" + topic);
         producer.setNamesrvAddr(namesrv);
-        // The default of 3 s is too short for a new JVM on a busy machine.
+        // The default of 3 s is too short for a busy machine.
         producer.setSendMsgTimeout(60_000);
         producer.start();
     }
