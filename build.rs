@@ -1,4 +1,5 @@
-//! Passes the commit that is being built to the compiler, for `--version`.
+//! Passes the commit that is being built to the compiler, for `--version`, and whether the build is
+//! optimized.
 
 use std::process::Command;
 
@@ -9,6 +10,9 @@ fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     let commit = std::env::var(VARIABLE).ok().or_else(checked_out_commit);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
+        println!("cargo::rustc-cfg=unoptimized");
+    }
 }
 
 fn checked_out_commit() -> Option<String> {

@@ -158,7 +158,7 @@ fn environment_warnings(options: &Options, scratch: &BenchResources) -> Vec<Stri
             options.data_dir.display()
         ));
     }
-    if cfg!(debug_assertions) {
+    if cfg!(unoptimized) {
         notes.push("this is a debug build, many times slower than a release build".to_owned());
     }
     notes

@@ -292,7 +292,7 @@ impl<S: Source> BrokerWorker<S> {
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
         let mut expired = ExpiredJobs::new();
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
-            debug_assert_eq!(job.attempt.due, due, "read results must be in request order");
+            assert_eq!(job.attempt.due, due, "read results must be in request order");
             let prepared = expiry.take(due.lsn).and_then(|deadline_ms| {
                 job.deadline_ms = deadline_ms;
                 prepare_send(&held, &mut job, client.release())

@@ -1,7 +1,7 @@
 //! Lets tests run the proxy on a slow or busy machine, with the results of a fast one.
 //!
-//! Most waits of a request are short, because a client gives up after 3 s. In a build with debug
-//! assertions, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same
+//! Most waits of a request are short, because a client gives up after 3 s. In an unoptimized
+//! build, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same
 //! factor, and background threads keep their normal priority. A release build ignores the variable.
 //! Leases, connection timeouts and the waits of a shutdown are not multiplied.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 const VARIABLE: &str = "ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN";
 
 static FACTOR: LazyLock<u32> = LazyLock::new(|| {
-    let value = std::env::var(VARIABLE).ok().filter(|_| cfg!(debug_assertions));
+    let value = std::env::var(VARIABLE).ok().filter(|_| cfg!(unoptimized));
     value.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
 });
 
