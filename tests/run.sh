@@ -55,9 +55,9 @@ TEXT
 run_default() {
     prepare_main_paths
     build_tests --lib --bins --test suite --test crash --test interop
-    start_group unit memory --lib --bins -- --test-threads 4
-    start_group suite memory --test suite -- --test-threads 8
-    start_group crash disk --test crash -- --test-threads 2
+    start_group unit memory --lib --bins -- --test-threads 3
+    start_group suite memory --test suite -- --test-threads 6
+    start_group crash disk --test crash -- --test-threads 1
     start_group main-paths disk --test interop -- --test-threads 1 "${MAIN_PATHS[@]}"
     await_groups
 }

@@ -17,6 +17,7 @@ use crate::store::Store;
 use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::util::slowdown;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
 pub(super) async fn name_servers(
@@ -27,7 +28,11 @@ pub(super) async fn name_servers(
     disk: &Disk,
     tasks: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<NameServers> {
-    let settings = NameServerSettings::default();
+    let mut settings = NameServerSettings::default();
+    let NameServerSettings { next_after, read_within, connect_within, .. } = &mut settings;
+    for timeout in [next_after, read_within, connect_within] {
+        *timeout *= slowdown::factor();
+    }
     let options = credentials.namesrv_options();
     let Some(url) = AddressServerUrl::of(&config.namesrv)? else {
         return Ok(NameServers::with_options(&config.namesrv, settings, metrics.clone(), options));

@@ -3,7 +3,7 @@
 //! Most waits of a request are short, because a client gives up after 3 s. In an unoptimized
 //! build, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same
 //! factor, and background threads keep their normal priority. A release build ignores the variable.
-//! Leases, connection timeouts and the waits of a shutdown are not multiplied.
+//! Leases, connections to brokers and the waits of a shutdown are not multiplied.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -15,7 +15,8 @@ static FACTOR: LazyLock<u32> = LazyLock::new(|| {
     value.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
 });
 
-fn factor() -> u32 {
+/// By how much to multiply the timeouts of requests. It is 1 outside tests.
+pub(crate) fn factor() -> u32 {
     // Simulated time does not depend on the machine.
     #[cfg(test)]
     if crate::clock::is_simulated() {
