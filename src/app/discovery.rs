@@ -29,10 +29,8 @@ pub(super) async fn name_servers(
     tasks: &mut JoinSet<anyhow::Result<()>>,
 ) -> anyhow::Result<NameServers> {
     let mut settings = NameServerSettings::default();
-    let NameServerSettings { next_after, read_within, connect_within, .. } = &mut settings;
-    for timeout in [next_after, read_within, connect_within] {
-        *timeout *= slowdown::factor();
-    }
+    settings.read_within *= slowdown::factor();
+    settings.connect_within *= slowdown::factor();
     let options = credentials.namesrv_options();
     let Some(url) = AddressServerUrl::of(&config.namesrv)? else {
         return Ok(NameServers::with_options(&config.namesrv, settings, metrics.clone(), options));

@@ -33,7 +33,7 @@ async fn until_logged(proxy: &ProxyProcess, patterns: &[&str]) {
     let what = format!("a line with {patterns:?}");
     with_timeout(&what, async {
         while count_lines(proxy, patterns) == 0 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
