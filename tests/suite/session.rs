@@ -253,7 +253,7 @@ async fn broker_connect_times_out_after_three_seconds() {
     assert_eq!(started.elapsed().as_secs(), 3);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn idle_timeout_closes_both_sides_of_a_dead_connection() {
     let broker = ScriptedPeer::broker().await;
     let relay = FaultRelay::start(broker.address()).await;
@@ -261,10 +261,12 @@ async fn idle_timeout_closes_both_sides_of_a_dead_connection() {
     let mut client = proxy.client().await;
     client.call(test_request(34), 1).await;
     relay.set(Fault::BlackHole).await;
+    tokio::time::pause();
     let started = tokio::time::Instant::now();
     let result = client.socket.read(&mut [0]).await;
     assert_eq!(result.unwrap_err().kind(), ErrorKind::ConnectionReset);
     assert!(started.elapsed() >= Duration::from_secs(120));
     assert!(started.elapsed() <= Duration::from_secs(151));
+    tokio::time::resume();
     broker.until("the upstream connection to close", |log| log.open == 0).await;
 }

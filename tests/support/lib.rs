@@ -32,10 +32,18 @@ use tokio::net::TcpSocket;
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Awaits `future`. On timeout, panics with `what` as the description.
+#[expect(clippy::disallowed_methods, reason = "the test's clock may be paused")]
 pub async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(TEST_TIMEOUT, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("timed out after {TEST_TIMEOUT:?} waiting for {what}"),
+    let (started, mut future) = (std::time::Instant::now(), std::pin::pin!(future));
+    loop {
+        if let Ok(value) = tokio::time::timeout(TEST_TIMEOUT, &mut future).await {
+            return value;
+        }
+        // A paused clock jumps to the timeout while the kernel still has a packet to deliver.
+        assert!(
+            started.elapsed() < TEST_TIMEOUT,
+            "timed out after {TEST_TIMEOUT:?} waiting for {what}"
+        );
     }
 }
 
