@@ -19,6 +19,8 @@ readonly MAIN_PATHS=(
     new_topics:: recall::lookup recall::timer_del rejections:: relative_delay:: request_reply:: without_proxy::
     order::sends_with order::sharding_key transactions::message_reused java_4_9_7
 )
+# The tests of the suite that the default run leaves out. They take a quarter of its time.
+readonly SLOW_SUITE_TESTS=(bench:: damage::no_damaged_file)
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
 readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load::)
 
@@ -31,11 +33,12 @@ Times are for two cores, once everything is built. An asterisk means that the su
 For each change:
   (none)*       6 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
-  --rest       10 min  Features and faults in combination, pairs and journals, other clients and brokers,
-                       the console, the packages, and earlier releases as peers.
+  --rest       13 min  Features and faults in combination, pairs and journals, other clients and brokers,
+                       the console, the packages, earlier releases as peers, each kind of damage to each
+                       file, and the bench command.
   lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the library's compatibility with each
                        release. "lint --write" also formats the console.
-  --all*       18 min  The three above, as in CI.
+  --all*       21 min  The three above, as in CI.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
 Before a release:
@@ -56,7 +59,7 @@ run_default() {
     prepare_main_paths
     build_tests --lib --bins --test suite --test crash --test interop
     start_group unit memory --lib --bins -- --test-threads 3
-    start_group suite memory --test suite -- --test-threads 6
+    start_group suite memory --test suite -- --test-threads 6 "${SLOW_SUITE_TESTS[@]/#/--skip=}"
     start_group crash disk --test crash -- --test-threads 1
     start_group main-paths disk --test interop -- --test-threads 1 "${MAIN_PATHS[@]}"
     await_groups
@@ -64,12 +67,13 @@ run_default() {
 
 run_rest() {
     prepare_everything
-    build_tests --test interop --test combination --test conformance
+    build_tests --test suite --test interop --test combination --test conformance
     start_group interop disk --test interop -- --test-threads 2 "${MAIN_PATHS[@]/#/--skip=}"
     start_group combination memory --test combination -- --test-threads 7 "${HEAVY_COMBINATIONS[@]/#/--skip=}"
     await_groups combination
     start_group heavy-combination memory --test combination -- --test-threads 2 "${HEAVY_COMBINATIONS[@]}"
     await_groups interop
+    start_group slow-suite memory --test suite -- --test-threads 1 "${SLOW_SUITE_TESTS[@]}"
     start_group conformance disk --test conformance --
     start_group doc disk --doc --
     await_groups
