@@ -137,7 +137,11 @@ fn full_disk_workload(fixture: &mut StoreFixture, ledger: &Mutex<Ledger>) {
             let before = fixture.metrics.store_checkpoints.get();
             fixture.await_writer();
             fixture.clock.advance(ROUND_INTERVAL);
-            wait_until("a checkpoint", || fixture.metrics.store_checkpoints.get() > before);
+            wait_until("a checkpoint", || {
+                // A slow thread may schedule its retry of a full disk from the advanced time.
+                fixture.clock.advance(Duration::from_millis(1));
+                fixture.metrics.store_checkpoints.get() > before
+            });
             for due in fixture.poll_due() {
                 complete(fixture, ledger, due);
             }
