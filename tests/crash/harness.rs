@@ -31,6 +31,8 @@ use crate::support::process::{ProxyProcess, Settings};
 const KILLS_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_KILLS";
 /// Small, so that the load fills many segments and kills hit every stage of their lifecycle.
 const SEGMENT_BYTES: u64 = 256 << 10;
+/// Long, so that it expires only if a shutdown hangs, and not if the disk is slow.
+const GRACE_PERIOD: &str = "100s";
 /// The broker delays one in this many responses.
 const SLOW_RESPONSE_ONE_IN: u32 = 5;
 const MAX_RESPONSE_DELAY_MS: u64 = 20;
@@ -85,7 +87,8 @@ impl Harness {
         let ledger = Arc::new(Ledger::new(seed));
         let broker = ScriptedPeer::start(broker_script(&ledger)).await;
         let namesrv = name_server(&broker.address()).await;
-        let settings = settings(namesrv.address(), dir.path()).flags(flags);
+        let flags = [&["--grace", GRACE_PERIOD], flags].concat();
+        let settings = settings(namesrv.address(), dir.path()).flags(&flags);
         let mut harness = Self {
             ledger,
             proxy: ProxyProcess::start(settings),

@@ -13,6 +13,8 @@ FAILED_STEPS=()
 # build_tests TARGET...
 build_tests() {
     quietly "$CACHE/logs/build-tests.log" "Building the tests" unclaimed cargo test --locked --no-run "$@" || exit 1
+    # A build writes several gigabytes. Their writeback would delay the syncs of the first tests.
+    sync --file-system "$CACHE"
     say "Running the tests (logs: $GROUP_LOGS)"
 }
 
