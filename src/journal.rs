@@ -62,7 +62,7 @@ mod view;
 mod waiting_cancels;
 mod worker;
 
-pub(crate) use self::broker_facts::{BrokerFacts, disk_usage};
+pub(crate) use self::broker_facts::{BrokerFacts, disk_usage, master_config};
 pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
 pub(crate) use self::key_requests::record_missed_requests;

@@ -24,6 +24,7 @@ mod queue_counts;
 pub(crate) mod reachability;
 pub(crate) mod signature_probe;
 pub(crate) mod size_probe;
+pub(crate) mod store_settings;
 pub(crate) mod topic_probe;
 
 // Keeps the released module path working.

@@ -27,7 +27,8 @@ impl AppContext {
         };
         let data_dir = &self.settings.config.data_dir;
         let timers = Arc::clone(&self.services.timers);
-        let (journal, task) = setup.start(data_dir, timers, self.broker_pool.clone(), parts)?;
+        let pool = self.broker_pool.clone();
+        let (journal, task) = setup.start(data_dir, timers, pool, Arc::clone(&self.brokers), parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())

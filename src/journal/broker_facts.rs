@@ -2,68 +2,47 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use super::entry::OVERHEAD_BYTES;
-use crate::acl::is_denial;
 use crate::api::journal::Replication;
 use crate::remoting::code::response;
 use crate::remoting::command::Command;
-use crate::upstream::broker_config::property;
+use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
 
 const MAX_ENTRY_BYTES: usize = 1 << 20;
-const DEFAULT_RETENTION_HOURS: u64 = 72;
 
 /// The settings of a master that matter to a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BrokerFacts {
     pub(crate) replication: Replication,
     pub(crate) retention: Duration,
-    pub(crate) has_acl: bool,
-    pub(crate) creates_topics: bool,
     /// The most bytes of records in one entry.
     pub(super) part_bytes: usize,
 }
 
-impl BrokerFacts {
-    /// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
-    pub(crate) fn from_response(config: &Command, has_account: bool) -> anyhow::Result<Self> {
-        let facts = Self::parse(&config.body);
-        let remark = config.remark();
-        ensure!(
-            has_account || !(facts.has_acl || is_denial(config.header.code, &remark)),
-            "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
-             entries: set --access-key and --secret-key-file"
-        );
-        ensure!(
-            config.header.code == response::SUCCESS,
-            "cannot read the broker's configuration: {}",
-            first_line(&remark)
-        );
-        ensure!(
-            property(&config.body, "brokerRole") != Some(b"SLAVE"),
-            "the broker is not a master"
-        );
-        Ok(facts)
-    }
+/// Reads the response to GET_BROKER_CONFIG. Fails if the broker cannot have a journal.
+pub(crate) fn master_config(response: &Command, has_account: bool) -> anyhow::Result<BrokerConfig> {
+    let config = BrokerConfig::from_response(response);
+    ensure!(
+        has_account || config.as_ref().is_none_or(|it| it.acl == BrokerAclMode::Disabled),
+        "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
+         entries: set --access-key and --secret-key-file"
+    );
+    let config = config.filter(|_| response.header.code == response::SUCCESS).with_context(|| {
+        format!("cannot read the broker's configuration: {}", first_line(&response.remark()))
+    })?;
+    ensure!(!config.store.is_some_and(|it| it.is_slave), "the broker is not a master");
+    Ok(config)
+}
 
-    pub(super) fn parse(config: &[u8]) -> Self {
-        let is = |name, value: &str| property(config, name) == Some(value.as_bytes());
-        let number = |name| std::str::from_utf8(property(config, name)?).ok()?.parse::<u32>().ok();
-        let replication = if is("enableDLegerCommitLog", "true") {
-            Replication::Dledger
-        } else if is("brokerRole", "SYNC_MASTER") {
-            Replication::Sync
-        } else {
-            Replication::None
-        };
-        let hours = number("fileReservedTime").map_or(DEFAULT_RETENTION_HOURS, u64::from);
-        let max_bytes = number("maxMessageSize").map_or(MAX_ENTRY_BYTES, |it| it as usize);
+impl BrokerFacts {
+    pub(crate) fn of(config: &BrokerConfig) -> Self {
+        let store = config.store.unwrap_or_default();
+        let max_bytes = config.max_message_size.unwrap_or(MAX_ENTRY_BYTES);
         Self {
-            replication,
-            retention: Duration::from_hours(hours.max(1)),
-            has_acl: is("aclEnable", "true"),
-            creates_topics: is("autoCreateTopicEnable", "true"),
+            replication: store.replication,
+            retention: store.retention,
             part_bytes: max_bytes.min(MAX_ENTRY_BYTES).saturating_sub(OVERHEAD_BYTES).max(256),
         }
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::sleep;
 
-use super::broker_facts::{BrokerFacts, disk_usage, first_line};
+use super::broker_facts::{BrokerFacts, disk_usage, first_line, master_config};
 use super::entry::PROBE;
 use super::host::{BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress};
 use crate::acl::{Grant, is_denial};
@@ -21,7 +21,8 @@ use crate::remoting::code::{request, response};
 use crate::remoting::command::Command;
 use crate::sync::Mutex;
 use crate::timers::export_format::TEMPLATE_TOPIC;
-use crate::upstream::broker_config::property;
+use crate::upstream::broker_config::BrokerConfig;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
@@ -49,6 +50,8 @@ pub(super) struct Masters {
     pub(super) cluster: Cluster,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) has_account: bool,
+    /// `None` for connections that are too brief to need a later configuration than their first.
+    registry: Option<Arc<BrokerRegistry>>,
     /// For each broker, the masters that have been listed beside it at other addresses.
     neighbors: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
@@ -60,7 +63,11 @@ impl Masters {
         clock: Arc<dyn Clock>,
         has_account: bool,
     ) -> Self {
-        Self { pool, cluster, clock, has_account, neighbors: Mutex::default() }
+        Self { pool, cluster, clock, has_account, registry: None, neighbors: Mutex::default() }
+    }
+
+    pub(super) fn with_registry(self, registry: Arc<BrokerRegistry>) -> Self {
+        Self { registry: Some(registry), ..self }
     }
 
     fn update_neighbors(&self, broker: &str, address: &str) -> BTreeSet<String> {
@@ -84,7 +91,9 @@ struct MasterConnection {
     unlisted_name: Option<String>,
     address: String,
     topic: String,
-    facts: BrokerFacts,
+    registry: Option<Arc<BrokerRegistry>>,
+    /// What the broker reported when this connection was opened.
+    first_config: BrokerConfig,
 }
 
 impl Connector for Masters {
@@ -102,11 +111,12 @@ impl Connector for Masters {
                 unlisted_name: None,
                 address,
                 topic: queue.topic.to_owned(),
-                facts: BrokerFacts::parse(&[]),
+                registry: self.registry.clone(),
+                first_config: BrokerConfig::default(),
             };
             let config = connection.call(request::GET_BROKER_CONFIG, &[], Bytes::new()).await?;
-            connection.facts = BrokerFacts::from_response(&config, self.has_account)?;
-            connection.identify(&config.body, &neighbors)?;
+            connection.first_config = master_config(&config, self.has_account)?;
+            connection.identify(&neighbors)?;
             Ok(Arc::new(connection) as Connection)
         })
     }
@@ -115,15 +125,12 @@ impl Connector for Masters {
 impl MasterConnection {
     /// The table of brokers can be outdated. A renamed broker has the same queue, but one of its
     /// `neighbors` must grant no lease for it.
-    fn identify(&mut self, config: &[u8], neighbors: &BTreeSet<String>) -> anyhow::Result<()> {
-        let name = property(config, "brokerName").map(String::from_utf8_lossy);
-        let Some(name) = name.filter(|name| name != self.broker.trim_ascii()) else {
-            return Ok(());
-        };
+    fn identify(&mut self, neighbors: &BTreeSet<String>) -> anyhow::Result<()> {
+        let Some(name) = self.first_config.name_other_than(&self.broker) else { return Ok(()) };
         let Self { address, broker, .. } = &*self;
         self.cluster.request_refresh();
-        ensure!(!neighbors.contains(&*name), "{address} is now broker {name}, not {broker}");
-        self.unlisted_name = Some(name.into_owned());
+        ensure!(!neighbors.contains(name), "{address} is now broker {name}, not {broker}");
+        self.unlisted_name = Some(name.to_owned());
         Ok(())
     }
 
@@ -186,7 +193,9 @@ impl BrokerQueue for MasterConnection {
     }
 
     fn facts(&self) -> BrokerFacts {
-        self.facts
+        let current = self.registry.as_ref().and_then(|it| it.current_config(&self.broker));
+        let current = current.as_deref().filter(|config| config.store.is_some());
+        BrokerFacts::of(current.unwrap_or(&self.first_config))
     }
 
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)> {

@@ -33,6 +33,7 @@ use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
+use crate::upstream::broker_metadata::BrokerRegistry;
 
 /// The part of the journal that must exist before the store is opened.
 pub(crate) struct JournalSetup {
@@ -122,6 +123,7 @@ impl JournalSetup {
         data_dir: &Path,
         timers: Arc<TimerService>,
         pool: Pool,
+        registry: Arc<BrokerRegistry>,
         parts: JournalParts,
     ) -> anyhow::Result<(Arc<Journal>, impl Future<Output = anyhow::Result<()>> + use<>)> {
         let Self { settings, account, keys, queues } = self;
@@ -147,11 +149,11 @@ impl JournalSetup {
         };
         let first_start = FirstStart::open(store.disk(), data_dir, earlier, clock.wall_ms())
             .context("cannot write journal/first-start.json in the data directory")?;
-        let has_account = keys.is_encrypting();
+        let masters = Masters::new(pool, parts.cluster.clone(), clock, keys.is_encrypting());
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),
-            brokers: Box::new(Masters::new(pool, parts.cluster.clone(), clock, has_account)),
+            brokers: Box::new(masters.with_registry(registry)),
             peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
             first_log_end: first_start.log_end,
             first_start_ms: first_start.started_ms,

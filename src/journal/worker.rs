@@ -274,12 +274,7 @@ impl Worker {
         if !self.find_at_location(phase, &connection).await? {
             return Ok(());
         }
-        let previous = self.report(|it| it.facts.replace(connection.facts()));
-        if connection.facts().replication == Replication::None
-            && previous != Some(connection.facts())
-        {
-            tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
-        }
+        self.report_facts(&connection);
         self.ensure_topic(phase, &connection).await?;
         self.view.restart_timeout(since_boot());
         self.is_verified = false;
@@ -298,6 +293,15 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    fn report_facts(&self, connection: &Connection) {
+        let facts = connection.facts();
+        let previous = self.report(|it| it.facts.replace(facts));
+        if facts.replication == Replication::None && previous != Some(facts) {
+            let topic = connection.topic();
+            tracing::warn!(broker = self.queue.broker, topic, "{}", Replication::NONE_WARNING);
+        }
     }
 
     /// A new leader may have a topic's entries without its configuration.

@@ -1,17 +1,16 @@
-//! The broker settings that affect clients: send response fields, the message size limit, delay
-//! levels and ACL.
-//!
-//! Read with code 26 by [`super::config_poller`].
+//! The broker settings that the proxy depends on. This is the only parser of a broker's
+//! configuration, and [`super::config_poller`] keeps the result current.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::capabilities::{BrokerKind, Capability, CommitLog};
+use super::store_settings::{ConfigText, StoreSettings};
 use crate::acl;
 use crate::config::{format_levels, parse_delay_levels};
 use crate::metrics::Metrics;
-use crate::remoting::code::response::{REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
+use crate::remoting::code::response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, SUCCESS};
 use crate::remoting::command::Command;
 use crate::remoting::send::Stamp;
 
@@ -26,6 +25,7 @@ pub(crate) const ACCOUNT_REJECTED_WARNING: &str = "\
 pub(crate) const UNAVAILABLE_LEVELS_WARNING: &str = "\
      its messageDelayLevel is unknown, so sends with a delay level are rejected; set \
      --delay-levels to the broker's table, or to off";
+const UNSIGNED_REMARK: &str = "the broker has ACL 2.0 enabled, and the request is not signed";
 const PENDING_LEVELS_WARNING: &str = "\
      its messageDelayLevel was changed at run time; the broker and the proxy keep the earlier \
      table until the broker restarts";
@@ -43,7 +43,11 @@ pub(crate) struct BrokerConfig {
     /// Whether it now reports other levels, which take effect when it restarts.
     pub(crate) has_pending_levels: bool,
     pub(crate) acl: BrokerAclMode,
+    /// Whether it has ACL 2.0 enabled, which keeps the users and their permissions at the broker.
+    pub(crate) has_acl_v2: bool,
     pub(crate) account: AccountStatus,
+    /// `None` if the broker has not shown its settings.
+    pub(crate) store: Option<StoreSettings>,
     pub(crate) kind: BrokerKind,
     /// `brokerName`.
     pub(crate) name: Option<String>,
@@ -100,15 +104,26 @@ impl BrokerConfig {
             code if acl::is_denial(code, &remark) => {
                 let kind = BrokerKind::of_version(version);
                 let acl = BrokerAclMode::Enforced(remark);
-                Some(Self { acl, kind, levels: DelayLevels::Unavailable, ..Self::default() })
+                // ACL 1.0 denies a request with a general error.
+                let has_acl_v2 = code == NO_PERMISSION && !kind.predates_5x();
+                let levels = DelayLevels::Unavailable;
+                Some(Self { acl, has_acl_v2, kind, levels, ..Self::default() })
             }
             _ => None,
         }
     }
 
-    /// Parses a response body of `name=value` lines.
+    /// The broker's remark, if it has denied the request for its configuration.
+    pub(crate) fn denial(&self) -> Option<&str> {
+        match &self.acl {
+            BrokerAclMode::Enforced(remark) if self.store.is_none() => Some(remark),
+            _ => None,
+        }
+    }
+
     fn parse(text: &[u8], version: i32) -> Self {
-        let value = |name| property(text, name);
+        let text = ConfigText(text);
+        let value = |name| text.value(name);
         let mut stamp = Stamp::default();
         if let Some(region) = value("regionId") {
             stamp.region = Bytes::copy_from_slice(region);
@@ -116,8 +131,16 @@ impl BrokerConfig {
         if let Some(trace_on) = value("traceOn") {
             stamp.trace_on = Bytes::copy_from_slice(trace_on);
         }
-        let acl_enabled = value("aclEnable").is_some_and(|value| value == b"true");
-        let size = |name| std::str::from_utf8(value(name)?).ok()?.parse().ok();
+        let has_acl_v2 =
+            text.is_true("authenticationEnabled") || text.is_true("authorizationEnabled");
+        let acl = if has_acl_v2 {
+            BrokerAclMode::Enforced(UNSIGNED_REMARK.to_owned())
+        } else if text.is_true("aclEnable") {
+            BrokerAclMode::WhiteListed
+        } else {
+            BrokerAclMode::Disabled
+        };
+        let size = |name| text.number(name);
         let commit_log = match value("enableDLegerCommitLog") {
             Some(b"true") => CommitLog::DLedger,
             Some(b"false") => CommitLog::Standard,
@@ -134,8 +157,10 @@ impl BrokerConfig {
                 .filter(|levels| !levels.is_empty())
                 .map_or(DelayLevels::Unavailable, DelayLevels::Table),
             has_pending_levels: false,
-            acl: if acl_enabled { BrokerAclMode::WhiteListed } else { BrokerAclMode::Disabled },
+            acl,
+            has_acl_v2,
             account: AccountStatus::NotNeeded,
+            store: Some(StoreSettings::parse(text)),
             kind: BrokerKind { version, commit_log },
             name: value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
             data_version: None,
@@ -143,7 +168,7 @@ impl BrokerConfig {
     }
 
     /// The broker's name, if it is known and is not the one that the name servers list. Those keep
-    /// the spaces at its end, which [`property`] removes.
+    /// the spaces at its end, which parsing removes.
     pub(crate) fn name_other_than(&self, listed: &str) -> Option<&str> {
         self.name.as_deref().filter(|name| *name != listed.trim_ascii())
     }
@@ -235,13 +260,6 @@ fn data_version(response: &Command) -> Option<Bytes> {
     (counter > 0).then(|| Bytes::copy_from_slice(version))
 }
 
-/// The value of a setting in the response to GET_BROKER_CONFIG.
-pub(crate) fn property<'a>(config: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let mut lines = config.split(|byte| *byte == b'\n');
-    let value = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
-    value.map(<[u8]>::trim_ascii)
-}
-
 impl BrokerAclMode {
     fn log(&self, broker: &str) {
         match self {
@@ -275,7 +293,9 @@ mod tests {
                 levels: DelayLevels::Table(vec![1_000, 300_000]),
                 has_pending_levels: false,
                 acl: BrokerAclMode::Disabled,
+                has_acl_v2: false,
                 account: AccountStatus::NotNeeded,
+                store: Some(StoreSettings::default()),
                 kind: BrokerKind::of_version(407),
                 name: Some("a".to_owned()),
                 data_version: None,
@@ -285,6 +305,7 @@ mod tests {
             let unknown = BrokerConfig {
                 kind: BrokerKind::of_version(407),
                 levels: DelayLevels::Unavailable,
+                store: Some(StoreSettings::default()),
                 ..Default::default()
             };
             assert_eq!(BrokerConfig::parse(text.as_bytes(), 407), unknown, "{text}");
@@ -304,6 +325,7 @@ mod tests {
         for (text, mode) in [
             ("aclEnable=true\n", BrokerAclMode::WhiteListed),
             ("aclEnable=false\n", BrokerAclMode::Disabled),
+            ("authorizationEnabled=true\n", BrokerAclMode::Enforced(UNSIGNED_REMARK.to_owned())),
         ] {
             response.body = text.into();
             assert_eq!(mode_of(&response), Some(mode));

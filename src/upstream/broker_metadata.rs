@@ -1,4 +1,4 @@
-//! What admission needs to know about each broker: its configuration, its topics, and the senders
+//! What the proxy knows about each broker: its configuration, its topics, and the senders
 //! it has verified.
 //!
 //! The brokers that have ACL disabled are saved to disk, so that a proxy that restarts while one of
@@ -125,6 +125,13 @@ impl BrokerRegistry {
         };
         let mut all = self.by_master.lock();
         Arc::clone(all.entry(BrokerId { id: 0, ..broker.clone() }).or_insert_with(create))
+    }
+
+    /// The configuration of the master with this name, unless it may have restarted since.
+    pub(crate) fn current_config(&self, broker: &str) -> Option<Arc<BrokerConfig>> {
+        let all = self.by_master.lock();
+        let mut named = all.iter().filter(|(master, _)| master.name == broker);
+        named.find_map(|(_, metadata)| metadata.config.current())
     }
 
     /// The masters by name. `own_levels` is `--delay-levels`, if given.

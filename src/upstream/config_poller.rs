@@ -154,7 +154,7 @@ impl ConfigPoller {
             {
                 let BrokerConfig { acl, kind, .. } = config;
                 let levels = DelayLevels::NotReadYet;
-                publish(BrokerConfig { acl, kind, levels, ..self.last() });
+                publish(BrokerConfig { acl, kind, levels, store: None, ..self.last() });
             }
         };
         let config = tokio::select! {
@@ -175,11 +175,12 @@ impl ConfigPoller {
             });
         }
         let signed = fetch(account.request(GET_BROKER_CONFIG)).await?;
-        let account = match signed.acl {
-            BrokerAclMode::Enforced(_) => AccountStatus::Rejected,
-            _ => AccountStatus::Accepted,
+        let account = match signed.denial() {
+            Some(_) => AccountStatus::Rejected,
+            None => AccountStatus::Accepted,
         };
-        publish(BrokerConfig { acl: config.acl, account, ..signed });
+        let has_acl_v2 = config.has_acl_v2 || signed.has_acl_v2;
+        publish(BrokerConfig { acl: config.acl, has_acl_v2, account, ..signed });
         Some(account)
     }
 

@@ -315,7 +315,8 @@ condition_codes! {
     JournalNotReplicated = "journal-not-replicated" {
         severity: Ticket,
         title: "Broker {broker} does not replicate the journal synchronously",
-        remedy: "Run it as a SYNC_MASTER with a slave, or with DLedger.",
+        remedy: "Run it as a SYNC_MASTER with a slave, or with DLedger. On 5.x, a SYNC_MASTER \
+             waits for its slave only with inSyncReplicas=2.",
     }
     JournalUnprotected = "journal-unprotected" {
         severity: Page,

@@ -76,6 +76,7 @@ impl Worker {
         key: &JournalKey,
         wait: bool,
     ) -> anyhow::Result<Option<Appended>> {
+        self.report_facts(connection);
         let mut is_retry = false;
         loop {
             // The lease starts before the time in the header, so a successor never underestimates it.

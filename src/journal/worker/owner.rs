@@ -204,9 +204,9 @@ impl Worker {
         assert!(claim.is_process_saved, "a restart must recognize this process's entries");
         let key = self.context.keys.current();
         let lease = self.context.settings.lease;
-        let count = batch.records.len().div_ceil(connection.facts().part_bytes).max(1);
-        let parts =
-            batch.records.chunks(connection.facts().part_bytes).chain([&[][..]]).take(count);
+        let part_bytes = connection.facts().part_bytes;
+        let count = batch.records.len().div_ceil(part_bytes).max(1);
+        let parts = batch.records.chunks(part_bytes).chain([&[][..]]).take(count);
         let wait = !session.was_slow;
         let previous_entry = self.view.last.clone();
         let previous = self.view.header().cloned().unwrap_or_default();

@@ -18,6 +18,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::journal::BrokerFacts;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG};
 use crate::remoting::route::broker_addresses;
+use crate::journal::master_config;
 
 const REQUIREMENT: &str = "the journal scenario needs exactly one --target: the name server of a \
     test cluster without ACL that has one SYNC_MASTER broker and its slave. \
@@ -45,7 +46,7 @@ fn check_brokers(target: &Target) -> anyhow::Result<()> {
     let config =
         BlockingConn::open(find_master(target.namesrv)?)?.request(GET_BROKER_CONFIG, &[])?;
     ensure!(
-        BrokerFacts::from_response(&config, false)?.replication != Replication::None,
+        BrokerFacts::of(&master_config(&config, false)?).replication != Replication::None,
         "the master of {} does not replicate synchronously",
         target.name
     );

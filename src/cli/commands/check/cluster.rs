@@ -110,10 +110,10 @@ async fn check_account(report: &CheckReport, name: &str, address: &str, options:
     };
     let request = client.sign(request, Some(Grant::for_operator()));
     let Ok(response) = client.request(request, REQUEST_TIMEOUT).await else { return };
-    match BrokerConfig::from_response(&response).map(|config| config.acl) {
-        Some(BrokerAclMode::Enforced(remark)) => report.fail(&subject, remark),
+    match BrokerConfig::from_response(&response).as_ref().map(BrokerConfig::denial) {
+        Some(Some(remark)) => report.fail(&subject, remark),
         None => report.warn(&subject, format!("not verified: {}", response.remark())),
-        Some(_) => report.pass(&subject, "accepted"),
+        Some(None) => report.pass(&subject, "accepted"),
     }
 }
 

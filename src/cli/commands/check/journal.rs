@@ -11,7 +11,7 @@ use crate::api::journal::Replication;
 use crate::clock::SystemClock;
 use crate::config::Settings;
 use crate::config::units::{Millis, approximate_size};
-use crate::journal::{BrokerFacts, JournalSetup, disk_usage, topic_of};
+use crate::journal::{BrokerFacts, JournalSetup, disk_usage, master_config, topic_of};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
@@ -23,6 +23,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
+use crate::upstream::broker_config::BrokerAclMode;
 
 /// A million messages of 1 KiB, with their headers.
 const EXAMPLE_BYTES: f64 = 1.5e9;
@@ -73,10 +74,10 @@ async fn check_broker(
         let request = Command::request(code, ext, Bytes::new());
         client.request(client.sign(request, Some(Grant::for_operator())), REQUEST_TIMEOUT).await
     };
-    let facts = BrokerFacts::from_response(
-        &call(GET_BROKER_CONFIG, &[]).await?,
-        options.account.is_some(),
-    )?;
+    let config = master_config(&call(GET_BROKER_CONFIG, &[]).await?, options.account.is_some())?;
+    let facts = BrokerFacts::of(&config);
+    let needs_administrator = config.acl != BrokerAclMode::Disabled
+        && !config.store.is_some_and(|it| it.creates_topics);
     match facts.replication {
         Replication::Sync => report.pass(
             subject,
@@ -101,7 +102,7 @@ async fn check_broker(
                     "--access-key needs PUB and SUB on {topic}, and SUB on the group TOOLS_CONSUMER"
                 ),
             ),
-            TOPIC_NOT_EXIST if facts.has_acl && !facts.creates_topics => {
+            TOPIC_NOT_EXIST if needs_administrator => {
                 report.warn(
                     subject,
                     format!("unless --access-key is an administrator, run {create}"),

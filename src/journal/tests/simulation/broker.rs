@@ -217,7 +217,7 @@ impl BrokerQueue for BrokerConnection {
 
     fn facts(&self) -> BrokerFacts {
         let replication: Replication = self.shared.replication;
-        BrokerFacts { replication, part_bytes: PART_BYTES, ..BrokerFacts::parse(&[]) }
+        BrokerFacts { replication, part_bytes: PART_BYTES, ..BrokerFacts::of(&Default::default()) }
     }
 
     fn append(&self, body: Bytes, wait: bool) -> BrokerFuture<'_, (i32, u64)> {
