@@ -116,7 +116,12 @@ impl Acl {
 
     /// Whether the proxy authenticates senders.
     pub(crate) fn authenticates_senders(&self) -> bool {
-        self.probes || self.rules.is_some()
+        self.probes || self.has_rules()
+    }
+
+    /// Whether it has `--acl file`.
+    pub(crate) fn has_rules(&self) -> bool {
+        self.rules.is_some()
     }
 
     /// Reloads the files whenever they change, and never returns. While a file is invalid, its

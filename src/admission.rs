@@ -9,6 +9,7 @@
 //! store a probe), and they run after authorization.
 //! When every fact is cached, [`Admission::admit`] completes on its first poll. An unknown fact is
 //! awaited briefly; if authorization depends on it, the request is then rejected as retryable.
+//! The decisions of ACL 2.0 are never cached.
 
 mod levels;
 mod limits;
@@ -146,6 +147,12 @@ impl Admission {
         let config =
             config_state.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
         let signer = self.choose_signer(request, action, right, config)?;
+        // The broker sees the other requests itself, and `check_access` has covered those that cancel.
+        if self.acl.has_rules()
+            && matches!(action, AdmissionAction::Hold { cancels: false, .. } | AdmissionAction::Commit)
+        {
+            self.confirm_rules(state, request, config).await?;
+        }
         if matches!(action, AdmissionAction::Prepare) {
             self.check_transactions(config.kind)?;
         }
@@ -176,6 +183,9 @@ impl Admission {
     ) -> Result<Signer, Rejection> {
         if let Some(decision) = self.acl.authorize(request, &self.client, right) {
             let grant = decision.map_err(Rejection::denied)?.grant;
+            let config = state.config.get().await;
+            let config = config.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
+            self.confirm_rules(state, request, config).await?;
             return Ok(grant.map_or(Signer::Sender, Signer::Proxy));
         }
         let ConfigState::Current(config) = state.config.get().await else {
@@ -210,6 +220,20 @@ impl Admission {
             Err(ProbeError::WhiteListed) if !self.acl.probes => Ok(Signer::Sender),
             Err(err) => Err(Rejection::from_probe(err, &self.broker.name)),
         }
+    }
+
+    /// A broker with ACL 2.0 does not read the files of `--acl file`, so it must agree with them.
+    async fn confirm_rules(
+        &self,
+        state: &BrokerMetadata,
+        request: &Command,
+        config: &BrokerConfig,
+    ) -> Result<(), Rejection> {
+        if !config.has_acl_v2 {
+            return Ok(());
+        }
+        let verdict = Box::pin(state.signatures.authorize_v2(request)).await;
+        verdict.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 
     fn choose_signer(

@@ -53,6 +53,11 @@ impl Rejection {
         match err {
             ProbeError::Denied { code, remark } => Self::new(code, why::SIGNATURE, remark),
             ProbeError::WhiteListed => Self::acl_setup(broker, WHITE_LIST_WARNING),
+            ProbeError::Unsupported => Self::acl_setup(
+                broker,
+                "it has ACL 2.0, and before 5.3.2 it cannot confirm the rules of --acl file; \
+                 upgrade it, or use --acl probe",
+            ),
             ProbeError::Unknown => Self::acl_unknown(broker),
         }
     }

@@ -1,8 +1,9 @@
-//! Asks a broker to verify a client's signature when the proxy does not have the ACL rules.
+//! Asks a broker to verify a client's signature and permissions.
 //!
 //! A signature covers the fields and the body but not the request code. The same bytes under a code
 //! without side effects are therefore authenticated like the original request.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +14,18 @@ use tokio::time::{Instant, timeout};
 use super::cluster::Cluster;
 use super::pool::Pool;
 use crate::acl;
-use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, SEND_MESSAGE};
-use crate::remoting::code::response::{MESSAGE_ILLEGAL, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST};
+use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE, SEND_MESSAGE};
+use crate::remoting::code::response::{ILLEGAL_OPERATION, MESSAGE_ILLEGAL, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
-use crate::remoting::send::SIGNATURE;
+use crate::remoting::header::ExtFields;
+use crate::remoting::send::{SIGNATURE, SendField, is_send};
 use crate::util::slowdown::RequestTimeout;
 
 const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
+/// No broker implements it. ACL 2.0 authenticates a request before it looks for a handler.
+const UNASSIGNED_CODE: i32 = 9_999;
+/// How the remarks of `RecallMessageProcessor` begin. One of them has the code of a denial.
+const RECALL_REMARK_PREFIX: &str = "recall failed";
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
 /// How long a verified sender is not probed again.
 const CACHE_TTL: Duration = Duration::from_secs(300);
@@ -35,6 +41,8 @@ pub(crate) enum ProbeError {
     },
     /// A wrong signature passes too: the proxy's address is on a white list.
     WhiteListed,
+    /// The broker has no request that shows a sender's permission.
+    Unsupported,
     /// No response, or one that says nothing about the signature.
     Unknown,
 }
@@ -113,24 +121,72 @@ impl SignatureProbe {
         self.send_as(SEND_MESSAGE, recall.clone(), &passed).await
     }
 
-    /// `passed`: the response codes that show that the request got past the ACL check.
-    async fn send_as(
-        &self,
-        code: i32,
-        mut request: Command,
-        passed: &[i32],
-    ) -> Result<(), ProbeError> {
+    /// Asks a broker with ACL 2.0 whether it knows the signer of a request. For a send or a recall,
+    /// the signer must also be allowed to publish to the topic. The result is not cached.
+    pub(crate) async fn authorize_v2(&self, request: &Command) -> Result<(), ProbeError> {
+        let topic_field = match request.header.code {
+            RECALL_MESSAGE => "topic",
+            code if is_send(request) => SendField::Topic.key(code),
+            _ => {
+                let passed = [REQUEST_CODE_NOT_SUPPORTED];
+                return self.send_as(UNASSIGNED_CODE, request.clone(), &passed).await;
+            }
+        };
+        let response = self.call(RECALL_MESSAGE, as_recall(request, topic_field)).await?;
+        match response.header.code {
+            REQUEST_CODE_NOT_SUPPORTED => Err(ProbeError::Unsupported),
+            _ if response.remark().starts_with(RECALL_REMARK_PREFIX) => Ok(()),
+            _ => verdict(&response, &[SUCCESS, ILLEGAL_OPERATION]),
+        }
+    }
+
+    async fn send_as(&self, code: i32, request: Command, passed: &[i32]) -> Result<(), ProbeError> {
+        verdict(&self.call(code, request).await?, passed)
+    }
+
+    async fn call(&self, code: i32, mut request: Command) -> Result<Command, ProbeError> {
         request.header.code = code;
         let exchange = async {
             let client = self.pool.client(&self.cluster.master(&self.broker)?).await.ok()?;
             client.call(request, PROBE_TIMEOUT.get()).await.ok()
         };
         let response = timeout(PROBE_TIMEOUT.get(), exchange).await.ok().flatten();
-        let response = response.ok_or(ProbeError::Unknown)?;
-        let (code, remark) = (response.header.code, response.remark());
-        if acl::is_denial(code, &remark) {
-            return Err(ProbeError::Denied { code, remark });
-        }
-        if passed.contains(&code) { Ok(()) } else { Err(ProbeError::Unknown) }
+        response.ok_or(ProbeError::Unknown)
     }
+}
+
+/// `passed`: the response codes that show that the request got past the ACL check.
+fn verdict(response: &Command, passed: &[i32]) -> Result<(), ProbeError> {
+    let (code, remark) = (response.header.code, response.remark());
+    if acl::is_denial(code, &remark) {
+        return Err(ProbeError::Denied { code, remark });
+    }
+    if passed.contains(&code) { Ok(()) } else { Err(ProbeError::Unknown) }
+}
+
+/// The fields of a recall on the request's topic, under the request's own signature. A recall needs
+/// the same permission as a send, but stores nothing if its handle is invalid.
+///
+/// A signature covers the concatenated values in the order of their names. So the values before the
+/// topic become the handle, and those after it become a field that brokers ignore.
+fn as_recall(request: &Command, topic_field: &str) -> Command {
+    let mut fields: Vec<_> = request.header.ext.iter().collect();
+    fields.sort_unstable_by_key(|(name, _)| *name);
+    let mut ext = ExtFields::default();
+    let mut before = String::new();
+    let mut after = String::new();
+    for (name, value) in fields {
+        match name[..].cmp(topic_field.as_bytes()) {
+            // The names of the credentials begin with a capital letter.
+            _ if name[..] < b"a"[..] => ext.set(name.clone(), value.clone()),
+            Ordering::Less => before += &String::from_utf8_lossy(value),
+            Ordering::Equal => ext.set("topic".into(), value.clone()),
+            Ordering::Greater => after += &String::from_utf8_lossy(value),
+        }
+    }
+    ext.set("recallHandle".into(), before.into());
+    ext.set("topicSuffix".into(), after.into());
+    let mut recall = request.clone();
+    recall.header.ext = ext;
+    recall
 }
