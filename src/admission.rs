@@ -115,6 +115,13 @@ impl Admission {
         self.acl.authorize(request, &self.client, AccessRight::Connect)?.ok()?.grant
     }
 
+    /// False if the broker is known to show each message as soon as it has acknowledged it.
+    pub(crate) async fn may_have_write_buffer(&self) -> bool {
+        let Some(state) = &self.state else { return false };
+        let store = state.config.get().await.value().and_then(|config| config.store);
+        store.is_none_or(|store| store.has_write_buffer)
+    }
+
     pub(crate) async fn admit(
         &self,
         request: &Command,

@@ -264,7 +264,7 @@ impl LocalRequests {
         let admission = &commit.admission;
         let key = &commit.key;
         let grant = admission.read_grant(request);
-        let half = fetch_half(&client, request, grant, timeout).await?;
+        let half = fetch_half(&client, commit, grant, timeout).await?;
         let is_delayed = broker_would_commit(&half, request)
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);

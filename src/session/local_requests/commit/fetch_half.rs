@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 
-use super::CommitError;
+use super::{Commit, CommitError};
 use crate::acl::{Grant, is_denial};
 use crate::intercept::half_message::destination;
 use crate::remoting::broker_message::BrokerMessage;
@@ -21,20 +22,46 @@ use crate::upstream::client::Client;
 const OFFSET_FIELD: &str = "commitLogOffset";
 /// How a broker's remark begins when its commit log has no such offset.
 const NOT_FOUND_PREFIX: &str = "can not find message";
+/// How often a half message is requested while it may be in the broker's write buffer.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A broker with a write buffer shows a message some time after it has acknowledged it. So the
+/// message counts as lost only if it is still missing at the end of a retry.
 pub(super) async fn fetch_half(
+    client: &Client,
+    commit: &Commit,
+    grant: Option<Grant>,
+    timeout: Duration,
+) -> Result<BrokerMessage, CommitError> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        if let Some(half) = view_half(client, &commit.request, grant, timeout).await? {
+            return Ok(half);
+        }
+        let is_buffering = commit.admission.may_have_write_buffer().await;
+        if is_buffering && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        } else if is_buffering && commit.open_since.is_none() {
+            return Err(CommitError::retry("the broker does not show the half message yet"));
+        } else {
+            return Err(missing());
+        }
+    }
+}
+
+fn missing() -> CommitError {
+    let remark = "the broker has no half message of this transaction at commitLogOffset; it may \
+                  have been replaced or lost data";
+    CommitError::Final { code: SYSTEM_ERROR, remark: remark.to_owned() }
+}
+
+/// `None` if the broker has no message at the commit's offset.
+async fn view_half(
     client: &Client,
     commit: &Command,
     grant: Option<Grant>,
     timeout: Duration,
-) -> Result<BrokerMessage, CommitError> {
-    let missing = || CommitError::Final {
-        code: SYSTEM_ERROR,
-        remark:
-            "the broker has no half message of this transaction at commitLogOffset; it may have \
-                 been replaced or lost data"
-                .to_owned(),
-    };
+) -> Result<Option<BrokerMessage>, CommitError> {
     let offset = ext_number(commit, OFFSET_FIELD).ok_or_else(missing)?.to_string();
     let view = Command::request(VIEW_MESSAGE_BY_ID, &[("offset", &offset)], Bytes::new());
     let mut response =
@@ -48,8 +75,9 @@ pub(super) async fn fetch_half(
     match (response.header.code, response.remark()) {
         (SUCCESS, _) => BrokerMessage::read(&response.body)
             .filter(|half| is_same_transaction(half, commit))
+            .map(Some)
             .ok_or_else(missing),
-        (_, remark) if remark.starts_with(NOT_FOUND_PREFIX) => Err(missing()),
+        (_, remark) if remark.starts_with(NOT_FOUND_PREFIX) => Ok(None),
         // The broker would deny the commit in the same way.
         (code, remark) if grant.is_none() && is_denial(code, &remark) => {
             Err(CommitError::Final { code, remark })
