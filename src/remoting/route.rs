@@ -225,6 +225,12 @@ impl QueueData {
         const WRITE: i32 = 2;
         self.perm & WRITE != 0 && self.write_queues > 0
     }
+
+    /// Whether this broker creates unknown topics as copies of this one, as it does from `TBW102`.
+    pub(crate) fn is_template(&self) -> bool {
+        const INHERIT: i32 = 1;
+        self.perm & INHERIT != 0
+    }
 }
 
 /// The queues of a topic, from a 105 body.

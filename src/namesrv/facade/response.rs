@@ -25,7 +25,7 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::remoting::route::{AddressMapper, broker_addresses, cluster_body, rewrite};
+use crate::remoting::route::{AddressMapper, QueueData, broker_addresses, cluster_body, queues, rewrite};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Request, UpstreamResponse};
 use crate::upstream::cluster::{Cluster, replica_ids};
@@ -197,6 +197,12 @@ impl Responder {
             topic(command).and_then(|topic| self.routes.last(topic, expects_standard_json(command)))
         };
         let Some(body) = body else { return Ok(None) };
+        if queues(&body).is_ok_and(|queues| queues.iter().any(QueueData::is_template)) {
+            // A producer asks for this after any failed query. It would then create its topic on
+            // every broker, although the topic may exist on some.
+            let remark = proxy_remark("no topic can be created until a name server has its routes");
+            return Ok(Some(command.reply(SYSTEM_ERROR, Some(&remark)).encode()));
+        }
         // The broker table is newer than a cached route, so it is not updated here.
         let brokers = broker_addresses(&body).map_err(rewrite_error)?;
         let table = self.cluster.watch().borrow().clone();

@@ -28,6 +28,9 @@ fn namesrv_script(received: &ReceivedRequest) -> Act {
     let quote = if received.request.header.version >= 401 { "\"" } else { "" };
     Act::Reply(match (received.code(), received.ext("topic").as_str()) {
         (105, "none") => Reply::code(17).remark("No topic route info"),
+        (105, "Template") => {
+            Reply::body(route(MASTER, "10.0.0.9:10911", quote).replace("perm\":6", "perm\":7"))
+        }
         (105, _) => Reply::body(route(MASTER, "10.0.0.9:10911", quote)),
         (106, _) => Reply::body(cluster(MASTER, "10.0.0.9:10911")),
         _ => Reply::code(0),
@@ -92,6 +95,20 @@ async fn serves_cached_routes_while_all_servers_are_down() {
     let _second =
         ScriptedPeer::start_at(second.socket_address(), |_| Act::Reply(Reply::body("{}"))).await;
     assert_eq!(client.call(route_request("T", 399), 1).await.body, "{}");
+}
+
+#[tokio::test]
+async fn a_template_topic_is_not_served_from_the_cache() {
+    let mut namesrv = ScriptedPeer::start(namesrv_script).await;
+    let proxy = TestFacade::start(&[namesrv.address()]).await;
+    let mut client = proxy.client().await;
+    for topic in ["T", "Template"] {
+        assert_eq!(client.call(route_request(topic, 401), 1).await.header.code, 0);
+    }
+    namesrv.stop().await;
+    let response = client.call(route_request("Template", 401), 1).await;
+    assert_eq!((response.header.code, response.body.len()), (1, 0));
+    assert_eq!(client.call(route_request("T", 401), 1).await.header.code, 0);
 }
 
 #[tokio::test]
