@@ -2,8 +2,8 @@
 //!
 //! These pure functions implement rule P10. Relative delays are removed. The delay level is removed
 //! from plain sends, where the broker would apply it again, but kept in batches. A due timestamp
-//! for consumers replaces the removed properties. Absolute times are kept, unless the broker's
-//! own timer would act on them.
+//! for consumers replaces the removed properties. Absolute times are kept, unless they are after
+//! the due time or the broker's own timer would act on them.
 
 use bytes::Bytes;
 
@@ -81,6 +81,10 @@ pub(super) fn batchable_send(
 
     let mut removed = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
     removed.extend(timer.filter(|_| !can_keep_timer).map(|_| name::TIMER_DELIVER_MS));
+    // A consumer may forward the message with its properties.
+    for (name, time) in [(name::START_DELIVER_TIME, start), (name::TIMER_DELIVER_MS, deliver)] {
+        removed.extend(time.filter(|time| *time > due_ms).map(|_| name));
+    }
     // A message that was due on arrival already says when it was due, if it ever had a delay.
     let was_delayed = due_ms != accepted_ms;
     removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
@@ -309,6 +313,17 @@ mod tests {
             let (send, _) =
                 batchable_send(&held(310, &[("i", timer)]), None, Some(version)).unwrap();
             assert_eq!(ext(&send)[0].1, expected, "{version}");
+        }
+    }
+
+    #[test]
+    fn an_absolute_time_after_the_due_time_is_removed() {
+        for name in ["__STARTDELIVERTIME", "TIMER_DELIVER_MS"] {
+            for version in [None, Some(407), Some(479)] {
+                let held = held(310, &[("i", &format!("{name}\u{1}78\u{2}"))]);
+                let (send, _) = batchable_send(&held, None, version).unwrap();
+                assert_eq!(ext(&send)[0].1, "DUE_TIMESTAMP\u{1}77\u{2}", "{name} {version:?}");
+            }
         }
     }
 
