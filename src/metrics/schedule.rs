@@ -69,6 +69,8 @@ impl NameMetrics {
 pub(crate) struct ExpiryMetrics {
     pub(crate) messages: Counter,
     pub(crate) files: Gauge,
+    /// The messages in those files. Only the status shows it.
+    pub(crate) unsent_messages: Gauge,
     pub(crate) failed_saves: Counter,
 }
 
@@ -77,6 +79,7 @@ impl ExpiryMetrics {
         Self {
             messages: f.add(EXPIRED_MESSAGES),
             files: f.add(EXPIRED_FILES),
+            unsent_messages: Gauge::default(),
             failed_saves: f.add(EXPIRED_FAILED_SAVES),
         }
     }

@@ -1,6 +1,7 @@
 //! Saves and completes the messages that are too late to be delivered.
 
 mod files;
+mod line_counter;
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::files::ExpiredFiles;
+use self::line_counter::LineCounter;
 use super::{TimerService, export_format};
 use crate::clock::EpochMs;
 use crate::dispatch::expiry::Expirer;
@@ -58,10 +60,16 @@ impl ExpiryService {
 
     /// Follows the operator's deletions. Never returns.
     pub(crate) async fn keep_counted(self: Arc<Self>) {
+        let counter = Arc::new(Mutex::new(LineCounter::default()));
         loop {
-            // After an error, the gauge keeps its value.
-            if let Ok(count) = self.with_files(ExpiredFiles::count).await {
-                self.metrics.files.set(count.try_into().unwrap_or(i64::MAX));
+            // After an error, the gauges keep their values.
+            if let Ok(paths) = self.with_files(ExpiredFiles::unsent).await {
+                let files = paths.len();
+                let counter = Arc::clone(&counter);
+                if let Ok(lines) = spawn_blocking(move || counter.lock().count(paths)).await {
+                    self.metrics.unsent_messages.set(lines.max(files).try_into().unwrap_or(i64::MAX));
+                }
+                self.metrics.files.set(files.try_into().unwrap_or(i64::MAX));
             }
             sleep(COUNT_INTERVAL).await;
         }

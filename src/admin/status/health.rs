@@ -262,7 +262,7 @@ fn conditions_of_metrics(metrics: &Metrics) -> Vec<Condition> {
         (ConditionCode::Damage, metrics.store_damaged.get()),
         (ConditionCode::CommitsOpen, metrics.transactions_open_commits.get().unsigned_abs()),
         (ConditionCode::CommitsSetAside, metrics.transactions_set_aside.get().unsigned_abs()),
-        (ConditionCode::MessagesExpired, metrics.expiry.files.get().unsigned_abs()),
+        (ConditionCode::MessagesExpired, metrics.expiry.unsent_messages.get().unsigned_abs()),
     ] {
         all.extend((count > 0).then(|| code.condition().with_count(count)));
     }

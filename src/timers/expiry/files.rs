@@ -35,10 +35,10 @@ impl ExpiredFiles {
         Self { disk, dir, current: None, is_repaired: false }
     }
 
-    /// The number of files that have not been sent.
-    pub(super) fn count(&mut self) -> io::Result<usize> {
+    /// The files that have not been sent.
+    pub(super) fn unsent(&mut self) -> io::Result<Vec<PathBuf>> {
         self.repair_once();
-        Ok(self.list()?.len())
+        self.list()
     }
 
     /// `send --from` renames the files that it has sent.
@@ -152,7 +152,7 @@ mod tests {
     fn lines_share_a_file_until_an_operator_changes_it() {
         let dir = tempfile::tempdir().unwrap();
         let mut files = ExpiredFiles::new(Disk::default(), dir.path().join("expired"));
-        assert_eq!(files.count().unwrap(), 0);
+        assert_eq!(files.unsent().unwrap().len(), 0);
         files.append(b"1\n", NOW).unwrap();
         files.append(b"2\n", NOW).unwrap();
         assert_eq!(contents(&files), ["1\n2\n"]);
@@ -172,7 +172,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             std::fs::write(dir.path().join("2027.jsonl"), before).unwrap();
             let mut files = ExpiredFiles::new(Disk::default(), dir.path().to_owned());
-            assert_eq!(files.count().unwrap(), 1);
+            assert_eq!(files.unsent().unwrap().len(), 1);
             assert_eq!(contents(&files), [after]);
         }
     }
