@@ -8,6 +8,9 @@ use crate::metrics::why;
 
 /// How long a failed send is reported.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
+/// The same for a lack of disk space or memory. The store itself reports one that lasts, but at a
+/// limit, each delivery makes room for a moment.
+const LIMIT_REPORT_PERIOD: Duration = Duration::from_secs(5);
 /// Rejections are urgent once they have recurred for this long, and until none has for this long.
 const REJECTION_PERIOD: Duration = Duration::from_secs(200);
 /// The timeouts of one slow sync lie within this period.
@@ -39,16 +42,15 @@ pub(super) struct SendHistory {
 
 impl SendHistory {
     pub(super) fn condition(&mut self, last: &FailedSend, now: Duration) -> Option<Condition> {
-        // At a limit, each delivery makes room for a moment.
-        let code = match last.why {
-            why::MEMORY => ConditionCode::MemoryFull,
-            why::DISK_SPACE => ConditionCode::DiskFull,
-            why::DISK_ERROR => ConditionCode::DiskSlow,
-            _ => ConditionCode::SendsRejected,
+        let (code, period) = match last.why {
+            why::MEMORY => (ConditionCode::MemoryFull, LIMIT_REPORT_PERIOD),
+            why::DISK_SPACE => (ConditionCode::DiskFull, LIMIT_REPORT_PERIOD),
+            why::DISK_ERROR => (ConditionCode::DiskSlow, REPORT_PERIOD),
+            _ => (ConditionCode::SendsRejected, REPORT_PERIOD),
         };
         let age = now.saturating_sub(last.at);
         let is_ongoing = code == ConditionCode::SendsRejected && self.keeps_rejecting(now);
-        if age >= REPORT_PERIOD && !is_ongoing {
+        if age >= period && !is_ongoing {
             return None;
         }
         let mut condition = code.condition().with_detail(format!("most recently: {}", last.remark));
@@ -119,6 +121,11 @@ mod tests {
     #[test]
     fn the_rejections_of_an_outage_are_no_page_after_it() {
         assert!(pages(why::UNAVAILABLE, &Vec::from_iter(0..510), 500).is_empty());
+    }
+
+    #[test]
+    fn a_full_disk_is_not_reported_long_after_the_last_rejection() {
+        assert_eq!(pages(why::DISK_SPACE, &[0, 3], 0), Vec::from_iter(0..8));
     }
 
     #[test]
