@@ -109,6 +109,9 @@ spec:
               containerPort: 9878
           resources:
             requests:
+              # Without these, the pod is evicted first. See docs/guide/capacity.md.
+              cpu: 500m
+              memory: 1Gi
               # For the messages of both proxies; see docs/guide/capacity.md.
               ephemeral-storage: 20Gi
           readinessProbe:

@@ -53,6 +53,11 @@ spec:
           ports:
             - name: admin
               containerPort: 9878
+          resources:
+            requests:
+              # Without these, the pod is evicted first. See docs/guide/capacity.md.
+              cpu: 100m
+              memory: 256Mi
           startupProbe:
             httpGet: {path: /live, port: admin}
             failureThreshold: 60

@@ -94,6 +94,11 @@ spec:
               containerPort: 9877
             - name: admin
               containerPort: 9878
+          resources:
+            requests:
+              # Without these, the pod is evicted first. See docs/guide/capacity.md.
+              cpu: 500m
+              memory: 512Mi
           readinessProbe:
             httpGet: {path: /ready, port: admin}
           livenessProbe:
