@@ -56,8 +56,14 @@ impl SettingsFile {
             self.systemd_problems.push("systemd cannot read UTF-16; save it as UTF-8".to_owned());
         }
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
-        let mut lines = (1..).zip(text.lines());
+        let mut lines = (1..).zip(text.lines()).peekable();
         while let Some((number, line)) = lines.next() {
+            if is_continued_comment(line) && lines.peek().is_some_and(|(_, next)| has_content(next)) {
+                self.warnings.push(format!(
+                    "line {number}: systemd before 254 takes the next line as part of this \
+                     comment; remove the backslash at its end"
+                ));
+            }
             let following = lines.by_ref().map(|(_, line)| line);
             self.parse_line(number, line, following)
                 .map_err(|why| format!("line {number}: {why}"))?;
@@ -71,8 +77,7 @@ impl SettingsFile {
         text: &'a str,
         following: impl Iterator<Item = &'a str>,
     ) -> Result<(), &'static str> {
-        let content = text.trim_matches(is_blank);
-        if content.is_empty() || content.starts_with(['#', ';']) {
+        if !has_content(text) {
             return Ok(());
         }
         let (left, right) = text.split_once('=').unwrap_or_default();
@@ -134,6 +139,16 @@ fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
 
 fn is_blank(character: char) -> bool {
     character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}')
+}
+
+/// Whether the line is neither blank nor a comment.
+fn has_content(line: &str) -> bool {
+    line.chars().find(|it| !is_blank(*it)).is_some_and(|first| !matches!(first, '#' | ';'))
+}
+
+fn is_continued_comment(line: &str) -> bool {
+    let backslashes = line.len() - line.trim_end_matches('\\').len();
+    !has_content(line) && backslashes % 2 == 1
 }
 
 fn variable_name(text: &str) -> Option<&str> {
