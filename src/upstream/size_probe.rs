@@ -134,22 +134,26 @@ fn probe_request(topic: &Bytes, size: ProbedSize) -> Command {
     let padding = "x".repeat(size.properties.min(MAX_PADDING_BYTES));
     // The names take about as much room as the properties that a delivery adds.
     let properties = format!("WAIT\u{1}false\u{2}RTP_SIZE_PROBE\u{1}{padding}\u{2}");
-    let topic = String::from_utf8_lossy(topic);
+    rolled_back_send(&String::from_utf8_lossy(topic), &properties, size.body)
+}
+
+/// A send that creates no topic, and that no consumer sees; see [`Capability::HidesRolledBack`].
+pub(crate) fn rolled_back_send(topic: &str, properties: &str, body_bytes: usize) -> Command {
     let fields = [
         ("a", "RTP_SIZE_PROBE"),
-        ("b", &topic),
+        ("b", topic),
         ("c", ""),
         ("d", "1"),
         ("e", "0"),
         ("f", ROLLED_BACK),
         ("g", "0"),
         ("h", "0"),
-        ("i", &properties),
+        ("i", properties),
         ("k", "false"),
         ("l", "1"),
         ("m", "false"),
     ];
-    Command::request(SEND_MESSAGE_V2, &fields, vec![0; size.body].into())
+    Command::request(SEND_MESSAGE_V2, &fields, vec![0; body_bytes].into())
 }
 
 fn classify(code: i32, remark: &str) -> SizeVerdict {

@@ -57,7 +57,7 @@ enum SendOutcome {
     Sent,
     /// Rejected, or not acknowledged.
     Failed,
-    /// Held, but an older message of its name may still arrive.
+    /// Stored, but not replicated or synced. An older message of its name may still arrive.
     Unconfirmed,
     /// A broker stored it before its due time, or without applying its name.
     Early,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -16,18 +17,22 @@ use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
 };
-use crate::remoting::code::response::TOPIC_NOT_EXIST;
+use crate::remoting::code::response::{FLUSH_SLAVE_TIMEOUT, SLAVE_NOT_AVAILABLE, SUCCESS, TOPIC_NOT_EXIST};
 use crate::remoting::command::Command;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
-use crate::upstream::broker_config::BrokerAclMode;
+use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+use crate::upstream::capabilities::Capability;
+use crate::upstream::size_probe::rolled_back_send;
 
 /// A million messages of 1 KiB, with their headers.
 const EXAMPLE_BYTES: f64 = 1.5e9;
 const DAY_SECS: f64 = 86_400.0;
+/// A broker waits up to 5 s for its slave.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn check_journal(
     report: &CheckReport,
@@ -79,10 +84,7 @@ async fn check_broker(
     let needs_administrator = config.acl != BrokerAclMode::Disabled
         && !config.store.is_some_and(|it| it.creates_topics);
     match facts.replication {
-        Replication::Sync => report.pass(
-            subject,
-            "the broker is a SYNC_MASTER; sends get code 0 only while its slave runs",
-        ),
+        Replication::Sync => check_slave(report, subject, &client, &config, settings).await,
         Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),
         Replication::None => report.warn(subject, Replication::NONE_WARNING),
     }
@@ -117,6 +119,41 @@ async fn check_broker(
     let usage = disk_usage(&call(GET_BROKER_RUNTIME_INFO, &[]).await?.body);
     report_cost(report, subject, &facts, (usage, journal.max_disk_percent));
     Ok(())
+}
+
+/// Stores a message that no consumer sees, on the first topic that accepts it. Only its response
+/// shows whether a slave is connected.
+async fn check_slave(
+    report: &CheckReport,
+    subject: &str,
+    client: &Client,
+    config: &BrokerConfig,
+    settings: &Settings,
+) {
+    // By default, a broker has a topic with its own name.
+    let topics = [topic_of(&settings.journal.name)].into_iter().chain(config.name.clone());
+    for topic in topics.filter(|_| config.kind.has(Capability::HidesRolledBack)) {
+        let probe = rolled_back_send(&topic, "WAIT\u{1}true", 1);
+        let probe = client.sign(probe, Some(Grant::for_operator()));
+        match client.call(probe, REPLICATION_TIMEOUT).await.map(|it| it.header.code) {
+            Ok(SUCCESS) => {
+                return report.pass(subject, "the broker is a SYNC_MASTER, and its slave responds");
+            }
+            Ok(code @ (SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT)) => {
+                let problem = format!(
+                    "the broker is a SYNC_MASTER without a working slave, so every delayed send \
+                     gets code {code}; start the slave, or check its connection to haListenPort"
+                );
+                return report.fail(subject, problem);
+            }
+            _ => {}
+        }
+    }
+    report.warn(
+        subject,
+        "the broker is a SYNC_MASTER, and its slave is not checked; without one, every delayed \
+         send gets code 11",
+    );
 }
 
 fn report_cost(

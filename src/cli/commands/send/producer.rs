@@ -62,10 +62,16 @@ struct SendDestination {
 impl SendDestination {
     /// The route lookup has succeeded with the same TLS setting, so that is not the cause.
     fn explain(&self, err: &UpstreamError) -> anyhow::Error {
+        let Self { address, broker, .. } = self;
+        let advertise = match err {
+            UpstreamError::Connect { .. } => {
+                format!("either its --advertise gives the wrong address {address}, or it")
+            }
+            _ => "it".to_owned(),
+        };
         anyhow!(
-            "{err} (the proxy returned a route, but may be unable to reach broker {}; run \
-             `rocketmq-timer-proxy status` for the cause)",
-            self.broker
+            "{err} (the proxy returned a route, but {advertise} may be unable to reach broker \
+             {broker}; run `rocketmq-timer-proxy status` for the cause)"
         )
     }
 }
@@ -131,7 +137,7 @@ impl Producer {
         }
         Ok(match mode {
             Some(mode) => describe_named(&response, &id, mode, due_ms.unwrap_or(now_ms)),
-            None => describe_unnamed(&id, due_ms, now_ms),
+            None => describe_unnamed(&response, &id, due_ms, now_ms),
         })
     }
 
@@ -178,16 +184,34 @@ impl Producer {
     }
 }
 
-fn describe_unnamed(id: &str, due_ms: Option<EpochMs>, now_ms: EpochMs) -> (SendOutcome, String) {
+fn describe_unnamed(
+    response: &Command,
+    id: &str,
+    due_ms: Option<EpochMs>,
+    now_ms: EpochMs,
+) -> (SendOutcome, String) {
+    let is_held = message_id::decode(id).is_some();
     match due_ms {
-        Some(due_ms) if message_id::decode(id).is_some() => {
-            (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
-        }
-        Some(due_ms) if due_ms > now_ms + EARLY_TOLERANCE_MS => {
+        Some(due_ms) if !is_held && due_ms > now_ms + EARLY_TOLERANCE_MS => {
             (SendOutcome::Early, format!("delivered early  id {id}: {NOT_HELD_REMEDY}"))
+        }
+        _ if response.header.code != response::SUCCESS => describe_unconfirmed(response, id),
+        Some(due_ms) if is_held => {
+            (SendOutcome::Sent, format!("held until {}  id {id}", Text::time(due_ms)))
         }
         _ => (SendOutcome::Sent, format!("sent at once  id {id}")),
     }
+}
+
+fn describe_unconfirmed(response: &Command, id: &str) -> (SendOutcome, String) {
+    let code = response.header.code;
+    let remark = response.remark();
+    let cause = match code {
+        _ if !remark.is_empty() => &remark,
+        response::FLUSH_DISK_TIMEOUT => "it is stored, but a disk has not synced it",
+        _ => "it is stored, but not replicated; check the broker's slave",
+    };
+    (SendOutcome::Unconfirmed, format!("unconfirmed  id {id}: {cause} (code {code})"))
 }
 
 fn describe_named(
@@ -201,7 +225,7 @@ fn describe_named(
         let what = "delivered as an ordinary message";
         (SendOutcome::Early, format!("{what}  id {id}: {NOT_HELD_REMEDY}"))
     } else if response.header.code != response::SUCCESS {
-        (SendOutcome::Unconfirmed, format!("unconfirmed  id {id}: {remark}"))
+        describe_unconfirmed(response, id)
     } else if mode == NameMode::Cancel {
         (SendOutcome::Sent, "cancelled: no message of this name is pending any more".to_owned())
     } else if remark == KEPT_REMARK {
