@@ -89,6 +89,7 @@ impl Worker {
         connection: &Connection,
         next: u64,
     ) -> anyhow::Result<Option<EntryPage>> {
+        self.report_facts(connection);
         let deadline = Instant::now() + INDEX_LAG;
         loop {
             let pulled = connection.pull(next, PULL_COUNT).await?;
