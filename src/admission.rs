@@ -156,7 +156,10 @@ impl Admission {
         let signer = self.choose_signer(request, action, right, config)?;
         // The broker sees the other requests itself, and `check_access` has covered those that cancel.
         if self.acl.has_rules()
-            && matches!(action, AdmissionAction::Hold { cancels: false, .. } | AdmissionAction::Commit)
+            && matches!(
+                action,
+                AdmissionAction::Hold { cancels: false, .. } | AdmissionAction::Commit
+            )
         {
             self.confirm_rules(state, request, config).await?;
         }

@@ -347,6 +347,7 @@ impl App {
         let endpoints = Endpoints::try_start(disk.clone(), settings, cluster.clone(), created)?;
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
+        self.spawn_setup_monitor(endpoints.clone(), context);
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),

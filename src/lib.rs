@@ -29,6 +29,7 @@
 //! - `transfer`: export, import and evacuation.
 //! - `peers`: membership, request forwarding and override synchronization between proxies.
 //! - [`admin`]: the HTTP server for health checks, metrics, the console and the admin API.
+//! - `setup`: compares the settings with the cluster and the peers, for `check` and the status.
 //! - `api`: the admin API's types and client.
 //!
 //! The program:
@@ -86,6 +87,7 @@ mod net;
 mod peers;
 pub mod remoting;
 pub mod session;
+mod setup;
 pub mod shutdown;
 pub mod store;
 mod sync;

@@ -3,6 +3,7 @@
 //! `--peers` may be a name with many addresses, this proxy's own among them. Response headers say
 //! which process and which data directory responded.
 
+mod addresses;
 mod compat;
 mod fan_out;
 mod file_replication;
@@ -14,7 +15,7 @@ mod scope;
 mod survey;
 mod sync;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -25,11 +26,13 @@ use hyper::Method;
 use rand::Rng;
 use tokio::time::sleep;
 
+pub(crate) use self::addresses::BALANCED_ADDRESS;
+use self::addresses::PeerAddresses;
 pub(crate) use self::fan_out::FanOut;
 use self::file_replication::FileReplication;
 pub(crate) use self::members::PeerMembers;
 use self::presence::{Announcements, MAX_VALIDITY};
-use self::resolver::Resolver;
+use self::resolver::{Resolution, Resolver};
 pub(crate) use self::responses::Responses;
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
@@ -67,7 +70,7 @@ pub(crate) struct Peers {
     pub(crate) store: String,
     pub(crate) members: PeerMembers,
     pub(crate) file_replication: FileReplication,
-    own_addresses: DashSet<SocketAddr>,
+    addresses: PeerAddresses,
     suspects: DashSet<SocketAddr>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,
@@ -91,21 +94,23 @@ struct Candidate {
 impl Peers {
     pub(crate) fn new(
         names: Vec<String>,
+        admin: SocketAddr,
         disk: &Disk,
         data_dir: &Path,
         store: u64,
         tls: Option<Arc<UpstreamConnector>>,
         token: TokenSource,
     ) -> std::io::Result<Self> {
+        let process = new_rng().random::<u64>().to_string();
         Ok(Self {
             resolver: Resolver::new(&names),
             connections: ConnectionPool::default(),
             names,
-            process: new_rng().random::<u64>().to_string(),
+            addresses: PeerAddresses::new(admin, process.clone()),
+            process,
             store: format!("{store:x}"),
             members: PeerMembers::read(disk, data_dir)?,
             file_replication: FileReplication::default(),
-            own_addresses: DashSet::new(),
             suspects: DashSet::new(),
             failures: Mutex::default(),
             tls,
@@ -211,8 +216,8 @@ impl Peers {
         self.fan_out().gather(&request, async { Ok(PeerRemoved::default()) }).await;
     }
 
-    /// The addresses to try, and the names that do not resolve.
-    async fn candidates(&self) -> (Vec<Candidate>, BTreeSet<String>) {
+    /// The addresses to try, and the resolution of `--peers` that they come from.
+    async fn candidates(&self) -> (Vec<Candidate>, Arc<Resolution>) {
         let resolution = self.resolver.resolve(&self.names).await;
         let mut all = BTreeMap::new();
         let mut add = |address, name: &str, is_configured| {
@@ -220,11 +225,11 @@ impl Peers {
         };
         self.members.all().values().for_each(|member| add(member.address, &member.name, false));
         resolution.addresses.iter().for_each(|(address, name)| add(*address, name, true));
-        all.retain(|address, _| !self.own_addresses.contains(address));
+        all.retain(|address, _| self.addresses.is_peer(*address));
         if !self.suspects.is_empty() {
             self.suspects.retain(|address| all.contains_key(address));
         }
-        (all.into_values().collect(), resolution.unresolved.clone())
+        (all.into_values().collect(), resolution)
     }
 
     /// `None` if the peer does not respond.

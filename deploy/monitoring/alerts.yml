@@ -378,6 +378,14 @@ groups:
           description: >-
             `rocketmq-timer-proxy status` names them, and `check` gives a full report.
           affects: *affects
+      - alert: TimerProxySettings
+        expr: rocketmq_timer_proxy:cause{code="settings"}
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }}: its settings do not fit its cluster, network or peers"
+          description: >-
+            `rocketmq-timer-proxy status` names them, and `check` gives a full report.
+          affects: *affects
       - alert: TimerProxyAclBypassed
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="acl-bypassed"})
         for: 5m
@@ -451,6 +459,15 @@ groups:
           description: >-
             Cancels and lookups may be incomplete. Check the peer's --admin address, its tokens and
             the network. If it is gone for good, use `peers --remove`.
+          affects: *affects
+      - alert: TimerProxyPeerSettings
+        expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="peer-settings"})
+        for: 3m
+        annotations:
+          summary: "cancels and named sends are not confirmed, because the peers' settings disagree"
+          description: >-
+            `rocketmq-timer-proxy status` names the cause. It is usually a load-balanced address in
+            --peers, or token files that differ.
           affects: *affects
       - alert: TimerProxyJournalBlocked
         expr: >-

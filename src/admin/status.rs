@@ -22,6 +22,7 @@ use self::health::HealthHistory;
 use super::activity::ActivityLog;
 use super::readiness::Readiness;
 use crate::api::journal::JournalQueue;
+use crate::api::status::Condition;
 use crate::api::status::{
     Brokers, Cause, CauseKind, Observation, Observations, Status, Topic, Topics,
 };
@@ -70,6 +71,8 @@ pub(crate) struct StatusService {
     /// Brokers that refuse connections.
     pub(crate) closed_brokers: watch::Receiver<BTreeSet<String>>,
     pub(crate) last_failed_send: watch::Receiver<Option<FailedSend>>,
+    /// What the checks of the settings have found.
+    pub(crate) setup_conditions: watch::Receiver<Vec<Condition>>,
     pub(crate) health_history: Mutex<HealthHistory>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) readiness: Readiness,

@@ -34,16 +34,29 @@ pub(crate) enum Permission {
     Application(Arc<[String]>),
 }
 
+impl Permission {
+    /// Whether it allows everything that `other` does.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Full, _) | (Self::Read, Self::Read) => true,
+            (Self::Application(own), Self::Application(topics)) => {
+                topics.iter().all(|topic| own.contains(topic))
+            }
+            (Self::Read | Self::Application(_), _) => false,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Tokens {
     entries: Arc<Reloadable<Vec<Token>>>,
 }
 
-struct Token {
-    name: Arc<str>,
-    permission: Permission,
+pub(crate) struct Token {
+    pub(crate) name: Arc<str>,
+    pub(crate) permission: Permission,
     /// With its quotes, if it has any, because peers of earlier releases expect them.
-    secret: String,
+    pub(crate) secret: String,
 }
 
 impl std::fmt::Debug for Token {
@@ -74,6 +87,10 @@ impl Tokens {
             }
         }
         found
+    }
+
+    pub(crate) fn all(&self) -> Arc<Vec<Token>> {
+        self.entries.load()
     }
 
     /// A token with full permission, for requests to peers that use the same token file.

@@ -20,6 +20,8 @@ use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
 use crate::dispatch::startup_gate::{StartupGate, StartupGuard};
+use crate::namesrv::endpoints::Endpoints;
+use crate::setup::SetupMonitor;
 use crate::transfer::{Evacuator, Importer, Reassigner, SavedFiles, TopicCreation};
 
 impl App {
@@ -55,6 +57,7 @@ impl App {
             activity: Default::default(),
             closed_brokers: self.sessions.closed_brokers(),
             last_failed_send: self.sessions.last_failed_send(),
+            setup_conditions: shared.setup_conditions.subscribe(),
             health_history: Default::default(),
             peers: Arc::clone(&peers),
             readiness: self.readiness.clone(),
@@ -111,6 +114,23 @@ impl App {
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files
+    }
+
+    pub(super) fn spawn_setup_monitor(&mut self, endpoints: Endpoints, context: &AppContext) {
+        let monitor = SetupMonitor {
+            settings: context.settings.clone(),
+            listen_port: self.namesrv.port(),
+            endpoints,
+            cluster: context.cluster.clone(),
+            brokers: Arc::clone(&context.brokers),
+            pool: context.broker_pool.clone(),
+            clock: Arc::clone(&context.clock),
+            tokens: context.credentials.tokens.clone(),
+            peer_tls: context.credentials.tls.peers.clone(),
+            process: context.services.peers.process.clone(),
+            conditions: context.services.setup_conditions.clone(),
+        };
+        self.tasks.spawn(monitor.run().map(Ok));
     }
 
     fn spawn_reassigner(&mut self, context: &AppContext) {

@@ -28,7 +28,8 @@ impl AppContext {
         let data_dir = &self.settings.config.data_dir;
         let timers = Arc::clone(&self.services.timers);
         let pool = self.broker_pool.clone();
-        let (journal, task) = setup.start(data_dir, timers, pool, Arc::clone(&self.brokers), parts)?;
+        let (journal, task) =
+            setup.start(data_dir, timers, pool, Arc::clone(&self.brokers), parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use tokio::sync::watch;
 
 use super::credentials::AppCredentials;
+use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::dispatch::attempt_bound::AttemptBound;
@@ -21,6 +23,8 @@ pub(super) struct SharedServices {
     pub(super) overrides: Arc<OverrideStore>,
     pub(super) peers: Arc<Peers>,
     pub(super) handoff_files: Arc<HandoffFiles>,
+    /// From the setup monitor to the status.
+    pub(super) setup_conditions: watch::Sender<Vec<Condition>>,
 }
 
 impl SharedServices {
@@ -58,6 +62,7 @@ impl SharedServices {
         let peers = Arc::new(
             Peers::new(
                 settings.peers.clone(),
+                settings.config.admin,
                 store.disk(),
                 data_dir,
                 store.store_id(),
@@ -77,7 +82,8 @@ impl SharedServices {
             Arc::clone(&overrides),
             metrics,
         )?;
-        Ok((Self { timers, overrides, peers, handoff_files }, evacuator))
+        let setup_conditions = watch::Sender::default();
+        Ok((Self { timers, overrides, peers, handoff_files, setup_conditions }, evacuator))
     }
 }
 

@@ -58,7 +58,8 @@ impl SettingsFile {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let mut lines = (1..).zip(text.lines()).peekable();
         while let Some((number, line)) = lines.next() {
-            if is_continued_comment(line) && lines.peek().is_some_and(|(_, next)| has_content(next)) {
+            if is_continued_comment(line) && lines.peek().is_some_and(|(_, next)| has_content(next))
+            {
                 self.warnings.push(format!(
                     "line {number}: systemd before 254 takes the next line as part of this \
                      comment; remove the backslash at its end"

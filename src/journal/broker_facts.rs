@@ -29,9 +29,10 @@ pub(crate) fn master_config(response: &Command, has_account: bool) -> anyhow::Re
         "the broker has ACL enabled, so the journal needs an account to sign and encrypt its \
          entries: set --access-key and --secret-key-file"
     );
-    let config = config.filter(|_| response.header.code == response::SUCCESS).with_context(|| {
-        format!("cannot read the broker's configuration: {}", first_line(&response.remark()))
-    })?;
+    let config =
+        config.filter(|_| response.header.code == response::SUCCESS).with_context(|| {
+            format!("cannot read the broker's configuration: {}", first_line(&response.remark()))
+        })?;
     ensure!(!config.store.is_some_and(|it| it.is_slave), "the broker is not a master");
     Ok(config)
 }

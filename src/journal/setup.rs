@@ -28,12 +28,12 @@ use crate::config::Settings;
 use crate::config::journal::JournalSettings;
 use crate::store::Replicator;
 use crate::timers::TimerService;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::Pool;
 use crate::util::background::keep_database_priority;
 use crate::util::random::new_rng;
-use crate::upstream::broker_metadata::BrokerRegistry;
 
 /// The part of the journal that must exist before the store is opened.
 pub(crate) struct JournalSetup {

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use hyper::StatusCode;
+use tokio::time::Instant;
 
 use super::Peers;
+use super::addresses::label;
 use super::compat::LegacyPeers;
 use super::members::Member;
 use super::responses::{LOCAL, Responses};
@@ -379,9 +381,9 @@ impl FanOut {
     ) -> Vec<(String, Response)> {
         self.scopes.clear();
         let Some(peers) = &self.peers else { return Vec::new() };
-        let (mut candidates, unresolved) = peers.candidates().await;
+        let (mut candidates, resolution) = peers.candidates().await;
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
-        self.unanswered.extend(unresolved);
+        self.unanswered.extend(resolution.unresolved.iter().cloned());
         let authorized = |address: String| {
             let request = request(&address, candidates.len()).forwarded();
             request.header(header::PROCESS, Some(&peers.process)).token(self.token.as_deref())
@@ -392,6 +394,7 @@ impl FanOut {
             .iter()
             .zip(&requests)
             .map(|(peer, request)| peers.send(peer, request, self.timeout));
+        let sent_at = Instant::now();
         let sent = join_all(sent).await;
 
         let mut responses = Vec::new();
@@ -405,9 +408,8 @@ impl FanOut {
                 continue;
             };
             let process = response.header(header::PROCESS).unwrap_or_else(|| address.to_string());
-            if process == peers.process {
-                peers.own_addresses.insert(address);
-            } else if processes.insert(process.clone()) {
+            peers.addresses.record(address, &process, sent_at);
+            if process != peers.process && processes.insert(process.clone()) {
                 let scope = response.header(header::JOURNAL);
                 let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
                 let journal = scope.as_ref().map(|it| it.name.clone());
@@ -424,6 +426,7 @@ impl FanOut {
                 responses.push((address.to_string(), response));
             }
         }
+        self.unanswered.extend(peers.addresses.balanced(&resolution).into_iter().map(label));
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {
                 journal.as_ref() == Some(&it.name) && it.owned.contains(&it.name)

@@ -1,22 +1,27 @@
 //! Replicates pauses, rate limits and redirects between peers, and discovers new peers.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hyper::Method;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::addresses::{BALANCED_ADDRESS, parse_label};
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
-use crate::api::{Merged, path};
+use crate::api::{Merged, header, path};
 use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// Short, because a silent peer must not delay the round. The next round samples again.
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(400);
 
 impl Peers {
     /// Deliveries start after the first round, so a proxy that was down catches up first.
@@ -30,7 +35,8 @@ impl Peers {
         let mut last_push = None;
         loop {
             let mut fan_out = self.fan_out();
-            let (others, mut errors) = read_overrides(&mut fan_out).await;
+            let ((others, mut errors), ()) =
+                tokio::join!(read_overrides(&mut fan_out), self.sample_addresses());
             for (peer, cause) in &errors {
                 self.log_sync_error(&format!("{peer}: {cause}"));
             }
@@ -62,6 +68,24 @@ impl Peers {
         }
     }
 
+    /// Requests reuse their connections, so only new ones show whether an address is load-balanced.
+    async fn sample_addresses(&self) {
+        let resolution = self.resolver.resolve(&self.names).await;
+        if resolution.unresolved.is_empty() {
+            self.addresses.retain(|address| resolution.addresses.iter().any(|it| it.0 == address));
+        }
+        let sample = async |(address, name): &(SocketAddr, String)| {
+            let client = self.client(*address, name);
+            let sent_at = Instant::now();
+            let response = client.send(&Request::get(path::LIVE), SAMPLE_TIMEOUT).await;
+            if let Some(process) = response.ok().and_then(|it| it.header(header::PROCESS)) {
+                self.addresses.record(*address, &process, sent_at);
+            }
+        };
+        let sampled = resolution.addresses.iter().filter(|it| self.addresses.needs_sample(it.0));
+        join_all(sampled.map(sample)).await;
+    }
+
     /// Fails unless every peer has saved them.
     pub(crate) async fn push_overrides(
         self: &Arc<Self>,
@@ -89,6 +113,11 @@ impl Peers {
     /// that no peer has.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let condition = |(peer, cause): (&String, &String)| {
+            if let Some(address) = parse_label(peer) {
+                let params =
+                    ConditionParams { peer: Some(address.to_owned()), ..Default::default() };
+                return ConditionCode::PeerSettings.about(params).with_detail(BALANCED_ADDRESS);
+            }
             let journal = self.members.journal_of(peer);
             let params =
                 ConditionParams { peer: Some(peer.clone()), journal, ..Default::default() };

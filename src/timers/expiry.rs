@@ -67,7 +67,9 @@ impl ExpiryService {
                 let files = paths.len();
                 let counter = Arc::clone(&counter);
                 if let Ok(lines) = spawn_blocking(move || counter.lock().count(paths)).await {
-                    self.metrics.unsent_messages.set(lines.max(files).try_into().unwrap_or(i64::MAX));
+                    self.metrics
+                        .unsent_messages
+                        .set(lines.max(files).try_into().unwrap_or(i64::MAX));
                 }
                 self.metrics.files.set(files.try_into().unwrap_or(i64::MAX));
             }

@@ -15,7 +15,10 @@ use super::cluster::Cluster;
 use super::pool::Pool;
 use crate::acl;
 use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE, SEND_MESSAGE};
-use crate::remoting::code::response::{ILLEGAL_OPERATION, MESSAGE_ILLEGAL, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR, TOPIC_NOT_EXIST};
+use crate::remoting::code::response::{
+    ILLEGAL_OPERATION, MESSAGE_ILLEGAL, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR,
+    TOPIC_NOT_EXIST,
+};
 use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
 use crate::remoting::send::{SIGNATURE, SendField, is_send};

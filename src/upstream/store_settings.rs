@@ -59,7 +59,8 @@ impl Default for StoreSettings {
 
 fn replication(config: ConfigText<'_>) -> Replication {
     if config.is_true("enableDLegerCommitLog") {
-        let members = |list: &[u8]| list.split(|it| *it == b';').filter(|it| !it.is_empty()).count();
+        let members =
+            |list: &[u8]| list.split(|it| *it == b';').filter(|it| !it.is_empty()).count();
         let is_alone = config.value("dLegerPeers").map(members) == Some(1);
         return if is_alone { Replication::None } else { Replication::Dledger };
     }

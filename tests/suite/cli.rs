@@ -4,6 +4,7 @@ mod check;
 mod host;
 mod messages;
 mod settings;
+mod setup_mistakes;
 
 use std::process::{Command, Output, Stdio};
 

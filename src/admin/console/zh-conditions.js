@@ -22,6 +22,10 @@ export const zhConditions = {
     title: "TLS 证书将在 14 天内过期，或已经过期",
     remedy: "请更新 --tls-cert 或 --upstream-tls-cert 中的证书；无需重启即可生效。",
   },
+  settings: {
+    title: "代理的配置与其集群、网络或对等代理不匹配",
+    remedy: "请更正所指出的配置。运行 `check` 可查看完整报告。",
+  },
   "store-failed": {
     title: "磁盘写入失败，延迟消息的发送被拒绝",
     remedy: "请修复或更换磁盘，然后重启代理。",
@@ -142,6 +146,10 @@ export const zhConditions = {
   "peer-unreachable": {
     title: "对等代理 {peer} 未返回有效响应",
     remedy: "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请使用 `peers --remove`。",
+  },
+  "peer-settings": {
+    title: "无法与对等代理 {peer} 确认变更",
+    remedy: "请更正 --peers、令牌文件或所指出的配置。运行 `check` 可查看完整报告。",
   },
   "journal-starting": {
     title: "代理尚未恢复其复制日志",

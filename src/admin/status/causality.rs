@@ -6,7 +6,7 @@ use crate::api::status::ConditionCode::{
     JournalEntriesExpired, JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered,
     JournalSetAside, JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver,
     JournalUnavailable, JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate,
-    MessagesParked, MessagesRejected, NoBroker, NoNameServer, OverridesNotWritable,
+    MessagesParked, MessagesRejected, NoBroker, NoNameServer, OverridesNotWritable, PeerSettings,
     PeerUnreachable, SavedFilesUnprotected, SendsRejected, SlotsSetAside, Starting, StoreFailed,
     TopicNotWritable, WrongCluster,
 };
@@ -21,6 +21,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
         BrokerFailing => &[BrokerUnreachable, WrongCluster],
         DiskLow | KeyIndexFailed | OverridesNotWritable => &[StoreFailed, DiskFull],
         SlotsSetAside => &[Damage],
+        PeerUnreachable => &[PeerSettings],
         SendsRejected => &[
             WrongCluster,
             Starting,
@@ -41,6 +42,7 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             BrokerUnreachable,
             JournalUnavailable,
             JournalSlaveDown,
+            PeerSettings,
             PeerUnreachable,
         ],
         MessagesRejected => &[AccountRejected, TopicNotWritable],

@@ -77,6 +77,7 @@ impl StatusService {
         all.extend(self.store_conditions());
         let failed_send = self.last_failed_send.borrow().clone();
         all.extend(self.send_condition(failed_send.as_ref()));
+        all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
         let masters = self.broker_registry.health(self.settings.own_levels());

@@ -99,6 +99,11 @@ condition_codes! {
         remedy: "Renew the one in --tls-cert or --upstream-tls-cert; it is reloaded without a \
              restart.",
     }
+    Settings = "settings" {
+        severity: Ticket,
+        title: "The proxy's settings do not fit its cluster, network or peers",
+        remedy: "Correct the named setting. `check` gives a full report.",
+    }
     StoreFailed = "store-failed" {
         severity: Page,
         title: "Delayed sends are rejected because a disk write has failed",
@@ -262,6 +267,12 @@ condition_codes! {
         title: "Peer {peer} gives no valid response",
         remedy: "Start it, and check its --admin address and its tokens. If it is gone for good, \
              use `peers --remove`.",
+    }
+    PeerSettings = "peer-settings" {
+        severity: Page,
+        title: "Changes cannot be confirmed with peer {peer}",
+        remedy: "Correct --peers, the token files or the named setting. `check` gives a full \
+             report.",
     }
     JournalStarting = "journal-starting" {
         severity: Ticket,

@@ -6,7 +6,6 @@ mod data_dir;
 mod journal;
 mod logged_warnings;
 mod machine;
-mod peers;
 mod running_proxy;
 mod service_unit;
 mod service_user;
@@ -26,10 +25,13 @@ use crate::cli::sources::Sources;
 use crate::cli::text::escaped;
 use crate::config::Settings;
 use crate::remoting::code::request::GET_BROKER_CONFIG;
+use crate::setup::{Findings, PeerCheck, Verdict, check_broker_flags};
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Connections to each peer address. A load balancer passes them to different proxies.
+const PEER_SAMPLES: usize = 12;
 
 /// Prints one line per check.
 #[derive(Default)]
@@ -51,6 +53,17 @@ impl CheckReport {
     fn fail(&self, subject: &str, detail: impl Display) {
         self.failures.update(|count| count + 1);
         say!("bad   {}", escaped(&format!("{subject}: {detail}")));
+    }
+
+    fn add(&self, findings: &Findings) {
+        for finding in findings.iter() {
+            let print = match finding.verdict {
+                Verdict::Passed => Self::pass,
+                Verdict::Note | Verdict::Warning => Self::warn,
+                Verdict::Failed => Self::fail,
+            };
+            print(self, &finding.subject, &finding.detail);
+        }
     }
 
     /// Reports an error as a failure.
@@ -87,7 +100,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     let options = ConnectOptions { tls: tls.upstream.clone(), account: None };
     let signed = ConnectOptions { account: acl.account, ..options.clone() };
     let cluster = cluster::check_cluster(report, settings, &signed).await;
-    unused_settings::check_against_brokers(report, config, &cluster);
+    report.add(&check_broker_flags(config, &cluster.brokers.keys().cloned().collect()));
     journal::check_journal(report, settings, &cluster.masters(), &signed).await;
 
     let contents = report.require("--data-dir", data_dir::read(&config.data_dir));
@@ -109,8 +122,17 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     } else if config.adopt_store {
         report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);
     }
-    peers::check_peers(report, settings, tokens.as_ref(), &tls).await;
+    let own_stats = running.as_ref().and_then(|proxy| proxy.stats.as_ref());
+    let peers = PeerCheck {
+        settings,
+        tokens: tokens.as_ref(),
+        tls: tls.peers.clone(),
+        own_process: own_stats.and_then(|stats| stats.process.as_deref()),
+        samples: PEER_SAMPLES,
+    };
+    report.add(&peers.run().await);
     machine::check_ports(report, config, cluster.brokers.len(), running.as_ref()).await;
+    machine::check_advertised_address(report, config).await;
     // The unit sets its own limit.
     if !sources.is_packaged() {
         machine::check_open_files(report);

@@ -25,7 +25,9 @@ use crate::remoting::code::response::{
 use crate::remoting::command::Command;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::remoting::route::{AddressMapper, QueueData, broker_addresses, cluster_body, queues, rewrite};
+use crate::remoting::route::{
+    AddressMapper, QueueData, broker_addresses, cluster_body, queues, rewrite,
+};
 use crate::upstream::UpstreamError;
 use crate::upstream::client::{Request, UpstreamResponse};
 use crate::upstream::cluster::{Cluster, replica_ids};

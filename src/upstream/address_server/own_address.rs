@@ -1,8 +1,10 @@
 //! Recognizes the proxy in a list of name servers. Operators publish it there for their clients.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::lookup_host;
+
+use crate::net::local_address::is_local;
 
 /// Where clients reach this proxy as their name server.
 #[derive(Debug, Clone)]
@@ -44,15 +46,6 @@ impl OwnAddress {
             || self.advertise.parse() == Ok(ip)
             || (self.listen.ip().is_unspecified() && is_local(ip))
     }
-}
-
-/// Whether the kernel would send from `ip` to `ip`. Nothing is sent. That an address can be bound
-/// proves nothing, because `ip_nonlocal_bind` allows any.
-fn is_local(ip: IpAddr) -> bool {
-    // IPv4 may choose another local source, but checks a bound one. IPv6 does neither.
-    let source = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
-    let Ok(socket) = UdpSocket::bind((source, 0)) else { return false };
-    socket.connect((ip, 9)).is_ok() && socket.local_addr().is_ok_and(|it| it.ip() == ip)
 }
 
 #[cfg(test)]

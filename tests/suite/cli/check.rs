@@ -60,7 +60,9 @@ fn warns_of_a_comment_that_systemd_continues() {
     const WARNING: &str = "line 1: systemd before 254 takes the next line";
     let host = Host::new();
     let settings = fs::read_to_string(host.path("settings")).unwrap();
-    for (comment, is_continued) in [("# C:\\\n", true), ("# C:\\\\\n", false), ("# C:\\\n\n", false)] {
+    for (comment, is_continued) in
+        [("# C:\\\n", true), ("# C:\\\\\n", false), ("# C:\\\n\n", false)]
+    {
         host.write("settings", format!("{comment}{settings}"));
         assert_eq!(host.expect("check", 0, "0 failures").contains(WARNING), is_continued);
     }

@@ -70,9 +70,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "names",
         ],
     ),
+    ("setup", &["remoting", "upstream", "namesrv", "peers", "admin"]),
     (
         "app",
         &[
+            "setup",
             "remoting",
             "store",
             "upstream",
@@ -93,6 +95,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "setup",
             "remoting",
             "store",
             "upstream",

@@ -16,9 +16,9 @@ use crate::bench::options::{Options, Shape, Target};
 use crate::bench::process::ProxyProcess;
 use crate::clock::{Clock, SystemClock};
 use crate::journal::BrokerFacts;
+use crate::journal::master_config;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG};
 use crate::remoting::route::broker_addresses;
-use crate::journal::master_config;
 
 const REQUIREMENT: &str = "the journal scenario needs exactly one --target: the name server of a \
     test cluster without ACL that has one SYNC_MASTER broker and its slave. \

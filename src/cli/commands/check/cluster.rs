@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{CheckReport, REQUEST_TIMEOUT, broker_settings};
 use crate::acl::Grant;
-use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::clock::{Clock, SystemClock};
 use crate::config::address_server::AddressServerUrl;
 use crate::config::{Config, Settings};
 use crate::metrics::Metrics;
@@ -16,6 +16,7 @@ use crate::remoting::code::request::{
 };
 use crate::remoting::command::Command;
 use crate::remoting::route::{BrokerId, broker_addresses};
+use crate::setup::check_clock;
 use crate::upstream::UpstreamError;
 use crate::upstream::address_server::{self, OwnAddress};
 use crate::upstream::broker_config::{self, BrokerAclMode, BrokerConfig};
@@ -25,9 +26,6 @@ use crate::util::text::plural;
 
 const NO_MASTER: &str = "0 brokers; no master has registered with it, so no message can be sent: \
     start the masters, and check their namesrvAddr";
-
-/// More skew causes a warning, because it makes messages early or late by the same amount.
-const MAX_CLOCK_SKEW_MS: i64 = 5_000;
 
 #[derive(Default)]
 pub(super) struct ClusterView {
@@ -154,50 +152,8 @@ async fn check_broker(
     }
     match result {
         Err(err) => report.fail(&subject, describe_failure(&err, options)),
-        Ok((response, _)) => match broker_time(&response.body) {
-            None => report.pass(&subject, "reachable"),
-            Some(broker_ms) => {
-                let ahead_ms = SystemClock::new().wall_ms() - broker_ms;
-                match ahead_ms.abs() < MAX_CLOCK_SKEW_MS {
-                    true => report.pass(&subject, "reachable, clocks in sync"),
-                    false => {
-                        let seconds = ahead_ms / 1_000;
-                        report.warn(
-                            &subject,
-                            format!(
-                                "the local clock differs from the broker's by {seconds:+} s; \
-                                 synchronize both with NTP"
-                            ),
-                        );
-                    }
-                }
-            }
-        },
-    }
-}
-
-/// Derives the broker's current time from its boot time and uptime.
-fn broker_time(body: &[u8]) -> Option<EpochMs> {
-    let info: serde_json::Value = serde_json::from_slice(body).ok()?;
-    let table = &info["table"];
-    let boot_ms: EpochMs = table["bootTimestamp"].as_str()?.parse().ok()?;
-    let runtime = table["runtime"].as_str()?;
-    let mut numbers =
-        runtime.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse::<i64>().ok());
-    let [days, hours, minutes, seconds] = std::array::from_fn(|_| numbers.next());
-    Some(boot_ms + 1_000 * (((days? * 24 + hours?) * 60 + minutes?) * 60 + seconds?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn derives_broker_time_from_runtime_info() {
-        let body = br#"{"table":{"bootTimestamp":"1800000000000","runtime":"[ 1 days, 2 hours, 3 minutes, 4 seconds ]"}}"#;
-        assert_eq!(broker_time(body), Some(1_800_000_000_000 + 93_784_000));
-        for body in ["", "{}", r#"{"table":{"bootTimestamp":"1","runtime":"[ 1 days ]"}}"#] {
-            assert_eq!(broker_time(body.as_bytes()), None, "{body}");
+        Ok((response, _)) => {
+            report.add(&check_clock(&subject, &response.body, SystemClock::new().wall_ms()));
         }
     }
 }

@@ -17,15 +17,17 @@ use crate::metrics::Metrics;
 use crate::remoting::code::request::{
     GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, IMMEDIATE_PULL_FIELDS, PULL_MESSAGE,
 };
-use crate::remoting::code::response::{FLUSH_SLAVE_TIMEOUT, SLAVE_NOT_AVAILABLE, SUCCESS, TOPIC_NOT_EXIST};
+use crate::remoting::code::response::{
+    FLUSH_SLAVE_TIMEOUT, SLAVE_NOT_AVAILABLE, SUCCESS, TOPIC_NOT_EXIST,
+};
 use crate::remoting::command::Command;
+use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
+use crate::upstream::capabilities::Capability;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::pool::{Pool, PoolSettings};
-use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
-use crate::upstream::capabilities::Capability;
 use crate::upstream::size_probe::rolled_back_send;
 
 /// A million messages of 1 KiB, with their headers.
@@ -81,8 +83,8 @@ async fn check_broker(
     };
     let config = master_config(&call(GET_BROKER_CONFIG, &[]).await?, options.account.is_some())?;
     let facts = BrokerFacts::of(&config);
-    let needs_administrator = config.acl != BrokerAclMode::Disabled
-        && !config.store.is_some_and(|it| it.creates_topics);
+    let needs_administrator =
+        config.acl != BrokerAclMode::Disabled && !config.store.is_some_and(|it| it.creates_topics);
     match facts.replication {
         Replication::Sync => check_slave(report, subject, &client, &config, settings).await,
         Replication::Dledger => report.pass(subject, "the broker replicates with DLedger"),

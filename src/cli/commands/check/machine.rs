@@ -17,6 +17,7 @@ use crate::config::units::{Bytes, approximate_size};
 use crate::config::{BrokerPorts, Config};
 use crate::disk::Disk;
 use crate::disk::filesystem_type::FilesystemType;
+use crate::setup::check_advertise;
 use crate::util::text::plural;
 
 const SYNC_SAMPLES: u32 = 20;
@@ -76,6 +77,24 @@ pub(super) async fn check_ports(
         }
         false => report.fail(&subject, format!("needs {needed} free ports, but has {free}")),
     }
+}
+
+/// Listens in place of the proxy, unless that is running.
+pub(super) async fn check_advertised_address(report: &CheckReport, config: &Config) {
+    let ip = config.listen.ip();
+    let mut ports = vec![config.listen.port()];
+    ports.extend(config.broker_map.entries().map(|(_, _, port)| port).next());
+    if let BrokerPorts::Range(_, last) = config.broker_ports {
+        ports.push(last);
+    }
+    let mut listeners = Vec::new();
+    for port in &mut ports {
+        if let Ok(listener) = TcpListener::bind((ip, *port)).await {
+            *port = listener.local_addr().map_or(*port, |address| address.port());
+            listeners.push(listener);
+        }
+    }
+    report.add(&check_advertise(config, &ports).await);
 }
 
 pub(super) fn check_disk(report: &CheckReport, config: &Config) {

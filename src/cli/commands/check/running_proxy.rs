@@ -1,40 +1,16 @@
-//! Asks a running proxy for its settings.
+//! Compares the settings with those of the running proxy.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use serde::Deserialize;
-
-use super::{CheckReport, REQUEST_TIMEOUT};
-use crate::api::client::{AdminClient, Request};
-use crate::api::header;
+use super::CheckReport;
+use crate::api::client::AdminClient;
 use crate::cli::commands::admin::connection::{connect_address, is_local};
 use crate::config::Settings;
 use crate::config::broker_map::BrokerMap;
 use crate::config::tls::ClientTls;
 use crate::net::tls::UpstreamConnector;
-
-/// A part of `/api/v1/stats`, which every release serves without a token.
-#[derive(Deserialize)]
-pub(super) struct ProxyStats {
-    pub(super) pending: u64,
-    config: BTreeMap<String, String>,
-    #[serde(skip)]
-    store: Option<String>,
-}
-
-impl ProxyStats {
-    pub(super) async fn fetch(client: &AdminClient) -> anyhow::Result<Self> {
-        let request = Request::get("/api/v1/stats").max_response_bytes(1 << 20);
-        let response = client.send(&request, REQUEST_TIMEOUT).await?;
-        Ok(Self { store: response.header(header::STORE), ..response.json()? })
-    }
-
-    pub(super) fn flag(&self, name: &str) -> &str {
-        self.config.get(name).map_or("", String::as_str)
-    }
-}
+use crate::setup::ProxyStats;
 
 /// The process that has locked the data directory.
 pub(super) struct RunningProxy {

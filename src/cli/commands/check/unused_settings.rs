@@ -1,16 +1,14 @@
 //! Finds the settings that `serve` accepts, but that have no effect.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use rustix::process::geteuid;
 
 use super::CheckReport;
-use super::cluster::ClusterView;
 use crate::cli::sources::Sources;
 use crate::cli::stray_environment;
+use crate::config::Settings;
 use crate::config::adoption::Mode;
-use crate::config::{Config, Settings};
 
 /// `TimeoutStopSec` of the packaged unit.
 const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
@@ -57,13 +55,6 @@ pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sour
     }
     if settings.admin_token_file.is_none() {
         check_without_tokens(report, settings, sources);
-    }
-    let is_remote = config.advertise.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());
-    if is_remote && config.listen.ip().is_loopback() {
-        report.warn(
-            "--advertise",
-            format!("clients cannot connect to it, because --listen is {}", config.listen),
-        );
     }
     if sources.is_packaged() && config.lame_duck + config.grace >= UNIT_STOP_TIMEOUT {
         let limit = UNIT_STOP_TIMEOUT.as_secs();
@@ -121,22 +112,5 @@ fn check_topics(report: &CheckReport, settings: &Settings) {
                 format!("{topic} has no effect: its messages are not held"),
             );
         }
-    }
-}
-
-pub(super) fn check_against_brokers(report: &CheckReport, config: &Config, cluster: &ClusterView) {
-    if cluster.brokers.is_empty() {
-        return;
-    }
-    for (name, id, _) in config.broker_map.entries() {
-        if !cluster.brokers.keys().any(|broker| broker.name == name && broker.id == id) {
-            report.warn(
-                "--broker-map",
-                format!("{name}:{id} has no effect: no such broker is registered"),
-            );
-        }
-    }
-    if config.failover_after.is_enabled() && cluster.masters().len() == 1 {
-        report.warn("--failover-after", "has no effect while the cluster has only one master");
     }
 }

@@ -106,7 +106,9 @@ pub(super) async fn send_all(
         _ => note!("{sent} sent, {unsent} not sent; retry with send --from {}", rest.display()),
     }
     if unconfirmed > 0 {
-        note!("{unconfirmed} are stored but unconfirmed; run `status`, and check any names with `find --name`");
+        note!(
+            "{unconfirmed} are stored but unconfirmed; run `status`, and check any names with `find --name`"
+        );
     }
     Ok(unsent == 0 && unconfirmed == 0 && !stopped)
 }

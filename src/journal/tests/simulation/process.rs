@@ -174,8 +174,15 @@ fn parts(disk: &MemoryDisk, stopping: Stopping) -> JournalParts {
     let saved = disk.directory.lock().overrides.clone();
     let overrides = OverrideStore::new(saved, Box::new(disk.clone()), Arc::clone(&clock));
     let no_token = Box::new(|| None);
-    let peers =
-        Peers::new(Vec::new(), &Disk::default(), Path::new("/nonexistent"), 0, None, no_token);
+    let peers = Peers::new(
+        Vec::new(),
+        ([127, 0, 0, 1], 0).into(),
+        &Disk::default(),
+        Path::new("/nonexistent"),
+        0,
+        None,
+        no_token,
+    );
     let metrics = Metrics::new();
     JournalParts {
         overrides: Arc::new(overrides),

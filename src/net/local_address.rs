@@ -1,0 +1,20 @@
+//! Recognizes the addresses of this machine.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+
+/// Whether the kernel would send from `ip` to `ip`. Nothing is sent. That an address can be bound
+/// proves nothing, because `ip_nonlocal_bind` allows any.
+pub(crate) fn is_local(ip: IpAddr) -> bool {
+    // IPv4 may choose another local source, but checks a bound one. IPv6 does neither.
+    let source = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
+    let Ok(socket) = UdpSocket::bind((source, 0)) else { return false };
+    socket.connect((ip, 9)).is_ok() && socket.local_addr().is_ok_and(|it| it.ip() == ip)
+}
+
+/// Whether a connection to `target` reaches the local `listener` without any forwarding.
+pub(crate) fn reaches_directly(target: SocketAddr, listener: SocketAddr) -> bool {
+    target == listener
+        || (listener.ip().is_unspecified()
+            && target.port() == listener.port()
+            && is_local(target.ip()))
+}

@@ -1,0 +1,184 @@
+//! Which processes respond at the addresses of `--peers`.
+//!
+//! A request must reach every proxy, but a load balancer passes it to only one. So an address that
+//! may be load-balanced counts as a peer that has not responded.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dashmap::DashMap;
+use tokio::time::Instant;
+
+use super::resolver::Resolution;
+use crate::net::local_address::reaches_directly;
+
+pub(crate) const BALANCED_ADDRESS: &str = "several proxies may respond at this address, as behind \
+    a load balancer, so no change is confirmed; list each proxy's own address in --peers, or use \
+    a headless service";
+const LABEL_SUFFIX: &str = " (may be load-balanced)";
+/// More than the proxies behind one load balancer.
+const MAX_PROCESSES: usize = 16;
+/// An address is no longer load-balanced once a single process has responded for this long.
+const BALANCED_PERIOD: Duration = Duration::from_secs(60);
+
+pub(super) struct PeerAddresses {
+    /// This proxy's `--admin`.
+    admin: SocketAddr,
+    own_process: String,
+    responders: DashMap<SocketAddr, Responders>,
+}
+
+struct Responders {
+    /// The processes that have responded, the latest one last.
+    processes: VecDeque<String>,
+    /// When the latest one took the place of another.
+    changed_at: Instant,
+    /// When two processes were last found running at this address.
+    balanced_at: Option<Instant>,
+    /// Who the latest one is.
+    identity: Identity,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Identity {
+    Peer,
+    /// This proxy, at the address that it listens at.
+    Own,
+    /// This proxy, through NAT or a load balancer.
+    Forwarded,
+    Balanced,
+}
+
+/// How a response names a load-balanced address among the peers that have not responded.
+pub(super) fn label(address: SocketAddr) -> String {
+    format!("{address}{LABEL_SUFFIX}")
+}
+
+/// The inverse of [`label`].
+pub(super) fn parse_label(peer: &str) -> Option<&str> {
+    peer.strip_suffix(LABEL_SUFFIX)
+}
+
+impl PeerAddresses {
+    pub(super) fn new(admin: SocketAddr, own_process: String) -> Self {
+        Self { admin, own_process, responders: DashMap::new() }
+    }
+
+    /// Records who has responded to a request from `sent_at`.
+    pub(super) fn record(&self, address: SocketAddr, process: &str, sent_at: Instant) {
+        let mut responders = self.responders.entry(address).or_insert_with(|| Responders {
+            processes: VecDeque::new(),
+            changed_at: sent_at,
+            balanced_at: None,
+            identity: Identity::Peer,
+        });
+        let Responders { processes, changed_at, balanced_at, identity } = &mut *responders;
+        // An earlier request may have reached a process that has stopped since.
+        if processes.back().is_some_and(|latest| latest == process) || sent_at < *changed_at {
+            return;
+        }
+        *changed_at = Instant::now();
+        let is_own = process == self.own_process;
+        // A restart changes the process too, but the former one never responds again.
+        let has_returned = processes.iter().any(|earlier| earlier == process);
+        if has_returned || *identity != Identity::Peer || (is_own && !processes.is_empty()) {
+            *balanced_at = Some(*changed_at);
+        }
+        *identity = match is_own {
+            true if reaches_directly(address, self.admin) => Identity::Own,
+            true => Identity::Forwarded,
+            false => Identity::Peer,
+        };
+        processes.push_back(process.to_owned());
+        processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
+    }
+
+    /// Whether requests are sent to it.
+    pub(super) fn is_peer(&self, address: SocketAddr) -> bool {
+        self.identity(address) == Identity::Peer
+    }
+
+    /// Whether a new connection could show that it is load-balanced.
+    pub(super) fn needs_sample(&self, address: SocketAddr) -> bool {
+        self.identity(address) != Identity::Own
+    }
+
+    /// The addresses that are load-balanced, or may be. A forwarded address is taken for this
+    /// proxy's own only beside those of other proxies.
+    pub(super) fn balanced(&self, resolution: &Resolution) -> BTreeSet<SocketAddr> {
+        let addresses = resolution.addresses.iter().map(|(address, _)| *address);
+        let has_others = addresses.clone().any(|it| self.is_peer(it));
+        let is_balanced = |address: &SocketAddr| match self.identity(*address) {
+            Identity::Peer | Identity::Own => false,
+            Identity::Forwarded => !has_others,
+            Identity::Balanced => true,
+        };
+        addresses.filter(is_balanced).collect()
+    }
+
+    /// Forgets the addresses that no longer matter.
+    pub(super) fn retain(&self, is_needed: impl Fn(SocketAddr) -> bool) {
+        self.responders.retain(|address, _| is_needed(*address));
+    }
+
+    fn identity(&self, address: SocketAddr) -> Identity {
+        let Some(responders) = self.responders.get(&address) else { return Identity::Peer };
+        let is_balanced = responders.balanced_at.is_some_and(|at| at.elapsed() < BALANCED_PERIOD);
+        if is_balanced { Identity::Balanced } else { responders.identity }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADMIN: &str = "192.0.2.1:9878";
+    const OTHER: &str = "192.0.2.2:9878";
+    const SERVICE: &str = "192.0.2.9:9878";
+
+    /// Each letter is a process that responds at the first address, and `o` is this proxy.
+    fn is_balanced(processes: &str, listed: &[&str]) -> bool {
+        let addresses = PeerAddresses::new(ADMIN.parse().unwrap(), "o".into());
+        let listed: Vec<_> = listed.iter().map(|it| (it.parse().unwrap(), String::new())).collect();
+        processes
+            .chars()
+            .for_each(|it| addresses.record(listed[0].0, &it.to_string(), Instant::now()));
+        !addresses.balanced(&Resolution { addresses: listed, ..Resolution::default() }).is_empty()
+    }
+
+    #[test]
+    fn restarts_and_address_translation_are_not_load_balancing() {
+        assert!(!is_balanced("aabbc", &[OTHER]));
+        assert!(!is_balanced("oo", &[ADMIN]));
+        assert!(!is_balanced("oo", &[SERVICE, OTHER]));
+    }
+
+    #[test]
+    fn an_address_of_several_running_proxies_is_balanced() {
+        for processes in ["oa", "ao", "aba", "abca", "abad"] {
+            assert!(is_balanced(processes, &[SERVICE, OTHER]), "{processes}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_response_proves_nothing_and_a_corrected_address_is_used_again() {
+        let addresses = PeerAddresses::new(ADMIN.parse().unwrap(), "o".into());
+        let address = OTHER.parse().unwrap();
+        let before_restart = Instant::now();
+        addresses.record(address, "a", before_restart);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        addresses.record(address, "b", Instant::now());
+        addresses.record(address, "a", before_restart);
+        assert!(addresses.is_peer(address));
+        addresses.record(address, "a", Instant::now());
+        assert!(!addresses.is_peer(address));
+        tokio::time::advance(BALANCED_PERIOD).await;
+        assert!(addresses.is_peer(address));
+    }
+
+    #[test]
+    fn a_forwarded_address_does_not_prove_that_a_proxy_is_alone() {
+        assert!(is_balanced("o", &[SERVICE]));
+    }
+}

@@ -1,0 +1,119 @@
+//! Repeats the checks in a running proxy, and publishes what they find as conditions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::advertise::check_advertise;
+use super::brokers::{check_broker_flags, check_clock};
+use super::findings::{Findings, REQUEST_TIMEOUT};
+use super::peers::PeerCheck;
+use crate::acl::Grant;
+use crate::admin::tokens::Tokens;
+use crate::api::status::Condition;
+use crate::clock::Clock;
+use crate::config::Settings;
+use crate::namesrv::endpoints::Endpoints;
+use crate::net::tls::UpstreamConnector;
+use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
+use crate::remoting::command::Command;
+use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::pool::Pool;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A broker needs several milliseconds to collect its runtime information.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(crate) struct SetupMonitor {
+    pub(crate) settings: Settings,
+    /// The port that clients use as their name server.
+    pub(crate) listen_port: u16,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) cluster: Cluster,
+    pub(crate) brokers: Arc<BrokerRegistry>,
+    pub(crate) pool: Pool,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tokens: Option<Arc<Tokens>>,
+    pub(crate) peer_tls: Option<Arc<UpstreamConnector>>,
+    /// The id by which peers know this process.
+    pub(crate) process: String,
+    pub(crate) conditions: watch::Sender<Vec<Condition>>,
+}
+
+impl SetupMonitor {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        // A broker that is down is no mistake in the flags.
+        let mut seen_brokers = BTreeSet::new();
+        let mut clocks = Findings::default();
+        let mut next_clock_check = Instant::now() + INTERVAL;
+        loop {
+            if Instant::now() >= next_clock_check {
+                clocks = self.check_clocks().await;
+                next_clock_check = Instant::now() + CLOCK_INTERVAL;
+            }
+            seen_brokers.extend(self.cluster.watch().borrow().keys().cloned());
+            let mut findings = check_broker_flags(&self.settings.config, &seen_brokers);
+            let (advertise, peers) = tokio::join!(self.check_advertise(), self.check_peers());
+            findings.extend(advertise);
+            findings.extend(peers);
+            self.publish([findings.conditions(), clocks.conditions()].concat());
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn publish(&self, conditions: Vec<Condition>) {
+        let earlier = self.conditions.send_replace(conditions.clone());
+        for condition in conditions.iter().filter(|it| !earlier.contains(it)) {
+            tracing::warn!("{}", condition.sentence());
+        }
+    }
+
+    /// A client at a broker's port proves the address, which this machine may be unable to reach.
+    async fn check_advertise(&self) -> Findings {
+        if self.brokers.health(None).values().any(|master| master.has_clients) {
+            return Findings::default();
+        }
+        let broker_port = self.endpoints.ports().into_values().next();
+        let ports: Vec<_> = [self.listen_port].into_iter().chain(broker_port).collect();
+        check_advertise(&self.settings.config, &ports).await
+    }
+
+    async fn check_peers(&self) -> Findings {
+        let check = PeerCheck {
+            settings: &self.settings,
+            tokens: self.tokens.as_deref(),
+            tls: self.peer_tls.clone(),
+            own_process: Some(&self.process),
+            // `Peers` finds a load balancer itself.
+            samples: 0,
+        };
+        check.run().await
+    }
+
+    /// Asks only the masters that respond, and that have shown that they are stock brokers.
+    async fn check_clocks(&self) -> Findings {
+        let mut masters = self.cluster.masters();
+        masters.retain(|name, _| {
+            self.brokers.current_config(name).is_some_and(|config| config.name.is_some())
+        });
+        let checks = masters.iter().map(|(name, address)| self.check_clock(name, address));
+        let mut findings = Findings::default();
+        join_all(checks).await.into_iter().flatten().for_each(|it| findings.extend(it));
+        findings
+    }
+
+    async fn check_clock(&self, name: &str, address: &str) -> Option<Findings> {
+        let client = self.pool.client(address).await.ok()?;
+        let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
+        let request = client.sign(request, Some(Grant::for_broker_config()));
+        let response = client.call(request, REQUEST_TIMEOUT).await.ok()?;
+        Some(check_clock(&format!("broker {name}"), &response.body, self.clock.wall_ms()))
+    }
+}

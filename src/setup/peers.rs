@@ -1,0 +1,221 @@
+//! Checks that this proxy and its peers can reach each other, and that their settings agree.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use hyper::StatusCode;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
+
+use super::findings::Verdict::{Failed, Note, Passed, Warning};
+use super::findings::{Findings, REQUEST_TIMEOUT};
+use super::proxy_stats::ProxyStats;
+use crate::admin::tokens::{Permission, Token, Tokens};
+use crate::api::access::Access;
+use crate::api::client::{AdminClient, ConnectionPool, Request};
+use crate::api::{header, path};
+use crate::config::Settings;
+use crate::config::tls::ClientTls;
+use crate::net::local_address::{is_local, reaches_directly};
+use crate::net::tls::UpstreamConnector;
+use crate::peers::BALANCED_ADDRESS;
+
+const SAME_TOKENS: &str = "give all proxies the same --admin-token-file";
+
+pub(crate) struct PeerCheck<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) tokens: Option<&'a Tokens>,
+    pub(crate) tls: Option<Arc<UpstreamConnector>>,
+    /// The process that runs with these settings.
+    pub(crate) own_process: Option<&'a str>,
+    /// How many connections are opened to each address, to find a load balancer.
+    pub(crate) samples: usize,
+}
+
+/// Who responds at an address.
+enum Responder {
+    Unknown,
+    /// This proxy, through NAT or a load balancer.
+    Own,
+    /// A peer, with the name of its journal. That is empty if it has none.
+    Peer(String),
+}
+
+impl PeerCheck<'_> {
+    pub(crate) async fn run(&self) -> Findings {
+        let mut findings = Findings::default();
+        if self.settings.peers.is_empty() {
+            return findings;
+        }
+        if self.tokens.is_some_and(|tokens| tokens.peer_token().is_none()) {
+            let problem = "peers need a token; add a line NAME full TOKEN";
+            findings.add(Failed, "--admin-token-file", problem);
+        }
+        let mut is_complete = true;
+        let mut forwarded = Vec::new();
+        let mut journals = Vec::new();
+        for entry in &self.settings.peers {
+            let addresses = resolve(entry).await.unwrap_or_else(|err| {
+                findings.add(
+                    Note,
+                    &format!("peer {entry}"),
+                    format!("cannot resolve the name: {err:#}"),
+                );
+                is_complete = false;
+                Vec::new()
+            });
+            let admin = self.settings.config.admin;
+            for address in addresses.into_iter().filter(|it| !reaches_directly(*it, admin)) {
+                let client = AdminClient { address, name: entry.clone(), tls: self.tls.clone() };
+                match self.check_address(&mut findings, &client).await {
+                    Responder::Unknown => is_complete = false,
+                    Responder::Own => forwarded.push(address),
+                    Responder::Peer(journal) => journals.push(journal),
+                }
+            }
+        }
+        if is_complete {
+            self.check_group(&mut findings, &forwarded, &journals);
+        }
+        findings
+    }
+
+    fn check_group(&self, findings: &mut Findings, forwarded: &[SocketAddr], journals: &[String]) {
+        match forwarded.first() {
+            _ if !journals.is_empty() => {}
+            Some(address) => findings.add_for_peer(Failed, *address, BALANCED_ADDRESS),
+            None => findings.add(Note, "--peers", "has no effect while it lists only this proxy"),
+        }
+        let journal = &self.settings.journal;
+        let others = journal.standby_for.iter().filter(|name| **name != journal.name);
+        for name in others.filter(|name| !journals.contains(name)) {
+            findings.add(Note, "--standby-for", format!("no peer has a journal named {name}"));
+        }
+    }
+
+    async fn check_address(&self, findings: &mut Findings, client: &AdminClient) -> Responder {
+        let address = client.address;
+        let admin = self.settings.config.admin;
+        let is_remote = !address.ip().is_loopback() && !is_local(address.ip());
+        if admin.ip().is_loopback() && is_remote {
+            let problem = format!(
+                "it cannot reach this proxy, because --admin {admin} is a loopback address; use \
+                 --group, or set --admin 0.0.0.0:{} and --admin-token-file",
+                admin.port()
+            );
+            findings.add_for_peer(Failed, address, problem);
+            return Responder::Unknown;
+        }
+        let stats = match ProxyStats::fetch(client).await {
+            Ok(stats) => stats,
+            Err(err) => {
+                // One proxy has to start first.
+                let remedy = "start it, or check its --admin and --admin-tls, and the firewall";
+                findings.add_for_peer(Note, address, format!("unreachable ({err:#}); {remedy}"));
+                return Responder::Unknown;
+            }
+        };
+        if self.count_processes(client).await > 1 {
+            findings.add_for_peer(Failed, address, BALANCED_ADDRESS);
+            return Responder::Unknown;
+        }
+        if self.own_process.is_some() && stats.process.as_deref() == self.own_process {
+            return Responder::Own;
+        }
+        self.check_tokens(findings, client).await;
+        Responder::Peer(self.check_flags(findings, address, &stats))
+    }
+
+    async fn count_processes(&self, client: &AdminClient) -> usize {
+        let request = Request::get(path::LIVE);
+        let responses = join_all((0..self.samples).map(|_| client.send(&request, REQUEST_TIMEOUT)));
+        let responses = responses.await.into_iter().flatten();
+        responses.filter_map(|it| it.header(header::PROCESS)).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns the name of the peer's journal.
+    fn check_flags(&self, findings: &mut Findings, peer: SocketAddr, stats: &ProxyStats) -> String {
+        let Settings { journal, tls, .. } = self.settings;
+        let mut add = |verdict, problem: &str| findings.add_for_peer(verdict, peer, problem);
+        if stats.flag("peers").is_empty() {
+            add(Warning, "it has no --peers, so its cancels miss this proxy's messages");
+        } else if tls.admin == ClientTls::Required && stats.flag("admin-ca").is_empty() {
+            add(Failed, "it needs --admin-ca, because this proxy has --admin-tls required");
+        } else if tls.admin == ClientTls::Off && !stats.flag("admin-ca").is_empty() {
+            add(Failed, "it has --admin-ca and uses HTTPS, so this proxy needs --admin-tls");
+        }
+        let name = if stats.flag("journal") == "true" { stats.flag("name") } else { "" };
+        if journal.is_enabled && name == journal.name {
+            add(Failed, &format!("it has --name {name} too; each proxy needs its own"));
+        }
+        name.to_owned()
+    }
+
+    /// A request is forwarded with its caller's token, so the peer must know every token.
+    async fn check_tokens(&self, findings: &mut Findings, client: &AdminClient) {
+        let pool = ConnectionPool::default();
+        let own_token = self.tokens.and_then(Tokens::peer_token);
+        let problem = match permission_at(&pool, client, own_token.as_deref()).await {
+            Ok(Ok(Permission::Full)) => None,
+            Ok(Ok(Permission::Read)) => Some("this proxy's token is read-only there".to_owned()),
+            Ok(Ok(Permission::Application(_))) => {
+                Some("this proxy's token is an app token there".to_owned())
+            }
+            Ok(Err(rejection)) => Some(format!("it rejects this proxy ({rejection})")),
+            Err(err) => {
+                let problem = format!("access is not checked: {err}");
+                return findings.add_for_peer(Note, client.address, problem);
+            }
+        };
+        if let Some(problem) = problem {
+            return findings.add_for_peer(
+                Failed,
+                client.address,
+                format!("{problem}; {SAME_TOKENS}"),
+            );
+        }
+        findings.add_for_peer(
+            Passed,
+            client.address,
+            "reachable, and accepts this proxy's requests",
+        );
+        let Some(tokens) = self.tokens.map(Tokens::all) else { return };
+        for Token { name, permission, secret } in tokens.iter() {
+            let Ok(granted) = permission_at(&pool, client, Some(secret)).await else { return };
+            if !granted.is_ok_and(|granted| granted.includes(permission)) {
+                // Without a read token, only lookups are incomplete.
+                let verdict = if *permission == Permission::Read { Warning } else { Failed };
+                let problem =
+                    format!("it lacks the token {name}, or allows it less; {SAME_TOKENS}");
+                findings.add_for_peer(verdict, client.address, problem);
+            }
+        }
+    }
+}
+
+async fn resolve(entry: &str) -> anyhow::Result<Vec<SocketAddr>> {
+    Ok(timeout(REQUEST_TIMEOUT, lookup_host(entry)).await.context("timed out")??.collect())
+}
+
+/// What a peer allows with this token, or why it rejects it.
+async fn permission_at(
+    pool: &ConnectionPool,
+    client: &AdminClient,
+    token: Option<&str>,
+) -> anyhow::Result<Result<Permission, String>> {
+    let request = Request::get(path::ACCESS).token(token);
+    match pool.send(client, &request, REQUEST_TIMEOUT).await?.json::<Access>() {
+        Ok(access) if access.read_only => Ok(Ok(Permission::Read)),
+        Ok(access) if access.topics.is_empty() => Ok(Ok(Permission::Full)),
+        Ok(access) => Ok(Ok(Permission::Application(access.topics.into()))),
+        Err(problem)
+            if matches!(problem.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) =>
+        {
+            Ok(Err(problem.detail))
+        }
+        Err(problem) => anyhow::bail!(problem.detail),
+    }
+}

@@ -1,0 +1,33 @@
+//! Asks a running proxy for its settings.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::findings::REQUEST_TIMEOUT;
+use crate::api::client::{AdminClient, Request};
+use crate::api::header;
+
+/// A part of `/api/v1/stats`, which every release serves without a token.
+#[derive(Deserialize)]
+pub(crate) struct ProxyStats {
+    pub(crate) pending: u64,
+    pub(crate) config: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub(crate) store: Option<String>,
+    #[serde(skip)]
+    pub(crate) process: Option<String>,
+}
+
+impl ProxyStats {
+    pub(crate) async fn fetch(client: &AdminClient) -> anyhow::Result<Self> {
+        let request = Request::get("/api/v1/stats").max_response_bytes(1 << 20);
+        let response = client.send(&request, REQUEST_TIMEOUT).await?;
+        let store = response.header(header::STORE);
+        Ok(Self { store, process: response.header(header::PROCESS), ..response.json()? })
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> &str {
+        self.config.get(name).map_or("", String::as_str)
+    }
+}

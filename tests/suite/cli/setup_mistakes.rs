@@ -1,0 +1,139 @@
+//! `check`, `status` and `send` name a mistake in the set-up, and no request succeeds falsely.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::net::{TcpListener, TcpStream};
+
+use super::host::{Host, TOKEN};
+use super::text;
+use crate::e2e::harness::until;
+use crate::support::http::blocking_request;
+use crate::support::peer::{Act, Reply};
+
+/// Passes each connection to the next of its backends.
+struct LoadBalancer {
+    address: String,
+    backends: Arc<Mutex<Vec<String>>>,
+}
+
+impl LoadBalancer {
+    fn start(host: &Host) -> Self {
+        let listener = host.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let backends = Arc::<Mutex<Vec<String>>>::default();
+        let shared = Arc::clone(&backends);
+        host.runtime.spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let mut backends = shared.lock().unwrap();
+                let Some(backend) = backends.pop() else { continue };
+                backends.insert(0, backend.clone());
+                tokio::spawn(async move {
+                    let mut server = TcpStream::connect(backend).await?;
+                    tokio::io::copy_bidirectional(&mut client, &mut server).await
+                });
+            }
+        });
+        Self { address, backends }
+    }
+
+    fn add(&self, backend: &str) {
+        self.backends.lock().unwrap().push(backend.to_owned());
+    }
+}
+
+/// The `status` of the host's proxy, once it meets the condition.
+fn await_status(host: &Host, condition: impl Fn(&str) -> bool) -> String {
+    let mut status = String::new();
+    host.runtime.block_on(until("another status", || {
+        status = text(&host.command("status --json").output().unwrap().stdout);
+        condition(&status)
+    }));
+    status
+}
+
+fn severity_of(status: &str, code: &str) -> String {
+    let status: serde_json::Value = serde_json::from_str(status).unwrap();
+    let mut conditions = status["conditions"].as_array().unwrap().iter();
+    conditions.find(|it| it["code"] == code).unwrap()["severity"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
+    const CAUSE: &str = "as behind a load balancer";
+    let hosts = [Host::new(), Host::new()];
+    let balancer = LoadBalancer::start(&hosts[0]);
+    hosts.iter().for_each(|host| host.set("PEERS", &balancer.address));
+    let first = hosts[0].start();
+    balancer.add(&first.admin);
+    // Nothing shows yet that the address can lead to another proxy.
+    await_status(&hosts[0], |status| status.contains(CAUSE));
+    hosts[0].expect("check", 1, CAUSE);
+
+    let second = hosts[1].start();
+    balancer.add(&second.admin);
+    hosts[1].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
+    for (host, proxy) in hosts.iter().zip([&first, &second]) {
+        let status = await_status(host, |status| status.contains(CAUSE));
+        assert_eq!(severity_of(&status, "peer-settings"), "page");
+        host.expect("check", 1, CAUSE);
+        let path = "/api/v1/timers?topic=Orders&key=order-7";
+        let response = blocking_request(&proxy.admin, "DELETE", path, "");
+        assert!(response.body.contains("may be load-balanced"), "{response:?}");
+        assert_ne!(response.json()["complete"], true);
+    }
+}
+
+#[test]
+fn an_advertised_address_without_a_listener_is_named() {
+    const PROBLEM: &str = "--advertise 127.0.0.2: cannot connect";
+    let host = Host::new();
+    host.set("ADVERTISE", "127.0.0.2");
+    host.expect("check", 0, PROBLEM);
+    host.expect("check --listen 127.0.0.2:0", 0, "ok    --advertise");
+    let _proxy = host.start();
+    await_status(&host, |status| status.contains(PROBLEM));
+    host.expect("check", 0, PROBLEM);
+    host.expect("send --topic Orders", 1, "--advertise gives the wrong address 127.0.0.2:");
+}
+
+#[test]
+fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
+    let host = Host::new();
+    let port = crate::support::ports::ReservedPorts::new(3);
+    host.broker.script(|seen| match seen.code() {
+        26 => Act::Reply(Reply::body("brokerName=broker-a\nmessageDelayLevel=1s\n")),
+        _ => Act::Reply(Reply::body(
+            r#"{"table":{"bootTimestamp":"1500000000000","runtime":"[ 0 days, 0 hours, 1 minutes, 2 seconds ]"}}"#,
+        )),
+    });
+    host.set("BROKER_MAP", &format!("broker-x={}", port.first + 2));
+    let _proxy = host.start();
+    for problem in ["--broker-map: broker-x:0 has no effect", "the local clock differs"] {
+        host.expect("check", 0, problem);
+        let status = await_status(&host, |status| status.contains(problem));
+        assert_eq!(severity_of(&status, "settings"), "ticket");
+    }
+}
+
+#[test]
+fn token_files_that_differ_are_a_page_until_they_agree() {
+    let host = Host::with_tokens();
+    let other = Host::with_tokens();
+    let tokens = |topics| format!("operators full {TOKEN}\nshop app c41e7a09d3b85f26 {topics}\n");
+    other.write("tokens", tokens("Orders"));
+    let peer = other.start();
+    host.set("PEERS", &peer.admin);
+    host.write("tokens", tokens("Orders"));
+    let _proxy = host.start();
+    for (different, problem) in [
+        (tokens("Orders,Refunds"), "it lacks the token shop"),
+        ("operators full 0000000000000000".to_owned(), "it rejects this proxy"),
+    ] {
+        host.write("tokens", different);
+        host.expect("check", 1, problem);
+        let status = await_status(&host, |status| status.contains(problem));
+        assert_eq!(severity_of(&status, "peer-settings"), "page");
+    }
+    host.write("tokens", tokens("Orders"));
+    await_status(&host, |it| it.contains("conditions") && !it.contains("peer-settings"));
+}
