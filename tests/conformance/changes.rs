@@ -1,11 +1,14 @@
 //! Broker settings and routine changes of a cluster. Each test starts its own stock cluster, so
 //! they run only with `./tests/run.sh conformance changes`.
 
+mod authorization;
 mod brokers;
 mod name_servers;
+mod replication;
 mod sends;
 mod settings;
 mod topics;
+mod visibility;
 
 use std::time::Duration;
 

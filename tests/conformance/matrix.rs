@@ -28,7 +28,7 @@ fn every_acknowledged_message_is_read_and_none_early() {
     let next = || waiting.lock().unwrap().next();
     let work = || {
         while let Some(combination) = next() {
-            let report = run(&java, combination);
+            let report = run(&java, combination, "");
             report.save(combination);
             let mut finished = finished.lock().unwrap();
             finished.push((combination, report.has_failed()));
@@ -45,24 +45,23 @@ fn every_acknowledged_message_is_read_and_none_early() {
     assert!(failed.is_empty(), "failed: {}", failed.join(" "));
 }
 
-fn run(java: &Java, combination: Combination) -> Report {
+/// `settings` are further lines of the master's `broker.conf`.
+pub(crate) fn run(java: &Java, combination: Combination, settings: &str) -> Report {
     let started = Instant::now();
     let proxy = proxy::run(&["--version"]).stdout.trim().to_owned();
     let mut report = Report { proxy, ..Report::default() };
-    if let Err(cause) = catch(|| run_cases(java, combination, &mut report)) {
+    if let Err(cause) = catch(|| run_cases(java, combination, settings, &mut report)) {
         report.cases.insert("setup".into(), Outcome::Failed(cause));
     }
     report.seconds = started.elapsed().as_secs();
     report
 }
 
-fn run_cases(java: &Java, combination: Combination, report: &mut Report) {
+fn run_cases(java: &Java, combination: Combination, settings: &str, report: &mut Report) {
     let cases = cases::of(combination);
     let topics: Vec<_> = cases.iter().map(|case| (case.name, case.queues)).collect();
-    let fixture = Fixture::start(
-        java,
-        Plan { combination, name: BROKER_NAME, topics: &topics, settings: "" },
-    );
+    let fixture =
+        Fixture::start(java, Plan { combination, name: BROKER_NAME, topics: &topics, settings });
     report.version_code = Some(fixture.stock.version_code());
     let proxy = fixture.proxy(&[]);
     let producer = fixture.producer(proxy.namesrv());
@@ -121,7 +120,7 @@ fn catch<T>(action: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-fn summary(report: &Report) -> String {
+pub(crate) fn summary(report: &Report) -> String {
     let verdict = if report.has_failed() { "FAILED" } else { "passed" };
     let Report { seconds, messages, duplicates, .. } = report;
     let mut text = format!("{verdict} in {seconds} s, {messages} messages");

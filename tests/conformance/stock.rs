@@ -10,8 +10,8 @@ use crate::cluster::broker_config::{
     BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity, store_paths,
 };
 use crate::cluster::{
-    BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_namesrv, start_stock,
-    write_topics,
+    BROKER_NAME, StockOptions, exchange, route, scratch_dir, start_broker, start_namesrv,
+    start_stock, write_topics,
 };
 use crate::combination::{Combination, Mode};
 use crate::ports::ReservedPorts;
@@ -31,7 +31,7 @@ pub(crate) const JOURNAL_TOPIC: &str = "RTP_JOURNAL_a";
 /// spin lock, on which 16 threads would waste a small machine.
 const SEND_THREADS: &str = "sendMessageThreadPoolNums=16\nuseReentrantLockWhenPutMessage=true\n";
 
-/// Without this, a 5.x `SYNC_MASTER` does not wait for its slave. The guide prescribes it.
+/// Without this, a 5.x `SYNC_MASTER` does not wait for its slave.
 const TWO_REPLICAS: &str = "totalReplicas=2\ninSyncReplicas=2\n";
 
 /// What to start.
@@ -111,6 +111,40 @@ impl Stock {
         let text = fs::read_to_string(&master.config).unwrap();
         fs::write(&master.config, format!("{text}\n{settings}\n")).unwrap();
         self.spawn(0);
+    }
+
+    pub(crate) fn kill_slave(&mut self) {
+        self.brokers[1].process = None;
+    }
+
+    /// Kills the master, and starts its slave with these settings in its place.
+    pub(crate) fn promote_slave(&mut self, settings: &str) {
+        self.kill_slave();
+        self.brokers.swap(0, 1);
+        self.kill_slave();
+        self.restart(&format!("brokerId=0\n{settings}"));
+    }
+
+    /// Starts another master, which has no topics of the plan. Dropping the guard kills it.
+    pub(crate) fn add_empty_master(&self, name: &str) -> (String, ChildGuard) {
+        start_broker(&options(self.combination), &self.namesrv, name)
+    }
+
+    pub(crate) fn kill_namesrv(&self) {
+        self.namesrv_process.signal("KILL");
+    }
+
+    /// Waits until the slave has what the master has now in the first queue of the topic.
+    pub(crate) fn await_slave_copy(&self, topic: &str) {
+        const GET_MAX_OFFSET: u16 = 30;
+        let fields = format!(r#"{{"topic":"{topic}","queueId":"0"}}"#);
+        let offset_at = |broker: &Broker| {
+            let (response, _) = exchange(&broker.ports.address(), GET_MAX_OFFSET, &fields)?;
+            response["extFields"]["offset"].as_str()?.parse::<i64>().ok()
+        };
+        let of_master = offset_at(&self.brokers[0]).unwrap();
+        let has_copied = || offset_at(&self.brokers[1]).filter(|offset| *offset >= of_master);
+        poll_until(STARTUP_TIMEOUT, || "the slave to catch up".into(), has_copied);
     }
 
     /// Creates a store that has only the topics, and returns the settings that select it.

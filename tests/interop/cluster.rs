@@ -157,7 +157,11 @@ pub(crate) fn start_namesrv(options: &StockOptions<'_>) -> (String, ChildGuard) 
     (address, process.with_ports(ports))
 }
 
-fn start_broker(options: &StockOptions<'_>, namesrv: &str, name: &str) -> (String, ChildGuard) {
+pub(crate) fn start_broker(
+    options: &StockOptions<'_>,
+    namesrv: &str,
+    name: &str,
+) -> (String, ChildGuard) {
     let dir = scratch_dir("interop-broker");
     let ports = BrokerPorts::new();
     let conf = dir.join("broker.conf");
@@ -265,7 +269,7 @@ pub(crate) fn exchange(address: &str, code: u16, fields: &str) -> Option<(Value,
     exchange_with_body(address, code, fields, &[])
 }
 
-fn exchange_with_body(
+pub(crate) fn exchange_with_body(
     address: &str,
     code: u16,
     fields: &str,

@@ -1,4 +1,4 @@
-//! Name servers that are published by an HTTP address server.
+//! Name servers that fail, or that are published by an HTTP address server.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -9,13 +9,15 @@ use std::time::Duration;
 use super::{PLAN, TOPIC, start};
 use crate::cases::{HOUR_MS, hold};
 use crate::child_guard::poll_until;
-use crate::cluster::{BROKER_NAME, route, start_namesrv};
+use crate::cluster::{BROKER_NAME, exchange, route, start_namesrv};
+use crate::driver::{Producer, Send};
 use crate::fixture::Java;
 use crate::ledger::{Ledger, Promise};
 use crate::proxy::Proxy;
 use crate::stock::{PROBE_TOPIC, options};
 use crate::timeout;
 
+const GET_ALL_TOPIC_CONFIG: u16 = 21;
 const PATH: &str = "/rocketmq/nsaddr";
 /// How often stock clients ask the address server.
 const STOCK_INTERVAL: Duration = Duration::from_secs(120);
@@ -73,4 +75,26 @@ fn the_proxy_follows_an_address_server() {
     let due_ms = proxy.reschedule(&before.path(), 1, 2_000);
     ledger.promise(&before.body, Promise::Arrives(due_ms));
     ledger.audit();
+}
+
+/// After a failed route query, a producer asks for `TBW102`, and takes that for its topic's route.
+#[test]
+#[ignore = "./tests/run.sh conformance changes"]
+fn a_name_server_outage_creates_no_topic() {
+    let java = Java::start();
+    let fixture = start(&java, "");
+    let (other_broker, _process) = fixture.stock.add_empty_master("other");
+    let proxy = fixture.proxy(&[]);
+    let has_both = || route(proxy.namesrv(), "TBW102").filter(|route| route.contains("other"));
+    poll_until(timeout(), || "the route of both brokers".into(), has_both);
+    let producer = Producer::start(&java, proxy.namesrv());
+    producer.must_send(&Send::new(PROBE_TOPIC, "before"));
+
+    fixture.stock.kill_namesrv();
+    for _ in 0..12 {
+        let sent = producer.send(&Send::new(TOPIC, "during"));
+        assert!(!sent.ok, "a direct producer would have no route: {sent:?}");
+    }
+    let (_, topics) = exchange(&other_broker, GET_ALL_TOPIC_CONFIG, "{}").unwrap();
+    assert!(topics.contains("TBW102") && !topics.contains(TOPIC), "{topics}");
 }

@@ -82,6 +82,8 @@ fn expired_messages_do_not_use_up_a_rate_limit() {
     test.await_nothing_pending();
     assert_eq!(test.delivered(), [batch[300].key()]);
     assert_eq!(test.saved(A).lines().count(), 300);
+    let status = || test.group.api(A, "GET", "status", "").body;
+    poll_until(TIMEOUT, status, || status().contains(r#""count":300"#).then_some(()));
 }
 
 #[test]
