@@ -234,10 +234,10 @@ mod tests {
     #[test]
     fn removes_only_properties_that_would_delay_again() {
         let properties = "TIMER_DELAY_MS\u{1}1\u{2}DELAY\u{1}3\u{2}DUE_TIMESTAMP\u{1}5\u{2}a\u{1}b\u{2}\
-            __STARTDELIVERTIME\u{1}99\u{2}DELAYS\u{1}4\u{2}TIMER_DELIVER_MS\u{1}98\u{2}\
+            __STARTDELIVERTIME\u{1}69\u{2}DELAYS\u{1}4\u{2}TIMER_DELIVER_MS\u{1}68\u{2}\
             TIMER_DELAY_SEC\u{1}2\u{2}WAIT\u{1}true";
-        let expected = "a\u{1}b\u{2}__STARTDELIVERTIME\u{1}99\u{2}DELAYS\u{1}4\u{2}\
-            TIMER_DELIVER_MS\u{1}98\u{2}WAIT\u{1}true\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
+        let expected = "a\u{1}b\u{2}__STARTDELIVERTIME\u{1}69\u{2}DELAYS\u{1}4\u{2}\
+            TIMER_DELIVER_MS\u{1}68\u{2}WAIT\u{1}true\u{2}DUE_TIMESTAMP\u{1}77\u{2}";
         for (code, queue, key) in [(10, "queueId", "properties"), (310, "e", "i")] {
             let before = [(queue, "3"), (key, properties), ("x", "é\u{1}"), ("i2", "")];
             let held = held(code, &before);
@@ -294,12 +294,11 @@ mod tests {
         let signed = [("i", "TIMER_DELIVER_MS\u{1}99\u{2}"), (SIGNATURE, "s")];
         let held = held(310, &signed);
         let due = "DUE_TIMESTAMP\u{1}77\u{2}";
-        let (send, credentials) = batchable_send(&held, None, Some(407)).unwrap();
-        assert_eq!(ext(&send)[0].1, format!("{}{due}", signed[0].1));
-        assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
-        let (send, credentials) = batchable_send(&held, None, Some(479)).unwrap();
-        assert_eq!(ext(&send)[0].1, due);
-        assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
+        for version in [407, 479] {
+            let (send, credentials) = batchable_send(&held, None, Some(version)).unwrap();
+            assert_eq!(ext(&send)[0].1, due);
+            assert_eq!(ext(&credentials.fallback.unwrap()), pairs(&signed));
+        }
     }
 
     #[test]
