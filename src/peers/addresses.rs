@@ -74,12 +74,13 @@ impl PeerAddresses {
             identity: Identity::Peer,
         });
         let Responders { processes, changed_at, balanced_at, identity } = &mut *responders;
+        let is_own = process == self.own_process;
         // An earlier request may have reached a process that has stopped since.
-        if processes.back().is_some_and(|latest| latest == process) || sent_at < *changed_at {
+        let is_outdated = !is_own && sent_at < *changed_at;
+        if is_outdated || processes.back().is_some_and(|latest| latest == process) {
             return;
         }
         *changed_at = Instant::now();
-        let is_own = process == self.own_process;
         // A restart changes the process too, but the former one never responds again.
         let has_returned = processes.iter().any(|earlier| earlier == process);
         if has_returned || *identity != Identity::Peer || (is_own && !processes.is_empty()) {
@@ -175,6 +176,8 @@ mod tests {
         assert!(!addresses.is_peer(address));
         tokio::time::advance(BALANCED_PERIOD).await;
         assert!(addresses.is_peer(address));
+        addresses.record(address, "o", before_restart);
+        assert!(!addresses.is_peer(address), "this process has not stopped");
     }
 
     #[test]

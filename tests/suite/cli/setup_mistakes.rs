@@ -72,14 +72,16 @@ fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
     let second = hosts[1].start();
     balancer.add(&second.admin);
     hosts[1].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
-    for (host, proxy) in hosts.iter().zip([&first, &second]) {
+    for _ in 0..3 {
+        let path = "/api/v1/timers?topic=Orders&key=order-7";
+        let response = blocking_request(&first.admin, "DELETE", path, "");
+        assert!(response.body.contains("may be load-balanced"), "{response:?}");
+        assert_ne!(response.json()["complete"], true);
+    }
+    for host in &hosts {
         let status = await_status(host, |status| status.contains(CAUSE));
         assert_eq!(severity_of(&status, "peer-settings"), "page");
         host.expect("check", 1, CAUSE);
-        let path = "/api/v1/timers?topic=Orders&key=order-7";
-        let response = blocking_request(&proxy.admin, "DELETE", path, "");
-        assert!(response.body.contains("may be load-balanced"), "{response:?}");
-        assert_ne!(response.json()["complete"], true);
     }
 }
 
@@ -106,7 +108,7 @@ fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
             r#"{"table":{"bootTimestamp":"1500000000000","runtime":"[ 0 days, 0 hours, 1 minutes, 2 seconds ]"}}"#,
         )),
     });
-    host.set("BROKER_MAP", &format!("broker-x={}", port.first + 2));
+    host.set("BROKER_MAP", &format!("broker-x:0={}", port.first + 2));
     let _proxy = host.start();
     for problem in ["--broker-map: broker-x:0 has no effect", "the local clock differs"] {
         host.expect("check", 0, problem);
