@@ -136,14 +136,15 @@ impl Ledger {
         let names: BTreeSet<_> = sent.properties.keys().chain(record.properties.keys()).collect();
         for name in names {
             let (before, after) = (sent.get(name), record.get(name));
-            if !self.is_valid_property(entry, name, before, after) {
+            if !self.is_valid_property(entry, record, name) {
                 let details = format!("{entry}: {name} sent as {before:?}, delivered as {after:?}");
                 report.add(Violation::Altered, details);
             }
         }
     }
 
-    fn is_valid_property(&self, entry: &Entry, name: &str, before: &str, after: &str) -> bool {
+    fn is_valid_property(&self, entry: &Entry, record: &Record, name: &str) -> bool {
+        let (before, after) = (entry.sent.get(name), record.get(name));
         match name {
             _ if BROKER_PROPERTIES.contains(&name) => true,
             _ if entry.relayed => after == before,
@@ -154,6 +155,12 @@ impl Ledger {
             "TIMER_DELAY_SEC" | "TIMER_DELAY_MS" => {
                 after.is_empty()
                     || (after == before && entry.may_be_sender_signed(self.account_rejected))
+            }
+            "__STARTDELIVERTIME" if entry.rescheduled => {
+                let is_ahead = before.parse().is_ok_and(|time: i64| time > record.stored_ms)
+                    && !self.clock.was_set_back();
+                let may_stay = !is_ahead || entry.may_be_sender_signed(self.account_rejected);
+                after.is_empty() || (after == before && may_stay)
             }
             // A 5.x broker would act on this in a half message or after a reschedule.
             "TIMER_DELIVER_MS" if entry.rescheduled || entry.kind == Kind::Half => {
