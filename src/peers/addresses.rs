@@ -106,10 +106,14 @@ impl PeerAddresses {
     }
 
     /// The addresses that are load-balanced, or may be. A forwarded address is taken for this
-    /// proxy's own only beside those of other proxies.
-    pub(super) fn balanced(&self, resolution: &Resolution) -> BTreeSet<SocketAddr> {
+    /// proxy's own only if other proxies are, or have been, known under other addresses.
+    pub(super) fn balanced(
+        &self,
+        resolution: &Resolution,
+        has_had_peers: bool,
+    ) -> BTreeSet<SocketAddr> {
         let addresses = resolution.addresses.iter().map(|(address, _)| *address);
-        let has_others = addresses.clone().any(|it| self.is_peer(it));
+        let has_others = has_had_peers || addresses.clone().any(|it| self.is_peer(it));
         let is_balanced = |address: &SocketAddr| match self.identity(*address) {
             Identity::Peer | Identity::Own => false,
             Identity::Forwarded => !has_others,
@@ -145,7 +149,9 @@ mod tests {
         processes
             .chars()
             .for_each(|it| addresses.record(listed[0].0, &it.to_string(), Instant::now()));
-        !addresses.balanced(&Resolution { addresses: listed, ..Resolution::default() }).is_empty()
+        !addresses
+            .balanced(&Resolution { addresses: listed, ..Resolution::default() }, false)
+            .is_empty()
     }
 
     #[test]

@@ -407,8 +407,11 @@ impl FanOut {
                 self.unanswered.extend(peer.is_configured.then(|| address.to_string()));
                 continue;
             };
-            let process = response.header(header::PROCESS).unwrap_or_else(|| address.to_string());
-            peers.addresses.record(address, &process, sent_at);
+            let process = response.header(header::PROCESS);
+            if let Some(process) = &process {
+                peers.addresses.record(address, process, sent_at);
+            }
+            let process = process.unwrap_or_else(|| address.to_string());
             if process != peers.process && processes.insert(process.clone()) {
                 let scope = response.header(header::JOURNAL);
                 let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
@@ -426,7 +429,8 @@ impl FanOut {
                 responses.push((address.to_string(), response));
             }
         }
-        self.unanswered.extend(peers.addresses.balanced(&resolution).into_iter().map(label));
+        let balanced = peers.addresses.balanced(&resolution, peers.members.has_ever_had_any());
+        self.unanswered.extend(balanced.into_iter().map(label));
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {
                 journal.as_ref() == Some(&it.name) && it.owned.contains(&it.name)

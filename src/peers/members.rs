@@ -122,6 +122,12 @@ impl PeerMembers {
         self.lock().peers.len()
     }
 
+    /// Whether any peer is known, or has left or was removed.
+    pub(super) fn has_ever_had_any(&self) -> bool {
+        let state = self.lock();
+        !state.peers.is_empty() || !state.removed_stores.is_empty()
+    }
+
     pub(super) fn has_left(&self, store: &str) -> bool {
         let state = self.lock();
         !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)

@@ -86,7 +86,12 @@ impl PeerCheck<'_> {
     fn check_group(&self, findings: &mut Findings, forwarded: &[SocketAddr], journals: &[String]) {
         match forwarded.first() {
             _ if !journals.is_empty() => {}
-            Some(address) => findings.add_for_peer(Failed, *address, BALANCED_ADDRESS),
+            // `Peers` knows whether this proxy has had others beside it.
+            Some(address) => {
+                let problem = "it leads back to this proxy, through NAT or a load balancer; if \
+                               other proxies share it, list each one's own address in --peers";
+                findings.add_for_peer(Note, *address, problem);
+            }
             None => findings.add(Note, "--peers", "has no effect while it lists only this proxy"),
         }
         let journal = &self.settings.journal;

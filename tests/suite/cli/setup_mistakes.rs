@@ -67,7 +67,7 @@ fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
     balancer.add(&first.admin);
     // Nothing shows yet that the address can lead to another proxy.
     await_status(&hosts[0], |status| status.contains(CAUSE));
-    hosts[0].expect("check", 1, CAUSE);
+    hosts[0].expect("check", 0, "through NAT or a load balancer");
 
     let second = hosts[1].start();
     balancer.add(&second.admin);
