@@ -42,6 +42,7 @@ use self::readiness::Readiness;
 use self::stats::Stats;
 use self::status::health::basic_ready;
 use crate::api::header;
+use crate::api::path;
 use crate::api::status::Live;
 use crate::config::Config;
 use crate::metrics::Metrics;
@@ -167,11 +168,18 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     let scope = peers.scope_snapshot(extent_of(request.uri()));
     // A proxy learns from this response that one of its `--peers` is itself. It has executed the
     // request already.
-    let is_own = request.headers().get(header::PROCESS).is_some_and(|it| it == &peers.process);
+    let caller = request.headers().get(header::PROCESS).and_then(|it| it.to_str().ok());
+    let is_own = caller == Some(&peers.process);
+    let is_synchronization = !is_own && request.uri().path() == path::OVERRIDES;
+    let caller = caller.filter(|_| is_synchronization).map(str::to_owned);
     let response = match is_own {
         true => StatusCode::NO_CONTENT.into_response(),
         false => next.run(request).await,
     };
+    // Success shows that the caller has a token.
+    if let Some(caller) = caller.filter(|_| response.status().is_success()) {
+        peers.record_caller(&caller);
+    }
     let scope = scope.map(ScopeSnapshot::finish).and_then(|mut scope| {
         peers.add_presence(&mut scope);
         Some([(header::JOURNAL, serde_json::to_string(&scope).ok()?)])

@@ -4,6 +4,7 @@
 //! which process and which data directory responded.
 
 mod addresses;
+mod callers;
 mod compat;
 mod fan_out;
 mod file_replication;
@@ -28,6 +29,7 @@ use tokio::time::sleep;
 
 pub(crate) use self::addresses::BALANCED_ADDRESS;
 use self::addresses::PeerAddresses;
+use self::callers::Callers;
 pub(crate) use self::fan_out::FanOut;
 use self::file_replication::FileReplication;
 pub(crate) use self::members::PeerMembers;
@@ -71,6 +73,7 @@ pub(crate) struct Peers {
     pub(crate) members: PeerMembers,
     pub(crate) file_replication: FileReplication,
     addresses: PeerAddresses,
+    callers: Mutex<Callers>,
     suspects: DashSet<SocketAddr>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,
@@ -107,6 +110,7 @@ impl Peers {
             connections: ConnectionPool::default(),
             names,
             addresses: PeerAddresses::new(admin, process.clone()),
+            callers: Mutex::default(),
             process,
             store: format!("{store:x}"),
             members: PeerMembers::read(disk, data_dir)?,
@@ -130,6 +134,13 @@ impl Peers {
     /// The number of other proxies that have responded before.
     pub(crate) fn count(&self) -> usize {
         if self.is_enabled() { self.members.count() } else { 0 }
+    }
+
+    /// Records a synchronization request from another process.
+    pub(crate) fn record_caller(&self, process: &str) {
+        if self.is_enabled() {
+            self.callers.lock().record_call(process);
+        }
     }
 
     fn has_one_responsive_peer(&self) -> bool {

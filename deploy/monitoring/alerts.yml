@@ -464,7 +464,7 @@ groups:
         expr: max by (job, cluster, code, severity) (rocketmq_timer_proxy:cause{code="peer-settings"})
         for: 3m
         annotations:
-          summary: "cancels and named sends are not confirmed, because the peers' settings disagree"
+          summary: "cancels and named sends may not reach every proxy, because the peers' settings disagree"
           description: >-
             `rocketmq-timer-proxy status` names the cause. It is usually a load-balanced address in
             --peers, or token files that differ.

@@ -410,6 +410,7 @@ impl FanOut {
             let process = response.header(header::PROCESS);
             if let Some(process) = &process {
                 peers.addresses.record(address, process, sent_at);
+                peers.callers.lock().record_response(process);
             }
             let process = process.unwrap_or_else(|| address.to_string());
             if process != peers.process && processes.insert(process.clone()) {

@@ -20,6 +20,10 @@ use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+const UNLISTED_CALLER: &str = "another proxy sends requests here, but no address in --peers leads \
+    to it, so changes miss its messages; list each proxy's own address, and no load balancer";
+/// How often each address is sampled in the first round. Later rounds take one sample.
+const FIRST_SAMPLES: usize = 12;
 /// Short, because a silent peer must not delay the round. The next round samples again.
 const SAMPLE_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -33,10 +37,12 @@ impl Peers {
         let mut guard = Some(guard);
         // An earlier release stays behind, because it ignores what it does not know.
         let mut last_push = None;
+        let mut samples = FIRST_SAMPLES;
         loop {
             let mut fan_out = self.fan_out();
             let ((others, mut errors), ()) =
-                tokio::join!(read_overrides(&mut fan_out), self.sample_addresses());
+                tokio::join!(read_overrides(&mut fan_out), self.sample_addresses(samples));
+            samples = 1;
             for (peer, cause) in &errors {
                 self.log_sync_error(&format!("{peer}: {cause}"));
             }
@@ -69,16 +75,19 @@ impl Peers {
     }
 
     /// Requests reuse their connections, so only new ones show whether an address is load-balanced.
-    async fn sample_addresses(&self) {
+    async fn sample_addresses(&self, count: usize) {
         let resolution = self.resolver.resolve(&self.names).await;
         if resolution.unresolved.is_empty() {
             self.addresses.retain(|address| resolution.addresses.iter().any(|it| it.0 == address));
         }
         let sample = async |(address, name): &(SocketAddr, String)| {
             let client = self.client(*address, name);
-            let sent_at = Instant::now();
-            let response = client.send(&Request::get(path::LIVE), SAMPLE_TIMEOUT).await;
-            if let Some(process) = response.ok().and_then(|it| it.header(header::PROCESS)) {
+            for _ in 0..count {
+                let sent_at = Instant::now();
+                let response = client.send(&Request::get(path::LIVE), SAMPLE_TIMEOUT).await;
+                let Some(process) = response.ok().and_then(|it| it.header(header::PROCESS)) else {
+                    break;
+                };
                 self.addresses.record(*address, &process, sent_at);
             }
         };
@@ -124,6 +133,10 @@ impl Peers {
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
         let mut all: Vec<_> = self.failures.lock().iter().map(condition).collect();
+        if all.is_empty() && self.callers.lock().has_unreached() {
+            let params = ConditionParams { peer: Some("(unlisted)".into()), ..Default::default() };
+            all.push(ConditionCode::PeerSettings.about(params).with_detail(UNLISTED_CALLER));
+        }
         all.extend(self.saved_files_condition());
         all
     }

@@ -148,7 +148,7 @@ export const zhConditions = {
     remedy: "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请使用 `peers --remove`。",
   },
   "peer-settings": {
-    title: "无法与对等代理 {peer} 确认变更",
+    title: "取消和命名发送可能无法到达对等代理 {peer}",
     remedy: "请更正 --peers、令牌文件或所指出的配置。运行 `check` 可查看完整报告。",
   },
   "journal-starting": {

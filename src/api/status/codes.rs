@@ -270,7 +270,7 @@ condition_codes! {
     }
     PeerSettings = "peer-settings" {
         severity: Page,
-        title: "Changes cannot be confirmed with peer {peer}",
+        title: "Cancels and named sends may not reach peer {peer}",
         remedy: "Correct --peers, the token files or the named setting. `check` gives a full \
              report.",
     }

@@ -86,6 +86,18 @@ fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
 }
 
 #[test]
+fn a_proxy_that_calls_but_is_not_reached_is_a_page() {
+    let hosts = [Host::new(), Host::new(), Host::new()];
+    let listed = hosts[0].start();
+    hosts[1].set("PEERS", &listed.admin);
+    let called = hosts[1].start();
+    hosts[2].set("PEERS", &called.admin);
+    let _unlisted = hosts[2].start();
+    let status = await_status(&hosts[1], |status| status.contains("no address in --peers leads"));
+    assert_eq!(severity_of(&status, "peer-settings"), "page");
+}
+
+#[test]
 fn an_advertised_address_without_a_listener_is_named() {
     const PROBLEM: &str = "--advertise 127.0.0.2: cannot connect";
     let host = Host::new();
