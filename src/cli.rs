@@ -266,7 +266,7 @@ enum Command {
     Send(SendArgs),
     /// Check the settings and the environment, before a start or a restart.
     ///
-    /// Takes the same flags as `serve`, changes nothing, and works while the proxy runs. Without
+    /// Takes the same flags as `serve`, changes no file, and works while the proxy runs. Without
     /// --namesrv, it checks the packaged service, as that service's user. It loads every file as
     /// `serve` does, reports settings that have no effect, and checks the data directory, name
     /// servers, brokers, peers, clock skew, ports, the open file limit, free space and sync latency.

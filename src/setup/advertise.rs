@@ -21,7 +21,9 @@ pub(crate) async fn check_advertise(config: &Config, ports: &[u16]) -> Findings 
                 findings.add(Verdict::Passed, &subject, "it accepts connections");
                 return findings;
             }
-            Err(err) => problem = Some(format!("cannot connect to its port {port} ({err})")),
+            Err(err) => {
+                problem = problem.or(Some(format!("cannot connect to its port {port} ({err})")))
+            }
         }
     }
     if let Some(problem) = problem {

@@ -100,6 +100,11 @@ impl SetupMonitor {
     /// Asks only the masters that respond, and that have shown that they are stock brokers.
     async fn check_clocks(&self) -> Findings {
         let mut masters = self.cluster.masters();
+        // The name servers may also list other teams' clusters.
+        let health = self.brokers.health(None);
+        if health.values().any(|master| master.has_clients) {
+            masters.retain(|name, _| health.get(name).is_some_and(|master| master.has_clients));
+        }
         masters.retain(|name, _| {
             self.brokers.current_config(name).is_some_and(|config| config.name.is_some())
         });

@@ -191,8 +191,9 @@ impl PeerCheck<'_> {
         for Token { name, permission, secret } in tokens.iter() {
             let Ok(granted) = permission_at(&pool, client, Some(secret)).await else { return };
             if !granted.is_ok_and(|granted| granted.includes(permission)) {
-                // Without a read token, only lookups are incomplete.
-                let verdict = if *permission == Permission::Read { Warning } else { Failed };
+                // An operator sees the failure, and can use another token.
+                let is_for_application = matches!(permission, Permission::Application(_));
+                let verdict = if is_for_application { Failed } else { Warning };
                 let problem =
                     format!("it lacks the token {name}, or allows it less; {SAME_TOKENS}");
                 findings.add_for_peer(verdict, client.address, problem);

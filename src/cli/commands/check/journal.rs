@@ -137,18 +137,20 @@ async fn check_slave(
     for topic in topics.filter(|_| config.kind.has(Capability::HidesRolledBack)) {
         let probe = rolled_back_send(&topic, "WAIT\u{1}true", 1);
         let probe = client.sign(probe, Some(Grant::for_operator()));
-        match client.call(probe, REPLICATION_TIMEOUT).await.map(|it| it.header.code) {
-            Ok(SUCCESS) => {
-                return report.pass(subject, "the broker is a SYNC_MASTER, and its slave responds");
-            }
-            Ok(code @ (SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT)) => {
-                let problem = format!(
-                    "the broker is a SYNC_MASTER without a working slave, so every delayed send \
-                     gets code {code}; start the slave, or check its connection to haListenPort"
-                );
-                return report.fail(subject, problem);
-            }
-            _ => {}
+        let Ok(response) = client.call(probe, REPLICATION_TIMEOUT).await else { break };
+        let code = response.header.code;
+        if code == SUCCESS {
+            return report.pass(subject, "the broker is a SYNC_MASTER, and its slave responds");
+        }
+        // In some modes, a 5.x master rejects the message.
+        if matches!(code, SLAVE_NOT_AVAILABLE | FLUSH_SLAVE_TIMEOUT)
+            || response.remark().contains("in-sync replicas not enough")
+        {
+            let problem = format!(
+                "the broker is a SYNC_MASTER without a working slave (code {code}), so no delayed \
+                 send gets code 0; start the slave, or check its connection to haListenPort"
+            );
+            return report.fail(subject, problem);
         }
     }
     report.warn(
