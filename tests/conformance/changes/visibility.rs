@@ -28,7 +28,7 @@ fn visibility_settings_of_4_9_7_pass_all_cases() {
 #[test]
 #[ignore = "./tests/run.sh conformance changes"]
 fn visibility_settings_of_5_3_3_pass_all_cases() {
-    let settings = "rejectPullConsumerEnable=true\n\
+    let settings = "\
         coldDataFlowControlEnable=true\nenabledAppendPropCRC=true\ntimerWheelEnable=false\n";
     run_all_cases("5.3.3:single", &[BOTH_RELEASES, settings].concat());
 }
