@@ -33,12 +33,12 @@ Times are for two cores, once everything is built. An asterisk means that the su
 For each change:
   (none)*       6 min  Unit tests, the journal's simulation, the suite against mock brokers, crash tests,
                        and the main paths on a stock 4.9.7 cluster with the Java client.
-  --rest       13 min  Features and faults in combination, pairs and journals, other clients and brokers,
+  --rest       16 min  Features and faults in combination, pairs and journals, other clients and brokers,
                        the console, the packages, earlier releases as peers, each kind of damage to each
                        file, and the bench command.
   lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the library's compatibility with each
                        release. "lint --write" also formats the console.
-  --all*       21 min  The three above, as in CI.
+  --all*       24 min  The three above, as in CI.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
 Before a release:
