@@ -11,7 +11,7 @@
 //!
 //! Then copy the body of its contract snapshot to `contract.txt` in the new directory, and add the
 //! commit to `RELEASES`: here, in `deploy/lib/released.sh`, and in
-//! `tests/combination/journal/released.rs`, which checks the journals and the directory of format 3
+//! `tests/combination/journal/released.rs`, which checks the journals and a directory
 //! on a stock broker.
 
 mod api;
@@ -24,7 +24,7 @@ mod openapi;
 
 use std::path::{Path, PathBuf};
 
-const RELEASES: [&str; 2] = ["89519ed", "0cd96f6"];
+const RELEASES: [&str; 3] = ["89519ed", "0cd96f6", "bbe34d13"];
 
 /// The directory with the recordings of one release.
 pub(crate) struct Release(PathBuf);
@@ -49,6 +49,11 @@ impl Release {
 
     fn has_journal(&self) -> bool {
         !self.0.ends_with("89519ed")
+    }
+
+    /// The format of the directories that it writes without a journal.
+    fn format(&self) -> u64 {
+        if self.0.ends_with("bbe34d13") { 4 } else { 2 }
     }
 
     fn path(&self, file: &str) -> PathBuf {

@@ -1,5 +1,4 @@
-//! Empty data directories with small segments. A proxy needs a tenth of a second to allocate those
-//! of the default size.
+//! Creates and adapts data directories.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -10,7 +9,8 @@ use serde_json::json;
 /// Still holds the largest message of a stock broker.
 const SMALL_SEGMENT_BYTES: u64 = 8 << 20;
 
-/// Creates a directory of the current format with random ids, unless it exists.
+/// Creates a directory of the current format with random ids, unless it exists. Its segments are
+/// small, because a proxy needs a tenth of a second to allocate those of the default size.
 pub fn create_small(dir: &Path) {
     if dir.exists() {
         return;
@@ -24,4 +24,14 @@ pub fn create_small(dir: &Path) {
     });
     fs::create_dir_all(dir).unwrap();
     fs::write(dir.join("FORMAT"), format.to_string()).unwrap();
+}
+
+/// Gives a recorded directory another broker, because its port may belong to another test by now.
+pub fn replace_broker_address(dir: &Path, recorded: &str, new: &str) {
+    for file in ["brokers.json", "cluster.json", "routes.json"].map(|name| dir.join(name)) {
+        let text = fs::read_to_string(&file).unwrap().replace(recorded, new);
+        let mut state: serde_json::Value = serde_json::from_str(&text).unwrap();
+        state.as_object_mut().unwrap().remove("crc32");
+        fs::write(file, state.to_string()).unwrap();
+    }
 }

@@ -4,7 +4,7 @@
 //! | proxy | journal | starts on |
 //! |---|---|---|
 //! | `a` | not encrypted | an empty disk |
-//! | `b` | encrypted | the release's directory of format 3, as `kill -9` left it |
+//! | `b` | encrypted | the release's directory, as `kill -9` left it |
 //!
 //! `record` writes the samples; see `tests/suite/compat.rs`.
 
@@ -18,6 +18,7 @@ use std::sync::PoisonError;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use test_support::data_dir::replace_broker_address;
 
 use super::{A, B, Group, NAMES, SHORT_LEASE, Side, TOPIC, journal_topic};
 use crate::accounts::Account;
@@ -32,7 +33,8 @@ use crate::stock::ONE_CLUSTER;
 use crate::wire::response::OK;
 use crate::wire::{Fields, Record};
 
-const RELEASES: [&str; 1] = ["0cd96f6"];
+/// Each with the format of its directories.
+const RELEASES: [(&str, u64); 2] = [("0cd96f6", 3), ("bbe34d13", 4)];
 const MANIFEST: &str = "journal.manifest.json";
 /// Has the directory `data` of `b`, and a file with the broker's messages for each journal topic.
 const ARCHIVE: &str = "journal.tar.gz";
@@ -85,12 +87,12 @@ impl Content {
 #[test]
 fn released_journals_and_directories_deliver_exactly_their_pending_messages() {
     let _guard = ONE_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
-    for release in RELEASES {
-        check_release(&samples_of(release));
+    for (release, format) in RELEASES {
+        check_release(&samples_of(release), format);
     }
 }
 
-fn check_release(samples: &Path) {
+fn check_release(samples: &Path, format: u64) {
     let manifest = fs::read(samples.join(MANIFEST)).unwrap();
     let manifest: Manifest = serde_json::from_slice(&manifest).unwrap();
     let cluster = Cluster::start("4.9.7");
@@ -101,13 +103,8 @@ fn check_release(samples: &Path) {
         let entries = Record::decode_all(fs::read(unpacked.join(&topic)).unwrap().into());
         replay(&cluster, &topic, &entries);
     }
-    assert_eq!(format_of(&group.data_dir(B)), 3);
-    // The recorded port may belong to another test by now.
-    for name in ["brokers.json", "cluster.json", "routes.json"] {
-        let file = group.data_dir(B).join(name);
-        let text = fs::read_to_string(&file).unwrap();
-        fs::write(file, text.replace(&manifest.broker_address, &cluster.broker)).unwrap();
-    }
+    assert_eq!(format_of(&group.data_dir(B)), format);
+    replace_broker_address(&group.data_dir(B), &manifest.broker_address, &cluster.broker);
     // No other test uses this address, so the directory's own broker port is free.
     group.members[B].settings.listen = "127.31.9.4:0".to_owned();
 
@@ -118,7 +115,9 @@ fn check_release(samples: &Path) {
     assert_recovered(&group, B, 0);
     let unknown = [A, B].map(|side| unknown_line(&group, side, &manifest.messages));
     assert_delivery(&group, &cluster, &manifest.messages);
-    assert_unknown_cancels(&mut group, &unknown);
+    if format == 3 {
+        assert_unknown_cancels(&mut group, &unknown);
+    }
 }
 
 /// The export line of a message that the release has accepted, and that is not pending.
@@ -132,8 +131,8 @@ fn unknown_line(group: &Group, side: Side, messages: &[PendingMessage]) -> Strin
     line.to_string()
 }
 
-/// The release kept no cancel records, so it may have cancelled these messages. That stays known
-/// across a compaction and the loss of the disk.
+/// Format 3 has no cancel records, so its release may have cancelled these messages. That stays
+/// known across a compaction and the loss of the disk.
 fn assert_unknown_cancels(group: &mut Group, lines: &[String; 2]) {
     for is_second_round in [false, true] {
         for side in [A, B] {

@@ -18,6 +18,7 @@ use tempfile::TempDir;
 use super::Release;
 use super::cluster::{Cluster, HalfMessage, PROXY, QUEUE, SENDER, StoredMessage, TOPIC};
 use super::http::Admin;
+use crate::support::data_dir::replace_broker_address;
 use crate::support::with_timeout;
 
 /// The user flag of every message.
@@ -120,14 +121,11 @@ impl Replay {
             let mut tar = Command::new("tar");
             assert!(tar.arg("-xzf").arg(archive).current_dir(&dir).status().unwrap().success());
             let format = fs::read_to_string(data.join("FORMAT")).unwrap();
-            assert_eq!(serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"], 2);
-            // The recorded port may belong to another test by now.
-            for table in ["brokers.json", "cluster.json", "routes.json"].map(|name| data.join(name))
-            {
-                let text = fs::read_to_string(&table).unwrap();
-                let text = text.replace(&manifest.broker_address, &cluster.broker.address());
-                fs::write(table, text).unwrap();
-            }
+            assert_eq!(
+                serde_json::from_str::<serde_json::Value>(&format).unwrap()["format"],
+                release.format()
+            );
+            replace_broker_address(&data, &manifest.broker_address, &cluster.broker.address());
         }
         let mut settings = Settings::new(&cluster.name_server.address()).unwrap();
         // No other test uses this address, so the recorded broker port is free.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{
-    ARCHIVE, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage, create_group, find,
-    format_of, run, samples_of,
+    ARCHIVE, Content, LIMITED_TOPIC, MANIFEST, Manifest, PendingMessage, create_group, find, run,
+    samples_of,
 };
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
@@ -152,7 +152,6 @@ fn record() {
         Recorder::await_heartbeats(&cluster, side);
         recorder.group.crash(side);
     }
-    assert_eq!(format_of(&data_dir), 3);
     fs::create_dir_all(&samples).unwrap();
     archive(&cluster, &data_dir, &samples.join(ARCHIVE));
     let manifest = Manifest { broker_address: cluster.broker.clone(), messages };
