@@ -25,7 +25,7 @@ use std::time::Duration;
 use dashmap::DashSet;
 use hyper::Method;
 use rand::Rng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::addresses::BALANCED_ADDRESS;
 use self::addresses::PeerAddresses;
@@ -141,6 +141,19 @@ impl Peers {
         if self.is_enabled() {
             self.callers.lock().record_call(process);
         }
+    }
+
+    /// Returns the id of the process that has responded. A gateway's error page has none.
+    fn record_responder(
+        &self,
+        address: SocketAddr,
+        response: &Response,
+        sent_at: Instant,
+    ) -> Option<String> {
+        let process = response.header(header::PROCESS)?;
+        self.addresses.record(address, &process, sent_at);
+        self.callers.lock().record_response(&process);
+        Some(process)
     }
 
     fn has_one_responsive_peer(&self) -> bool {

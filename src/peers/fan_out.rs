@@ -407,11 +407,7 @@ impl FanOut {
                 self.unanswered.extend(peer.is_configured.then(|| address.to_string()));
                 continue;
             };
-            let process = response.header(header::PROCESS);
-            if let Some(process) = &process {
-                peers.addresses.record(address, process, sent_at);
-                peers.callers.lock().record_response(process);
-            }
+            let process = peers.record_responder(address, &response, sent_at);
             let process = process.unwrap_or_else(|| address.to_string());
             if process != peers.process && processes.insert(process.clone()) {
                 let scope = response.header(header::JOURNAL);

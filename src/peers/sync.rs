@@ -13,7 +13,7 @@ use super::addresses::{BALANCED_ADDRESS, parse_label};
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
-use crate::api::{Merged, header, path};
+use crate::api::{Merged, path};
 use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::overrides::Overrides;
@@ -85,10 +85,8 @@ impl Peers {
             for _ in 0..count {
                 let sent_at = Instant::now();
                 let response = client.send(&Request::get(path::LIVE), SAMPLE_TIMEOUT).await;
-                let Some(process) = response.ok().and_then(|it| it.header(header::PROCESS)) else {
-                    break;
-                };
-                self.addresses.record(*address, &process, sent_at);
+                let Ok(response) = response else { break };
+                self.record_responder(*address, &response, sent_at);
             }
         };
         let sampled = resolution.addresses.iter().filter(|it| self.addresses.needs_sample(it.0));
