@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::child_guard::now_ms;
-use crate::cluster::{BROKER_NAME, Cluster, StockOptions};
+use crate::child_guard::{now_ms, poll_until};
+use crate::cluster::{BROKER_NAME, Cluster, StockOptions, route};
 use crate::driver::{Client, Consumer, Driver, Message, Producer, Sent};
 use crate::proxy::ProxyProcess;
 
@@ -75,9 +75,13 @@ impl Harness {
         Driver::start(&self.cluster.scratch(), client)
     }
 
-    /// Starts a proxy in front of the cluster.
+    /// Starts a proxy in front of the cluster, and waits until it serves routes. The first one
+    /// waits for the disk, and after 3 s a producer guesses its queues from `TBW102`.
     pub(crate) fn proxy(&self) -> ProxyProcess {
-        ProxyProcess::start(&self.cluster.namesrv)
+        let proxy = ProxyProcess::start(&self.cluster.namesrv);
+        let first_route = || route(&proxy.namesrv, "TBW102").filter(|it| it.contains(BROKER_NAME));
+        poll_until(RECEIVE_TIMEOUT, || "the proxy's first route".into(), first_route);
+        proxy
     }
 
     /// Creates a uniquely named topic and waits for its route.

@@ -22,15 +22,16 @@ fn held_message_is_not_delayed_again_by_the_broker() {
     let before = level_queue_offsets(&harness);
     let at_ms = now_ms() + 1200;
     let at = at_ms.to_string();
+    let overridden = (at_ms + 3_600_000).to_string();
     let cases: [&[(&str, &str)]; 8] = [
         &[("DELAY", "1")],
         &[("__STARTDELIVERTIME", &at)],
         &[("TIMER_DELAY_SEC", "1")],
         &[("TIMER_DELAY_MS", "1100")],
         &[("TIMER_DELIVER_MS", &at)],
-        &[("DELAY", "1"), ("__STARTDELIVERTIME", &at)],
+        &[("DELAY", "1"), ("__STARTDELIVERTIME", &overridden)],
         &[("DELAY", "1"), ("TIMER_DELAY_SEC", "2"), ("TIMER_DELAY_MS", "2000")],
-        &[("TIMER_DELAY_MS", "1000"), ("TIMER_DELIVER_MS", &at)],
+        &[("TIMER_DELAY_MS", "1000"), ("TIMER_DELIVER_MS", &overridden)],
     ];
 
     direct.must_send(&send_with_all_fields(&topic, "plain"));
@@ -51,12 +52,12 @@ fn held_message_is_not_delayed_again_by_the_broker() {
     assert_eq!(plain["TAGS"], "A");
     for (i, delays) in cases.iter().enumerate() {
         let mut expected = plain.clone();
-        // The delay level is kept, as it is when a broker delays a message. Absolute times are kept
-        // too: a 4.x broker ignores them, and a signature that covers them stays valid.
+        // The delay level is kept, as it is when a broker delays a message. So is an absolute time
+        // that has passed: a 4.x broker ignores it, and a signature that covers it stays valid.
         expected.extend(
             delays
                 .iter()
-                .filter(|(name, _)| *name == "DELAY" || super::delay_properties::is_absolute(name))
+                .filter(|(name, value)| *name == "DELAY" || *value == at)
                 .map(|&(name, value)| (name.to_owned(), value.to_owned())),
         );
         let mut held = producer_properties(find(&messages, &format!("held {i}")));
