@@ -60,3 +60,17 @@ fn broker_time(body: &[u8]) -> Option<EpochMs> {
     let [days, hours, minutes, seconds] = std::array::from_fn(|_| numbers.next());
     boot_ms.checked_add(1_000 * (((days? * 24 + hours?) * 60 + minutes?) * 60 + seconds?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn derives_broker_time_from_runtime_info() {
+        let body = br#"{"table":{"bootTimestamp":"1800000000000","runtime":"[ 1 days, 2 hours, 3 minutes, 4 seconds ]"}}"#;
+        assert_eq!(broker_time(body), Some(1_800_000_000_000 + 93_784_000));
+        for body in ["", "{}", r#"{"table":{"bootTimestamp":"1","runtime":"[ 1 days ]"}}"#] {
+            assert_eq!(broker_time(body.as_bytes()), None, "{body}");
+        }
+    }
+}
