@@ -208,11 +208,11 @@ fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permi
     })?;
     let topics = topics.map(parse_topics).transpose();
     let topics = topics.map_err(|why| Problem::of("Authorization", why))?;
-    let is_granted = match (&granted, &topics) {
-        (Permission::Application(own), Some(topics)) => topics.iter().all(|it| own.contains(it)),
+    let requested = topics.map(Permission::Application);
+    let is_granted = match (&granted, &requested) {
+        (_, Some(requested)) => granted.includes(requested),
         (Permission::Application(_), None) => !headers.contains_key(header::PEER),
-        (Permission::Read, Some(_)) => false,
-        (Permission::Read, None) | (Permission::Full, _) => true,
+        (Permission::Read | Permission::Full, None) => true,
     };
     if !is_granted {
         let why = format!(
@@ -221,7 +221,7 @@ fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permi
         );
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
-    Ok((principal, topics.map_or(granted, Permission::Application)))
+    Ok((principal, requested.unwrap_or(granted)))
 }
 
 fn check_permission(

@@ -22,9 +22,8 @@ use self::health::HealthHistory;
 use super::activity::ActivityLog;
 use super::readiness::Readiness;
 use crate::api::journal::JournalQueue;
-use crate::api::status::Condition;
 use crate::api::status::{
-    Brokers, Cause, CauseKind, Observation, Observations, Status, Topic, Topics,
+    Brokers, Cause, CauseKind, Condition, Observation, Observations, Status, Topic, Topics,
 };
 use crate::config::Settings;
 use crate::config::adoption::Mode;

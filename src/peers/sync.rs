@@ -121,18 +121,16 @@ impl Peers {
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let condition = |(peer, cause): (&String, &String)| {
             if let Some(address) = parse_label(peer) {
-                let params =
-                    ConditionParams { peer: Some(address.to_owned()), ..Default::default() };
+                let params = ConditionParams::of_peer(address);
                 return ConditionCode::PeerSettings.about(params).with_detail(BALANCED_ADDRESS);
             }
             let journal = self.members.journal_of(peer);
-            let params =
-                ConditionParams { peer: Some(peer.clone()), journal, ..Default::default() };
+            let params = ConditionParams { journal, ..ConditionParams::of_peer(peer) };
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
         let mut all: Vec<_> = self.failures.lock().iter().map(condition).collect();
         if all.is_empty() && self.callers.lock().has_unreached() {
-            let params = ConditionParams { peer: Some("(unlisted)".into()), ..Default::default() };
+            let params = ConditionParams::of_peer("(unlisted)");
             all.push(ConditionCode::PeerSettings.about(params).with_detail(UNLISTED_CALLER));
         }
         all.extend(self.saved_files_condition());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 
 /// How long a check waits for each response.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -63,7 +63,7 @@ impl Finding {
         match (self.verdict, self.peer) {
             (Verdict::Passed | Verdict::Note, _) => None,
             (Verdict::Failed, Some(peer)) => {
-                let params = ConditionParams { peer: Some(peer.to_string()), ..Default::default() };
+                let params = ConditionParams::of_peer(&peer.to_string());
                 Some(ConditionCode::PeerSettings.about(params).with_detail(&self.detail))
             }
             (Verdict::Warning | Verdict::Failed, _) => {

@@ -123,12 +123,11 @@ impl BrokerConfig {
 
     fn parse(text: &[u8], version: i32) -> Self {
         let text = ConfigText(text);
-        let value = |name| text.value(name);
         let mut stamp = Stamp::default();
-        if let Some(region) = value("regionId") {
+        if let Some(region) = text.value("regionId") {
             stamp.region = Bytes::copy_from_slice(region);
         }
-        if let Some(trace_on) = value("traceOn") {
+        if let Some(trace_on) = text.value("traceOn") {
             stamp.trace_on = Bytes::copy_from_slice(trace_on);
         }
         let has_acl_v2 =
@@ -140,19 +139,20 @@ impl BrokerConfig {
         } else {
             BrokerAclMode::Disabled
         };
-        let size = |name| text.number(name);
-        let commit_log = match value("enableDLegerCommitLog") {
+        let commit_log = match text.value("enableDLegerCommitLog") {
             Some(b"true") => CommitLog::DLedger,
             Some(b"false") => CommitLog::Standard,
             _ => CommitLog::Unknown,
         };
         Self {
             stamp: Arc::new(stamp),
-            max_message_size: size("maxMessageSize"),
+            max_message_size: text.number("maxMessageSize"),
             // The second spelling is that of releases up to 4.5.1.
-            commit_log_file_size: size("mappedFileSizeCommitLog")
-                .or_else(|| size("mapedFileSizeCommitLog")),
-            levels: value("messageDelayLevel")
+            commit_log_file_size: text
+                .number("mappedFileSizeCommitLog")
+                .or_else(|| text.number("mapedFileSizeCommitLog")),
+            levels: text
+                .value("messageDelayLevel")
                 .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok())
                 .filter(|levels| !levels.is_empty())
                 .map_or(DelayLevels::Unavailable, DelayLevels::Table),
@@ -162,7 +162,7 @@ impl BrokerConfig {
             account: AccountStatus::NotNeeded,
             store: Some(StoreSettings::parse(text)),
             kind: BrokerKind { version, commit_log },
-            name: value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
+            name: text.value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
             data_version: None,
         }
     }

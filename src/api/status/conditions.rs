@@ -52,6 +52,10 @@ impl ConditionParams {
         Self { broker: Some(broker.to_owned()), ..Self::default() }
     }
 
+    pub(crate) fn of_peer(peer: &str) -> Self {
+        Self { peer: Some(peer.to_owned()), ..Self::default() }
+    }
+
     pub(crate) fn of_queue(journal: &str, broker: &str) -> Self {
         Self { journal: Some(journal.to_owned()), ..Self::of_broker(broker) }
     }

@@ -14,7 +14,6 @@ mod unused_settings;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use self::data_dir::Contents;
 use self::running_proxy::RunningProxy;
@@ -25,11 +24,10 @@ use crate::cli::sources::Sources;
 use crate::cli::text::escaped;
 use crate::config::Settings;
 use crate::remoting::code::request::GET_BROKER_CONFIG;
-use crate::setup::{Findings, PeerCheck, Verdict, check_broker_flags};
+use crate::setup::{Findings, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_flags};
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connections to each peer address. A load balancer passes them to different proxies.
 const PEER_SAMPLES: usize = 12;
 

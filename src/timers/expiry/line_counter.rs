@@ -20,12 +20,17 @@ impl LineCounter {
     /// The lines of all these files. One that cannot be read counts as one line. It blocks.
     pub(super) fn count(&mut self, paths: Vec<PathBuf>) -> usize {
         let earlier = std::mem::take(&mut self.files);
+        let mut total = 0;
         for path in paths {
-            let counted = earlier.get(&path).copied().unwrap_or_default();
-            let counted = counted.extend(&path).unwrap_or(Counted { bytes: u64::MAX, lines: 1 });
-            self.files.insert(path, counted);
+            match earlier.get(&path).copied().unwrap_or_default().extend(&path) {
+                Ok(counted) => {
+                    total += counted.lines;
+                    self.files.insert(path, counted);
+                }
+                Err(_) => total += 1,
+            }
         }
-        self.files.values().map(|it| it.lines).sum()
+        total
     }
 }
 

@@ -15,8 +15,7 @@ use crate::bench::load_generator::Workload;
 use crate::bench::options::{Options, Shape, Target};
 use crate::bench::process::ProxyProcess;
 use crate::clock::{Clock, SystemClock};
-use crate::journal::BrokerFacts;
-use crate::journal::master_config;
+use crate::journal::{BrokerFacts, master_config};
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG};
 use crate::remoting::route::broker_addresses;
 
