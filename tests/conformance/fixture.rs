@@ -8,7 +8,8 @@ use tempfile::TempDir;
 use crate::acl;
 use crate::child_guard::poll_until;
 use crate::driver::{Client, Driver, Producer, Send};
-use crate::proxy::Proxy;
+use crate::ports::ReservedPorts;
+use crate::proxy::{self, Output, Proxy};
 use crate::stock::{PROBE_TOPIC, Plan, STARTUP_TIMEOUT, Stock};
 
 /// A Java process whose commands run concurrently, so that many clusters can share it.
@@ -53,6 +54,22 @@ impl<'a> Fixture<'a> {
 
     pub(crate) fn proxy(&self, flags: &[&str]) -> Proxy {
         Proxy::start(&self.stock.namesrv, self.stock.accounts.as_deref(), flags)
+    }
+
+    /// Runs `check` with these flags, for a proxy with free ports and an empty directory.
+    pub(crate) fn check(&self, flags: &[&str]) -> Output {
+        let dir = tempfile::tempdir().unwrap();
+        let ports = ReservedPorts::new(2);
+        let own_flags = [
+            format!("--namesrv={}", self.stock.namesrv),
+            format!("--data-dir={}", dir.path().display()),
+            format!("--listen={}", ports.address()),
+            format!("--admin=127.0.0.1:{}", ports.first + 1),
+        ];
+        let mut arguments = vec!["check", "--broker-ports=0", "--min-free=0B"];
+        arguments.extend(own_flags.iter().map(String::as_str));
+        arguments.extend(flags);
+        proxy::run(&arguments)
     }
 
     /// A producer in a group of its own, which can also send transactions, but creates no topics.

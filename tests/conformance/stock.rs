@@ -119,9 +119,8 @@ impl Stock {
 
     /// Kills the master, and starts its slave with these settings in its place.
     pub(crate) fn promote_slave(&mut self, settings: &str) {
-        self.kill_slave();
+        self.brokers[0].process = None;
         self.brokers.swap(0, 1);
-        self.kill_slave();
         self.restart(&format!("brokerId=0\n{settings}"));
     }
 

@@ -8,7 +8,6 @@ use crate::cluster::{BROKER_NAME, exchange_with_body};
 use crate::combination::Combination;
 use crate::fixture::{Fixture, Java};
 use crate::ledger::Ledger;
-use crate::ports::ReservedPorts;
 use crate::proxy::{self, Proxy};
 use crate::stock::{JOURNAL_NAME, JOURNAL_TOPIC, Plan};
 
@@ -27,20 +26,6 @@ fn await_condition(proxy: &Proxy, code: &str, is_present: bool) {
     proxy.await_api("GET", "status", "", |status| has_it(status) == is_present);
 }
 
-fn check(fixture: &Fixture<'_>) -> proxy::Output {
-    let dir = tempfile::tempdir().unwrap();
-    let ports = ReservedPorts::new(2);
-    let flags = [
-        format!("--namesrv={}", fixture.stock.namesrv),
-        format!("--data-dir={}", dir.path().display()),
-        format!("--listen={}", ports.address()),
-        format!("--admin=127.0.0.1:{}", ports.first + 1),
-    ];
-    let mut arguments = vec!["check", "--broker-ports=0", "--min-free=0B"];
-    arguments.extend(flags.iter().map(String::as_str).chain(OWNER));
-    proxy::run(&arguments)
-}
-
 #[test]
 #[ignore = "./tests/run.sh conformance changes"]
 fn replication_follows_in_sync_replicas_at_run_time() {
@@ -48,7 +33,7 @@ fn replication_follows_in_sync_replicas_at_run_time() {
     let fixture = start(&java, "5.3.3:sync", STOCK_REPLICAS);
     let proxy = fixture.proxy(&OWNER);
     await_condition(&proxy, "journal-not-replicated", true);
-    let text = check(&fixture).text;
+    let text = fixture.check(&OWNER).text;
     assert!(text.contains("inSyncReplicas=2"), "{text}");
 
     let change = b"totalReplicas=2\ninSyncReplicas=2\n";
@@ -95,11 +80,11 @@ fn replication_by_stock_5_x_may_lose_entries_and_that_is_reported() {
 fn replication_without_a_slave_fails_check_and_send() {
     let java = Java::start();
     let mut fixture = start(&java, "4.9.7:sync", "");
-    let healthy = check(&fixture);
+    let healthy = fixture.check(&OWNER);
     assert!(healthy.succeeded && healthy.text.contains("its slave responds"), "{healthy:?}");
 
     fixture.stock.kill_slave();
-    let output = check(&fixture);
+    let output = fixture.check(&OWNER);
     assert!(!output.succeeded && output.text.contains("without a working slave"), "{output:?}");
     let proxy = fixture.proxy(&OWNER);
     let output =

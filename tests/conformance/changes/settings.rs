@@ -7,9 +7,8 @@ use crate::combination::Combination;
 use crate::driver::{Producer, Send};
 use crate::fixture::{Fixture, Java};
 use crate::ledger::{Due, Ledger, Promise};
-use crate::ports::ReservedPorts;
 use crate::stock::Plan;
-use crate::{proxy, timeout};
+use crate::timeout;
 
 /// Level 1 is longer than by default, and levels 19 and 20 are not in the default table.
 const LEVELS: &str = "4s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h 1d 6s";
@@ -57,20 +56,7 @@ fn status_and_check_show_delay_levels_that_differ() {
     let describe = || format!("the difference in the status: {}", status());
     poll_until(timeout(), describe, || names_both(&status()).then_some(()));
 
-    let dir = tempfile::tempdir().unwrap();
-    let check = |levels: &str| {
-        let ports = ReservedPorts::new(2);
-        let flags = [
-            format!("--namesrv={}", fixture.stock.namesrv),
-            format!("--data-dir={}", dir.path().display()),
-            format!("--listen={}", ports.address()),
-            format!("--admin=127.0.0.1:{}", ports.first + 1),
-            format!("--delay-levels={levels}"),
-        ];
-        let mut arguments = vec!["check", "--broker-ports=0", "--min-free=0B"];
-        arguments.extend(flags.iter().map(String::as_str));
-        proxy::run(&arguments).text
-    };
+    let check = |levels: &str| fixture.check(&[&format!("--delay-levels={levels}")]).text;
     let differing = check("7s 8s");
     assert!(names_both(&differing), "{differing}");
     let matching = check(LEVELS);
