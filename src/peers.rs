@@ -27,7 +27,7 @@ use hyper::Method;
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::addresses::BALANCED_ADDRESS;
+pub(crate) use self::addresses::LOAD_BALANCED_PROBLEM;
 use self::addresses::PeerAddresses;
 use self::callers::Callers;
 pub(crate) use self::fan_out::FanOut;

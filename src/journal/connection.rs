@@ -50,7 +50,7 @@ pub(super) struct Masters {
     pub(super) cluster: Cluster,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) has_account: bool,
-    /// `None` for connections that are too brief to need a later configuration than their first.
+    /// Has each broker's current configuration. One-time checks do without it.
     registry: Option<Arc<BrokerRegistry>>,
     /// For each broker, the masters that have been listed beside it at other addresses.
     neighbors: Mutex<BTreeMap<String, BTreeSet<String>>>,

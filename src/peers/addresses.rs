@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::resolver::Resolution;
 use crate::net::local_address::reaches_directly;
 
-pub(crate) const BALANCED_ADDRESS: &str = "several proxies may respond at this address, as behind \
+pub(crate) const LOAD_BALANCED_PROBLEM: &str = "several proxies may respond at this address, as behind \
     a load balancer, so no change is confirmed; list each proxy's own address in --peers, or use \
     a headless service";
 const LABEL_SUFFIX: &str = " (may be load-balanced)";
@@ -32,11 +32,11 @@ pub(super) struct PeerAddresses {
 struct Responders {
     /// The processes that have responded, the latest one last.
     processes: VecDeque<String>,
-    /// When the latest one took the place of another.
+    /// When the latest process first responded.
     changed_at: Instant,
     /// When two processes were last found running at this address.
     balanced_at: Option<Instant>,
-    /// Who the latest one is.
+    /// Who the latest process is.
     identity: Identity,
 }
 
@@ -46,8 +46,8 @@ enum Identity {
     /// This proxy, at the address that it listens at.
     Own,
     /// This proxy, through NAT or a load balancer.
-    Forwarded,
-    Balanced,
+    OwnIndirect,
+    LoadBalanced,
 }
 
 /// How a response names a load-balanced address among the peers that have not responded.
@@ -88,7 +88,7 @@ impl PeerAddresses {
         }
         *identity = match is_own {
             true if reaches_directly(address, self.admin) => Identity::Own,
-            true => Identity::Forwarded,
+            true => Identity::OwnIndirect,
             false => Identity::Peer,
         };
         processes.push_back(process.to_owned());
@@ -105,9 +105,9 @@ impl PeerAddresses {
         self.identity(address) != Identity::Own
     }
 
-    /// The addresses that are load-balanced, or may be. A forwarded address is taken for this
-    /// proxy's own only if other proxies are, or have been, known under other addresses.
-    pub(super) fn balanced(
+    /// The addresses that are load-balanced, or may be. An address that leads back here through
+    /// NAT looks the same. It is trusted only if this proxy has, or has had, other peers.
+    pub(super) fn load_balanced(
         &self,
         resolution: &Resolution,
         has_had_peers: bool,
@@ -116,8 +116,8 @@ impl PeerAddresses {
         let has_others = has_had_peers || addresses.clone().any(|it| self.is_peer(it));
         let is_balanced = |address: &SocketAddr| match self.identity(*address) {
             Identity::Peer | Identity::Own => false,
-            Identity::Forwarded => !has_others,
-            Identity::Balanced => true,
+            Identity::OwnIndirect => !has_others,
+            Identity::LoadBalanced => true,
         };
         addresses.filter(is_balanced).collect()
     }
@@ -130,7 +130,7 @@ impl PeerAddresses {
     fn identity(&self, address: SocketAddr) -> Identity {
         let Some(responders) = self.responders.get(&address) else { return Identity::Peer };
         let is_balanced = responders.balanced_at.is_some_and(|at| at.elapsed() < BALANCED_PERIOD);
-        if is_balanced { Identity::Balanced } else { responders.identity }
+        if is_balanced { Identity::LoadBalanced } else { responders.identity }
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
             .chars()
             .for_each(|it| addresses.record(listed[0].0, &it.to_string(), Instant::now()));
         !addresses
-            .balanced(&Resolution { addresses: listed, ..Resolution::default() }, false)
+            .load_balanced(&Resolution { addresses: listed, ..Resolution::default() }, false)
             .is_empty()
     }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forwarded_address_does_not_prove_that_a_proxy_is_alone() {
+    fn an_indirect_address_does_not_prove_that_a_proxy_is_alone() {
         assert!(is_balanced("o", &[SERVICE]));
     }
 }

@@ -426,7 +426,7 @@ impl FanOut {
                 responses.push((address.to_string(), response));
             }
         }
-        let balanced = peers.addresses.balanced(&resolution, peers.members.has_ever_had_any());
+        let balanced = peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_any());
         self.unanswered.extend(balanced.into_iter().map(label));
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use tokio::time::{Instant, sleep};
 
-use super::addresses::{BALANCED_ADDRESS, parse_label};
+use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
@@ -122,7 +122,9 @@ impl Peers {
         let condition = |(peer, cause): (&String, &String)| {
             if let Some(address) = parse_label(peer) {
                 let params = ConditionParams::of_peer(address);
-                return ConditionCode::PeerSettings.about(params).with_detail(BALANCED_ADDRESS);
+                return ConditionCode::PeerSettings
+                    .about(params)
+                    .with_detail(LOAD_BALANCED_PROBLEM);
             }
             let journal = self.members.journal_of(peer);
             let params = ConditionParams { journal, ..ConditionParams::of_peer(peer) };

@@ -49,7 +49,7 @@ pub(crate) struct SetupMonitor {
 impl SetupMonitor {
     /// Never returns.
     pub(crate) async fn run(self) {
-        // A broker that is down is no mistake in the flags.
+        // Includes the brokers that are down now, so that their flags are not reported as unused.
         let mut seen_brokers = BTreeSet::new();
         let mut clocks = Findings::default();
         let mut next_clock_check = Instant::now() + INTERVAL;
@@ -75,7 +75,7 @@ impl SetupMonitor {
         }
     }
 
-    /// A client at a broker's port proves the address, which this machine may be unable to reach.
+    /// Skipped once a client has connected, because this machine may not reach its own NAT address.
     async fn check_advertise(&self) -> Findings {
         if self.brokers.health(None).values().any(|master| master.has_clients) {
             return Findings::default();
@@ -97,7 +97,7 @@ impl SetupMonitor {
         check.run().await
     }
 
-    /// Asks only the masters that respond, and that have shown that they are stock brokers.
+    /// Asks only the masters whose current configuration the proxy has been able to read.
     async fn check_clocks(&self) -> Findings {
         let mut masters = self.cluster.masters();
         // The name servers may also list other teams' clusters.

@@ -21,7 +21,7 @@ use crate::config::Settings;
 use crate::config::tls::ClientTls;
 use crate::net::local_address::{is_local, reaches_directly};
 use crate::net::tls::UpstreamConnector;
-use crate::peers::BALANCED_ADDRESS;
+use crate::peers::LOAD_BALANCED_PROBLEM;
 
 const SAME_TOKENS: &str = "give all proxies the same --admin-token-file";
 
@@ -55,7 +55,7 @@ impl PeerCheck<'_> {
             findings.add(Failed, "--admin-token-file", problem);
         }
         let mut is_complete = true;
-        let mut forwarded = Vec::new();
+        let mut own_addresses = Vec::new();
         let mut journals = Vec::new();
         for entry in &self.settings.peers {
             let addresses = resolve(entry).await.unwrap_or_else(|err| {
@@ -72,21 +72,26 @@ impl PeerCheck<'_> {
                 let client = AdminClient { address, name: entry.clone(), tls: self.tls.clone() };
                 match self.check_address(&mut findings, &client).await {
                     Responder::Unknown => is_complete = false,
-                    Responder::Own => forwarded.push(address),
+                    Responder::Own => own_addresses.push(address),
                     Responder::Peer(journal) => journals.push(journal),
                 }
             }
         }
         if is_complete {
-            self.check_group(&mut findings, &forwarded, &journals);
+            self.check_group(&mut findings, &own_addresses, &journals);
         }
         findings
     }
 
-    fn check_group(&self, findings: &mut Findings, forwarded: &[SocketAddr], journals: &[String]) {
-        match forwarded.first() {
+    fn check_group(
+        &self,
+        findings: &mut Findings,
+        own_addresses: &[SocketAddr],
+        journals: &[String],
+    ) {
+        match own_addresses.first() {
             _ if !journals.is_empty() => {}
-            // `Peers` knows whether this proxy has had others beside it.
+            // Only a note: NAT is harmless, and a running proxy reports a load balancer itself.
             Some(address) => {
                 let problem = "it leads back to this proxy, through NAT or a load balancer; if \
                                other proxies share it, list each one's own address in --peers";
@@ -124,7 +129,7 @@ impl PeerCheck<'_> {
             }
         };
         if self.count_processes(client).await > 1 {
-            findings.add_for_peer(Failed, address, BALANCED_ADDRESS);
+            findings.add_for_peer(Failed, address, LOAD_BALANCED_PROBLEM);
             return Responder::Unknown;
         }
         if self.own_process.is_some() && stats.process.as_deref() == self.own_process {
@@ -191,7 +196,7 @@ impl PeerCheck<'_> {
         for Token { name, permission, secret } in tokens.iter() {
             let Ok(granted) = permission_at(&pool, client, Some(secret)).await else { return };
             if !granted.is_ok_and(|granted| granted.includes(permission)) {
-                // An operator sees the failure, and can use another token.
+                // An application depends on its token, but an operator can use another one.
                 let is_for_application = matches!(permission, Permission::Application(_));
                 let verdict = if is_for_application { Failed } else { Warning };
                 let problem =

@@ -8,8 +8,8 @@ use crate::metrics::why;
 
 /// How long a failed send is reported.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// The same for a lack of disk space or memory. The store itself reports one that lasts, but at a
-/// limit, each delivery makes room for a moment.
+/// How long a send that found the disk or the memory full is reported. It bridges the moments in
+/// which a delivery has made room.
 const LIMIT_REPORT_PERIOD: Duration = Duration::from_secs(5);
 /// Rejections are urgent once they have recurred for this long, and until none has for this long.
 const REJECTION_PERIOD: Duration = Duration::from_secs(200);

@@ -202,7 +202,8 @@ impl Responder {
         if queues(&body).is_ok_and(|queues| queues.iter().any(QueueData::is_template)) {
             // A producer asks for this after any failed query. It would then create its topic on
             // every broker, although the topic may exist on some.
-            let remark = proxy_remark("no topic can be created until a name server has its routes");
+            let remark =
+                proxy_remark("the name servers are unavailable, so no topic can be created");
             return Ok(Some(command.reply(SYSTEM_ERROR, Some(&remark)).encode()));
         }
         // The broker table is newer than a cached route, so it is not updated here.
