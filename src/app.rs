@@ -437,8 +437,7 @@ impl App {
         let (parked_lanes, save) = ParkedLanes::load(disk, &config.data_dir, self.clock.wall_ms());
         self.tasks.spawn(save.map(Ok));
         let timers = Arc::clone(&context.services.timers);
-        let peers = Arc::clone(&context.services.peers);
-        let expiry = Arc::new(ExpiryService::new(timers, peers, context.metrics.expiry.clone()));
+        let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
         self.tasks.spawn(Arc::clone(&expiry).keep_counted().map(Ok));
         let dispatcher = dispatcher
             .with_expirer(expiry)

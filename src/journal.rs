@@ -20,7 +20,6 @@ mod coverage;
 mod database;
 mod directory;
 mod entry;
-mod file_wait;
 mod first_start;
 mod former_names;
 #[cfg(any(test, fuzzing))]

@@ -7,7 +7,6 @@ mod addresses;
 mod callers;
 mod compat;
 mod fan_out;
-mod file_replication;
 mod members;
 mod presence;
 mod resolver;
@@ -31,7 +30,6 @@ pub(crate) use self::addresses::LOAD_BALANCED_PROBLEM;
 use self::addresses::PeerAddresses;
 use self::callers::Callers;
 pub(crate) use self::fan_out::FanOut;
-use self::file_replication::FileReplication;
 pub(crate) use self::members::PeerMembers;
 use self::presence::{Announcements, MAX_VALIDITY};
 use self::resolver::{Resolution, Resolver};
@@ -71,7 +69,6 @@ pub(crate) struct Peers {
     pub(crate) process: String,
     pub(crate) store: String,
     pub(crate) members: PeerMembers,
-    pub(crate) file_replication: FileReplication,
     addresses: PeerAddresses,
     callers: Mutex<Callers>,
     suspects: DashSet<SocketAddr>,
@@ -114,7 +111,6 @@ impl Peers {
             process,
             store: format!("{store:x}"),
             members: PeerMembers::read(disk, data_dir)?,
-            file_replication: FileReplication::default(),
             suspects: DashSet::new(),
             failures: Mutex::default(),
             tls,
@@ -158,11 +154,6 @@ impl Peers {
 
     fn has_one_responsive_peer(&self) -> bool {
         self.members.count() == 1 && self.suspects.is_empty()
-    }
-
-    /// Whether the peer with this store has responded to its last request.
-    pub(crate) fn is_responsive(&self, store: &str) -> bool {
-        self.members.all().get(store).is_some_and(|it| !self.suspects.contains(&it.address))
     }
 
     /// Whether this proxy or a known peer has the store with this hexadecimal id.

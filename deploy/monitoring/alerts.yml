@@ -484,7 +484,7 @@ groups:
       - alert: TimerProxyJournalUnprotected
         expr: >-
           max by (job, cluster, code, severity) (
-            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-slave-down|journal-entries-expired|saved-files-unprotected"}
+            rocketmq_timer_proxy:cause{code=~"journal-unprotected|journal-slave-down|journal-entries-expired"}
           )
         for: 5m
         annotations:

@@ -5,6 +5,7 @@ pub(super) mod access;
 pub(super) mod bulk_cancel;
 mod cancel_list;
 pub(super) mod changes;
+pub(super) mod compat;
 mod errors;
 pub(super) mod extract;
 pub(super) mod journal;

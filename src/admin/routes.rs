@@ -12,8 +12,8 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, changes, journal, messages, names, overrides, peers,
-    status, transactions, transfer,
+    AdminServices, access, bulk_cancel, changes, compat, journal, messages, names, overrides,
+    peers, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
@@ -176,19 +176,19 @@ fn transfer_routes() -> Vec<Route> {
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::MESSAGES),
-        Route::new(Put, path::PEER_FILE, transfer::peer_file)
-            .named("putPeerFile", "between proxies: keep a copy of a saved file")
+        Route::new(Put, path::PEER_FILE, compat::put_peer_file)
+            .named("putPeerFile", "for earlier releases: refuse a copy of a saved file")
             .query::<PeerFileQuery>()
             .text_body(JSON_LINES)
             .returns_text(TEXT)
             .limits(BodyLimits::COPIES),
-        Route::new(Put, path::PEER_FILES, transfer::peer_files)
-            .named("listPeerFiles", "between proxies: say which copies are needed")
+        Route::new(Put, path::PEER_FILES, compat::list_peer_files)
+            .named("listPeerFiles", "for earlier releases: delete copies of saved files")
             .body::<SavedFileList>()
             .returns::<KeptFiles>()
             .limits(BodyLimits::COPIES),
-        Route::new(Get, path::PEER_FILES, transfer::check_files)
-            .named("checkPeerFiles", "between proxies: wait until the saved files have a copy")
+        Route::new(Get, path::PEER_FILES, compat::check_peer_files)
+            .named("checkPeerFiles", "for earlier releases: report saved files")
             .returns::<FileCheck>(),
         Route::new(Post, path::EVACUATE, transfer::evacuate)
             .named("evacuate", "transfer a page to another proxy")

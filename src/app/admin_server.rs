@@ -103,14 +103,10 @@ impl App {
 
     fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
         let peers = &context.services.peers;
-        let journal = context.journal.clone();
-        let files = SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers), journal);
+        let files = SavedFiles::new(data_dir, self.store.clone(), Arc::clone(peers));
         let files = Arc::new(files);
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&files).watch_copies().map(Ok));
-        }
-        if peers.has_journal() {
-            self.tasks.spawn(Arc::clone(&files).keep_copied().map(Ok));
         }
         self.final_steps.saved_files = Some(Arc::clone(&files));
         files

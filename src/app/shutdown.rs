@@ -16,10 +16,6 @@ use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
 /// The time for passing the cancel records on, if clients have used up the grace period.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
-/// The time for moving the saved files to a peer, if clients have used up the grace period.
-const MIN_MOVE_TIME: Duration = Duration::from_secs(5);
-/// A silent peer must not delay the exit.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shutdown steps that run after the last client session has closed.
 #[derive(Default)]
@@ -51,16 +47,16 @@ impl App {
         if let Some(attempts) = &self.final_steps.attempts {
             attempts.close().await;
         }
-        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
+        // First, so that a standby responds in place of this proxy as soon as possible.
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
-            self.move_saved_files(deadline).await;
         }
+        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
         let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
         self.tasks.shutdown().await;
-        let has_saved_files = self.report_saved_files().await;
+        let has_saved_files = !self.move_saved_files().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         let may_leave =
             is_intact && self.store.is_known_empty() && has_passed_cancels && !has_saved_files;
@@ -69,36 +65,21 @@ impl App {
         }
     }
 
-    async fn move_saved_files(&self, deadline: Instant) {
-        let FinalSteps { peers: Some(_), saved_files: Some(files), .. } = &self.final_steps else {
-            return;
-        };
-        let deadline = deadline.max(Instant::now() + MIN_MOVE_TIME);
-        let moved = timeout_at(deadline, Arc::clone(files).move_to_peers()).await;
-        if let Err(err) = moved.map_err(anyhow::Error::new).flatten() {
-            tracing::error!("cannot move saved files, so keep this data directory: {err:#}");
-        }
-    }
-
-    /// Returns whether any is left. A journal's worker can save one until its task has ended.
-    async fn report_saved_files(&self) -> bool {
-        let FinalSteps { journal: Some(journal), peers: Some(_), saved_files: Some(files), .. } =
+    /// Call it after all tasks have ended, because they can save files. Returns whether none is left.
+    async fn move_saved_files(&self) -> bool {
+        let FinalSteps { journal: Some(_), peers: Some(_), saved_files: Some(files), .. } =
             &self.final_steps
         else {
-            return false;
+            return true;
         };
-        let has_files = !Arc::clone(files).is_empty().await;
-        if has_files {
+        let moved = Arc::clone(files).move_to_peers().await;
+        if let Err(err) = &moved {
             tracing::error!(
-                "no peer has taken the files in expired/, journal/set-aside/, undecided-commits/ \
-                 or peer-files/: keep this data directory"
-            );
-        } else if !Arc::clone(files).has_copies().await {
-            drop(
-                timeout_at(Instant::now() + ANNOUNCE_TIMEOUT, journal.announce_moved_files()).await,
+                "no peer has taken the files in expired/, journal/set-aside/ or \
+                 undecided-commits/: keep this data directory: {err:#}"
             );
         }
-        has_files
+        moved.is_ok()
     }
 
     /// Returns whether the store is empty, and the peers no longer need its cancel records.

@@ -21,7 +21,7 @@ use super::batching::unsign;
 use super::body_budget::BudgetShare;
 use super::broker_table::BrokerIndex;
 use super::event::{DispatchError, DispatchEvent};
-use super::expiry::{Expirer, ExpiryCheck, await_copies};
+use super::expiry::{Expirer, ExpiryCheck};
 use super::isolated_send::{IsolatedResult, IsolatedSend, ping};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SendJob, SendOutcome, depends_on_version, prepare_send};
@@ -62,8 +62,6 @@ pub(super) struct BrokerWorker<S> {
 
 type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type LoadTask = Task<Result<LoadedJobs, SendOutcome>>;
-/// Jobs whose messages are saved, with their outcomes.
-type ExpiredJobs = Vec<(SendJob, SendOutcome)>;
 
 /// Jobs that have not been read from disk yet.
 #[derive(Default)]
@@ -104,7 +102,6 @@ impl<S: Source> BrokerWorker<S> {
         // `FuturesUnordered` wakes its task needlessly after polling all of its futures. A future
         // that stays pending prevents this.
         let mut requests = FuturesUnordered::from_iter([Either::Left(pending())]);
-        let mut expiring = FuturesUnordered::new();
         let mut stall_check = interval(STALL_CHECK_INTERVAL);
         stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut progressed = true;
@@ -133,8 +130,7 @@ impl<S: Source> BrokerWorker<S> {
                         // Fail the queued jobs too, so that they cannot overtake these.
                         self.notify_all(&mut waiting.pipelined, outcome);
                     }
-                    let (rounds, expired) = self.build_rounds(std::mem::take(&mut loading), loaded)?;
-                    expiring.extend(self.replicate(expired));
+                    let rounds = self.build_rounds(std::mem::take(&mut loading), loaded)?;
                     let sending = rounds.into_iter().map(|round| Either::Right(self.send_next(round)));
                     requests.extend(sending);
                 }
@@ -143,7 +139,6 @@ impl<S: Source> BrokerWorker<S> {
                     let rest = self.on_request_done(result);
                     requests.extend(rest.map(|round| Either::Right(self.send_next(round))));
                 }
-                Some(expired) = expiring.next(), if !expiring.is_empty() => self.report_all(expired),
                 isolated_result = await_task(&mut isolated), if isolated.is_some() => {
                     isolated = None;
                     let IsolatedResult { job, outcome, batch_rejected_by } = isolated_result?;
@@ -247,41 +242,24 @@ impl<S: Source> BrokerWorker<S> {
         })
     }
 
-    /// Returns the jobs once they may complete. They count as requests in flight until then.
-    fn replicate(&self, expired: ExpiredJobs) -> Option<Task<ExpiredJobs>> {
-        let expirer = self.expirer.as_deref().filter(|_| !expired.is_empty())?;
-        let replicated = await_copies(expirer, &self.stopping);
-        Some(Box::pin(async move {
-            replicated.await;
-            expired
-        }))
-    }
-
-    fn report_all(&mut self, expired: ExpiredJobs) {
-        for (job, outcome) in expired {
-            self.report(job, outcome);
-        }
-    }
-
     /// False only for a library user's dispatcher that sends no batches.
     fn needs_config(&self) -> bool {
         self.batch_support.is_enabled() || self.without_acl.is_some()
     }
 
-    /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately,
-    /// unless they have expired.
+    /// Groups loaded messages into rounds. Jobs that cannot be sent are reported immediately.
     fn build_rounds(
         &mut self,
         jobs: Vec<SendJob>,
         loaded: Result<LoadedJobs, SendOutcome>,
-    ) -> Result<(Vec<SendRound>, ExpiredJobs), DispatchError> {
+    ) -> Result<Vec<SendRound>, DispatchError> {
         let LoadedJobs { client, config, held, mut expiry } = match loaded {
             Ok(loaded) => loaded,
             Err(outcome) => {
                 for job in jobs {
                     self.report(job, outcome.clone());
                 }
-                return Ok(Default::default());
+                return Ok(Vec::new());
             }
         };
         if held.len() != jobs.len() {
@@ -290,7 +268,6 @@ impl<S: Source> BrokerWorker<S> {
         let target = config.and_then(|config| self.batch_target(&config));
         let lacks_acl = target.as_ref().is_some_and(|target| self.lacks_acl(target));
         let mut rounds: Vec<Vec<(SendJob, Command)>> = Vec::with_capacity(jobs.len());
-        let mut expired = ExpiredJobs::new();
         for (mut job, (due, held)) in jobs.into_iter().zip(held) {
             assert_eq!(job.attempt.due, due, "read results must be in request order");
             let prepared = expiry.take(due.lsn).and_then(|deadline_ms| {
@@ -299,10 +276,6 @@ impl<S: Source> BrokerWorker<S> {
             });
             let mut send = match prepared {
                 Ok(send) => send,
-                Err(outcome @ SendOutcome::Expired(_)) => {
-                    expired.push((job, outcome));
-                    continue;
-                }
                 Err(outcome) => {
                     self.report(job, outcome);
                     continue;
@@ -320,7 +293,7 @@ impl<S: Source> BrokerWorker<S> {
             }
         }
         let round = |messages| SendRound::new(messages, client.clone(), target.clone());
-        Ok((rounds.into_iter().map(round).collect(), expired))
+        Ok(rounds.into_iter().map(round).collect())
     }
 
     /// Describes the connected broker, if it supports batches.

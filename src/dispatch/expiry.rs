@@ -9,7 +9,6 @@ use futures_util::future::BoxFuture;
 use super::permit::DeliveryPermit;
 use super::send_attempt::SendOutcome;
 use crate::clock::{Clock, EpochMs};
-use crate::shutdown::{Stage, Stopping};
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 
 /// Decides when messages expire, and takes over those that have.
@@ -20,25 +19,9 @@ pub(crate) trait Expirer: Send + Sync {
     /// Returns when the messages are durable in a file.
     fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Returns when a peer has the messages that were saved before the call, or cannot get them.
-    fn replicate(&self) -> BoxFuture<'static, ()>;
-
     /// Completes a saved message, which no lane has any more. `maybe_sent`: an attempt of this
     /// process got no response. Must not block.
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool);
-}
-
-/// Returns when the messages that were saved before the call may complete. A stopping proxy does
-/// not wait, because it moves the files afterwards.
-pub(super) fn await_copies(expirer: &dyn Expirer, stopping: &Stopping) -> BoxFuture<'static, ()> {
-    let replicated = expirer.replicate();
-    let mut stopping = stopping.clone();
-    Box::pin(async move {
-        tokio::select! {
-            () = replicated => {}
-            () = stopping.reached(Stage::Draining) => {}
-        }
-    })
 }
 
 /// What the expiry means for the messages of one read. Most reads have no message that can expire.
@@ -88,10 +71,6 @@ impl ExpiryCheck {
             results.insert(lsn, Err(outcome));
         }
         Self(results)
-    }
-
-    pub(super) fn has_expired(&self) -> bool {
-        self.0.values().any(|it| matches!(it, Err(SendOutcome::Expired(_))))
     }
 
     /// The last time at which the message may be sent, or the outcome of its job if that has passed.

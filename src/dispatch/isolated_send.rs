@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::batch_support::BatchTarget;
 use super::event::DispatchError;
-use super::expiry::{Expirer, ExpiryCheck, await_copies};
+use super::expiry::{Expirer, ExpiryCheck};
 use super::master_watch::MasterWatch;
 use super::send_attempt::{SILENCE_TIMEOUT, SendJob, SendOutcome, prepare_send};
 use super::send_round::SendRound;
@@ -54,9 +54,6 @@ impl<S: Source> IsolatedSend<S> {
         let permits = [job.permit.as_ref().map(|guard| guard.permit())];
         let mut expiry =
             ExpiryCheck::run(self.expirer.as_deref(), &held, &permits, &*self.clock).await;
-        if let Some(expirer) = self.expirer.as_deref().filter(|_| expiry.has_expired()) {
-            await_copies(expirer, &self.stopping).await;
-        }
         job.deadline_ms = match expiry.take(job.attempt.due.lsn) {
             Ok(deadline_ms) => deadline_ms,
             Err(outcome) => return Ok(IsolatedResult { job, outcome, batch_rejected_by: None }),

@@ -8,7 +8,6 @@ mod proxies;
 mod redirects;
 mod replication;
 mod roster;
-mod saved_files;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -26,7 +25,6 @@ pub(crate) use self::replication::Override;
 use self::replication::Versions;
 use self::roster::RosterEntry;
 pub(crate) use self::roster::{ListedQueue, Listing, drop_command};
-use self::saved_files::SavedFilesEntry;
 use super::attempt_bound::AttemptGate;
 use super::permit::{DeliveryPermit, PermitSource};
 use super::startup_gate::StartupGate;
@@ -62,9 +60,9 @@ pub(crate) struct Overrides {
     /// The proxies of this proxy's group, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) proxies: BTreeMap<String, ProxyEntry>,
-    /// Whether they have saved files, by name.
+    /// Release bbe34d13 has written this field. It is accepted and not kept.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) saved_files: BTreeMap<String, SavedFilesEntry>,
+    pub(crate) saved_files: BTreeMap<String, serde_json::Value>,
     /// The addresses of the proxies other than peers that named messages were evacuated to, by store
     /// id. No name is confirmed meanwhile.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -184,7 +184,7 @@ impl Journal {
     /// not seen what they find.
     pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
         let queues = self.named(name)?;
-        let mut has_effect = self.skip_file_wait(name);
+        let mut has_effect = false;
         for queue in &queues {
             let ends_wait = self.copies_wait(queue).is_some_and(|it| it != CopiesWait::Reading);
             let had_ended_wait = queue.skips_readiness_wait.fetch_or(ends_wait, Ordering::AcqRel);

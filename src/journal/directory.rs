@@ -16,7 +16,6 @@ use super::owner_state::{self, OwnerFiles, OwnerState, Urgency};
 use crate::acl::ProxyAccount;
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::peers::Peers;
 use crate::store::Held;
 use crate::sync::Mutex;
 use crate::timers::write_backup;
@@ -29,7 +28,6 @@ pub(super) struct JournalDirectory {
     next_table_id: AtomicU64,
     set_aside_dir: PathBuf,
     account: Option<Arc<ProxyAccount>>,
-    peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
 }
 
@@ -39,7 +37,6 @@ impl JournalDirectory {
         disk: &Disk,
         data_dir: &Path,
         account: Option<Arc<ProxyAccount>>,
-        peers: Arc<Peers>,
         clock: Arc<dyn Clock>,
     ) -> io::Result<Self> {
         let dir = data_dir.join("journal");
@@ -58,7 +55,6 @@ impl JournalDirectory {
             next_table_id: last_id.wrapping_add(1).into(),
             set_aside_dir: dir.join("set-aside"),
             account,
-            peers,
             clock,
         })
     }
@@ -150,11 +146,7 @@ impl JournalFiles for JournalDirectory {
         let account = self.account.clone();
         let messages = messages.into_iter().map(|held| Ok(Some(held)));
         let write = move || write_backup(&path, account.as_deref(), messages);
-        Box::pin(async move {
-            spawn_blocking(write).await??;
-            self.peers.copy_saved_files().await;
-            Ok(())
-        })
+        Box::pin(async move { Ok(spawn_blocking(write).await?.map(drop)?) })
     }
 
     fn has_set_aside_files(&self) -> BoxFuture<'_, bool> {

@@ -48,7 +48,7 @@ impl Journal {
             return false;
         }
         // Before the queues, because a peer may tell of further ones.
-        let awaits_peers = self.awaits_survey() || self.explain_file_wait().is_some();
+        let awaits_peers = self.awaits_survey();
         let masters = self.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
@@ -58,15 +58,13 @@ impl Journal {
                 .relevant_queues()
                 .iter()
                 .any(|it| (has_master(it) && is_awaited(it)) || self.copies_wait(it).is_some())
-            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue))
-            // Again, because the queues tell which proxies have files.
-            || self.explain_file_wait().is_some();
+            || self.former_queues().iter().any(|(queue, _)| is_awaited(queue));
         self.has_started.fetch_or(!is_starting && !masters.is_empty(), Ordering::AcqRel);
         is_starting
     }
 
     /// Whether the directory has never been ready.
-    pub(crate) fn is_new(&self) -> bool {
+    fn is_new(&self) -> bool {
         !self.context.host.has_been_ready && !self.has_started.load(Ordering::Acquire)
     }
 
@@ -90,9 +88,8 @@ impl Journal {
     }
 
     fn record_survey(&self, survey: PeerSurvey) {
-        let PeerSurvey { queues, file_checks, silent, stopped, .. } = survey;
+        let PeerSurvey { queues, silent, stopped, .. } = survey;
         let waits_for_peers = self.context.settings.waits_for_peers;
-        let members = &self.context.parts.peers.members;
         let is_followed = |row: &&JournalQueue| {
             has_messages(row)
                 && self.is_configured(&row.journal)
@@ -102,28 +99,14 @@ impl Journal {
             self.queues.get(&row.journal, &row.broker);
         }
         let is_complete = silent.is_empty() && stopped.is_empty();
-        let absent = || silent.iter().chain(&stopped).filter(|peer| !members.has_departed(peer));
         // The first proxy of an installation finds its peers stopped.
         let awaited_stopped = stopped.first().filter(|_| waits_for_peers);
-        let problems = file_checks.iter().map(|(name, it)| (name.clone(), it.problem.clone()));
-        let mut current = PeerResponses {
-            queues,
-            file_problems: problems.collect(),
-            responding: file_checks,
-            absent: absent().next().cloned(),
-            unchecked: None,
-            silent: silent.first().or(awaited_stopped).cloned(),
-        };
+        let silent = silent.first().or(awaited_stopped).cloned();
+        let mut current = PeerResponses { queues, silent };
         let mut responses = self.peer_responses.lock();
-        if let Some(mut earlier) = responses.take().filter(|_| !is_complete) {
-            // A proxy leaves only without saved files.
-            earlier.file_problems.retain(|name, _| !members.has_departed(name));
+        if let Some(earlier) = responses.take().filter(|_| !is_complete) {
             current.add_earlier(earlier);
         }
-        let is_checked = |peer: &str| {
-            members.journal_at(peer).is_some_and(|name| current.file_problems.contains_key(&name))
-        };
-        current.unchecked = absent().find(|peer| waits_for_peers && !is_checked(peer)).cloned();
         *responses = Some(current);
     }
 

@@ -1,6 +1,5 @@
 //! [`Journal`]: what sends, commits, imports and deliveries ask of the journal.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -42,8 +41,6 @@ pub(crate) struct Journal {
     pub(super) has_started: AtomicBool,
     /// `None` until the peers have been asked.
     pub(super) peer_responses: Mutex<Option<PeerResponses>>,
-    /// The names with which an operator has ended a wait for saved files.
-    pub(super) skipped_file_waits: Mutex<BTreeSet<String>>,
     pub(super) has_set_aside_files: AtomicBool,
     /// What this has added to the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
@@ -58,7 +55,6 @@ impl Journal {
             queues,
             has_started: false.into(),
             peer_responses: Mutex::default(),
-            skipped_file_waits: Mutex::default(),
             has_set_aside_files: false.into(),
             reported_unloaded: AtomicI64::new(0),
             orphans: Mutex::default(),

@@ -137,9 +137,7 @@ impl JournalSetup {
         let peer_cancels = PeerAdapter { timers, peers: Arc::clone(&parts.peers) };
         let clock = Arc::clone(&parts.clock);
         let had_journal = !matches!(data_dir.join("journal").try_exists(), Ok(false));
-        let peers = Arc::clone(&parts.peers);
-        let files =
-            JournalDirectory::prepare(store.disk(), data_dir, account, peers, Arc::clone(&clock));
+        let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
         let states = read_states(data_dir)?;
         let earlier = match (had_journal, states.is_empty()) {

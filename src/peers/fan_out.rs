@@ -64,10 +64,6 @@ impl FanOut {
         Self { extent: Some(extent), ..self }
     }
 
-    pub(super) fn set_timeout(&mut self, timeout: Duration) {
-        self.timeout = timeout;
-    }
-
     pub(crate) fn has_peers(&self) -> bool {
         self.peers.is_some()
     }

@@ -102,22 +102,6 @@ impl PeerMembers {
         member.journal.clone()
     }
 
-    /// Like [`Self::journal_of`], by [`Member::is_at`].
-    pub(crate) fn journal_at(&self, peer: &str) -> Option<String> {
-        let state = self.lock();
-        let (_, member) = state.peers.iter().find(|(store, it)| it.is_at(store, peer))?;
-        member.journal.clone()
-    }
-
-    /// Whether the proxy with this address or name has stopped empty, and has not returned. An
-    /// entry of `--peers` does not count, because it may stand for further proxies.
-    pub(crate) fn has_departed(&self, peer: &str) -> bool {
-        let is_it =
-            |it: &Member| it.address.to_string() == peer || it.journal.as_deref() == Some(peer);
-        let state = self.lock();
-        state.departed.iter().any(is_it) && !state.peers.values().any(is_it)
-    }
-
     pub(super) fn count(&self) -> usize {
         self.lock().peers.len()
     }
@@ -199,8 +183,6 @@ mod tests {
         };
         let departed = || ["a", "pods:1", "127.0.0.1:1"].map(|it| members.has_departed(it));
         add("a1", 1);
-        assert_eq!(members.journal_at("127.0.0.1:1").as_deref(), Some("a"));
-        assert_eq!(members.journal_at("pods:1"), None);
         members.remove("a1", None);
         assert_eq!(departed(), [false; 3]);
         add("2", 1);

@@ -116,8 +116,7 @@ impl Peers {
         Merged { body, unanswered, problems }
     }
 
-    /// One for each peer that gave no valid response in the last round, and one for saved files
-    /// that no peer has.
+    /// One for each peer that gave no valid response in the last round.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let condition = |(peer, cause): (&String, &String)| {
             if let Some(address) = parse_label(peer) {
@@ -135,7 +134,6 @@ impl Peers {
             let params = ConditionParams::of_peer("(unlisted)");
             all.push(ConditionCode::PeerSettings.about(params).with_detail(UNLISTED_CALLER));
         }
-        all.extend(self.saved_files_condition());
         all
     }
 

@@ -18,7 +18,6 @@ use super::{TimerService, export_format};
 use crate::clock::EpochMs;
 use crate::dispatch::expiry::Expirer;
 use crate::metrics::schedule::ExpiryMetrics;
-use crate::peers::Peers;
 use crate::store::{Due, Held, Hold, HoldError, NEVER_EXPIRES};
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
@@ -40,22 +39,17 @@ impl TimerService {
 
 pub(crate) struct ExpiryService {
     timers: Arc<TimerService>,
-    peers: Arc<Peers>,
     files: Arc<Mutex<ExpiredFiles>>,
     metrics: ExpiryMetrics,
     log: LogLimiter,
 }
 
 impl ExpiryService {
-    pub(crate) fn new(
-        timers: Arc<TimerService>,
-        peers: Arc<Peers>,
-        metrics: ExpiryMetrics,
-    ) -> Self {
+    pub(crate) fn new(timers: Arc<TimerService>, metrics: ExpiryMetrics) -> Self {
         let files =
             ExpiredFiles::new(timers.store.disk().clone(), timers.settings.expired_dir.clone());
         let files = Arc::new(Mutex::new(files));
-        Self { timers, peers, files, metrics, log: LogLimiter::default() }
+        Self { timers, files, metrics, log: LogLimiter::default() }
     }
 
     /// Follows the operator's deletions. Never returns.
@@ -140,11 +134,6 @@ impl Expirer for ExpiryService {
             saved.map_err(|err| err.to_string())
         };
         save.boxed()
-    }
-
-    fn replicate(&self) -> BoxFuture<'static, ()> {
-        let peers = Arc::clone(&self.peers);
-        async move { peers.copy_saved_files().await }.boxed()
     }
 
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool) {

@@ -1,10 +1,8 @@
-//! Keeps the files of saved messages beyond the loss of this disk, because they are not in the
-//! journal. A peer has a copy of each, and a graceful stop moves them there.
+//! The files of expired and set-aside messages. They are not in the journal, so a graceful stop
+//! moves them to a peer.
 
-mod copies;
+mod compat;
 mod moves;
-mod replicator;
-mod upload;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -16,11 +14,8 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::TransferError;
-use crate::api::client::Request;
-use crate::api::transfer::{FileCheck, SavedFile, SavedFileQuery, SavedKind};
-use crate::api::{header, path};
+use crate::api::transfer::{SavedFile, SavedFileQuery, SavedKind};
 use crate::disk::access;
-use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::store::{HoldError, Store};
 use crate::sync::Mutex;
@@ -37,14 +32,9 @@ pub(crate) struct SavedFiles {
     data_dir: PathBuf,
     store: Store,
     peers: Arc<Peers>,
-    journal: Option<Arc<Journal>>,
     /// Set once this proxy has listed its files to move them. It is locked while a peer's file is
     /// written or deleted.
     is_closed: Mutex<bool>,
-    /// The files that this process has seen, while a peer may have a copy.
-    known: Mutex<BTreeSet<SavedFile>>,
-    /// The store of the peer that has the copies.
-    keeper: Mutex<Option<String>>,
 }
 
 fn dir_of(kind: SavedKind) -> &'static str {
@@ -85,21 +75,8 @@ fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
 }
 
 impl SavedFiles {
-    pub(crate) fn new(
-        data_dir: &Path,
-        store: Store,
-        peers: Arc<Peers>,
-        journal: Option<Arc<Journal>>,
-    ) -> Self {
-        Self {
-            data_dir: data_dir.to_owned(),
-            store,
-            peers,
-            journal,
-            is_closed: Mutex::default(),
-            known: Mutex::default(),
-            keeper: Mutex::default(),
-        }
+    pub(crate) fn new(data_dir: &Path, store: Store, peers: Arc<Peers>) -> Self {
+        Self { data_dir: data_dir.to_owned(), store, peers, is_closed: Mutex::default() }
     }
 
     /// Returns when the file is durable. A repeated request changes nothing.
@@ -108,47 +85,6 @@ impl SavedFiles {
         file: SavedFileQuery,
         contents: Bytes,
     ) -> Result<(), TransferError> {
-        let name = file.name.clone();
-        let add = move |this: &Self, stem: &str| this.add(file.kind, stem, &contents);
-        Arc::clone(&self).accept(name, add).await?;
-        // Its sender may leave next, and then counts as having no files.
-        self.record(true).await;
-        if let Some(journal) = &self.journal {
-            journal.flush_overrides().await;
-        }
-        Ok(())
-    }
-
-    /// Tells the journal whether this proxy has files, or copies of a peer's.
-    async fn record(&self, has_files: bool) {
-        let Some(journal) = &self.journal else { return };
-        if let Err(err) = journal.record_saved_files(has_files).await {
-            // `status` reports it, and the next round tries again.
-            tracing::debug!(%err, "cannot record the saved files in the journal");
-        }
-    }
-
-    /// What a peer with a new directory needs to know.
-    pub(crate) async fn check(self: Arc<Self>) -> FileCheck {
-        let Some(journal) = &self.journal else { return FileCheck::default() };
-        let new = journal.is_new();
-        let problem = self.check_copies().await.err().map(|err| format!("{err:#}"));
-        FileCheck { problem, new }
-    }
-
-    /// Fails if this disk may have the only copy of a file, of this proxy or of a peer.
-    async fn check_copies(self: Arc<Self>) -> anyhow::Result<()> {
-        // First, because a copy that is taken over becomes one of this proxy's files.
-        Arc::clone(&self).check_owners().await?;
-        self.peers.file_replication.check().await.map_err(anyhow::Error::msg)
-    }
-
-    /// Calls `write` with the stem of `name`, if a peer's file can be written now.
-    async fn accept(
-        self: Arc<Self>,
-        name: String,
-        write: impl FnOnce(&Self, &str) -> io::Result<PathBuf> + Send + 'static,
-    ) -> Result<(), TransferError> {
         // The store needs the rest of the disk to complete messages.
         if let Some(err @ (HoldError::LowSpace { .. } | HoldError::NoSpace(_))) =
             self.store.rejection()
@@ -156,14 +92,14 @@ impl SavedFiles {
             return Err(err.into());
         }
         let write = move || {
-            let stem = stem_of(&name).ok_or(TransferError::Conflict(
+            let stem = stem_of(&file.name).ok_or(TransferError::Conflict(
                 "the name must end with .jsonl, and have at most 220 letters, digits, '-', '_' and '.'",
             ))?;
             let is_closed = self.is_closed.lock();
             if *is_closed {
                 return Err(TransferError::Conflict("this proxy is stopping"));
             }
-            write(&self, stem).map(drop).map_err(TransferError::FileNotSaved)
+            self.add(file.kind, stem, &contents).map(drop).map_err(TransferError::FileNotSaved)
         };
         spawn_blocking(write).await.map_err(|_| HoldError::Closed)?
     }
@@ -189,20 +125,6 @@ impl SavedFiles {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.store.disk().unlink(path)?;
         self.store.disk().sync_dir(path.parent().unwrap_or(path))
-    }
-
-    /// Those of the peers that respond. This also finds a peer that has a new directory.
-    async fn running_stores(&self) -> BTreeSet<String> {
-        let responses = self.peers.fan_out().send(|_| Request::get(path::LIVE)).await;
-        responses.iter().filter_map(|(_, it)| it.header(header::STORE)).collect()
-    }
-
-    /// The keeper comes first.
-    fn by_preference(&self, stores: impl IntoIterator<Item = String>) -> Vec<String> {
-        let keeper = self.keeper.lock().clone();
-        let mut stores = Vec::from_iter(stores);
-        stores.sort_by_key(|store| (Some(store) != keeper.as_ref(), store.clone()));
-        stores
     }
 }
 

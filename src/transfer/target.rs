@@ -1,6 +1,5 @@
 //! The requests that an evacuating proxy sends to its target.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,9 +12,7 @@ use tokio::time::timeout;
 use crate::api::client::{AdminClient, ClientError, Request, Response};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
 use crate::api::status::{Broker, Brokers, Live, Topics};
-use crate::api::transfer::{
-    ImportResult, KeptFiles, PeerFileQuery, SavedFile, SavedFileList, SavedFileQuery,
-};
+use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::{Overrides, explain_name_target};
@@ -164,41 +161,10 @@ impl TargetClient {
         contents: Vec<u8>,
     ) -> anyhow::Result<()> {
         let query = SavedFileQuery { kind: file.kind, name: file.name };
-        self.upload(Request::new(Method::POST, path::IMPORT_FILE).query(&query), contents).await
-    }
-
-    /// The file remains that of `store`. With an `offset`, the contents are appended to the copy.
-    pub(super) async fn put_copy(
-        &self,
-        store: &str,
-        SavedFile { kind, name }: SavedFile,
-        offset: Option<u64>,
-        contents: Vec<u8>,
-    ) -> anyhow::Result<()> {
-        let query = PeerFileQuery { store: store.to_owned(), kind, name, offset };
-        self.upload(Request::new(Method::PUT, path::PEER_FILE).query(&query), contents).await
-    }
-
-    async fn upload(&self, request: Request, contents: Vec<u8>) -> anyhow::Result<()> {
+        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query);
         let request = request.token(self.token.as_deref()).forwarded().body(contents);
         self.client.send(&request, REQUEST_TIMEOUT).await?.bytes()?;
         Ok(())
-    }
-
-    /// Returns the copies that the target has afterwards. `None` if its release keeps none.
-    pub(super) async fn put_file_list(
-        &self,
-        keep: BTreeSet<SavedFile>,
-        known: &BTreeSet<SavedFile>,
-    ) -> anyhow::Result<Option<BTreeSet<SavedFile>>> {
-        let list = SavedFileList { store: self.own_store.clone(), delete: known - &keep, keep };
-        let request = Request::new(Method::PUT, path::PEER_FILES).json(&list);
-        let request = request.token(self.token.as_deref()).forwarded();
-        match self.client.send(&request, REQUEST_TIMEOUT).await?.json::<KeptFiles>() {
-            Ok(kept) => Ok(Some(kept.files)),
-            Err(problem) if problem.is_not_found() => Ok(None),
-            Err(problem) => Err(problem.into()),
-        }
     }
 
     /// Makes the target at least as restrictive as this proxy. Its own redirects take precedence.

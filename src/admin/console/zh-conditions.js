@@ -228,10 +228,6 @@ export const zhConditions = {
     title: "可能已被其他代理投递或取消的消息已被隔离",
     remedy: "请用 `import --again` 从 journal/set-aside/ 恢复缺失的消息，然后删除这些文件。",
   },
-  "saved-files-unprotected": {
-    title: "保存过期或已隔离消息的文件在对等代理上没有副本",
-    remedy: "请保留数据目录，直到对等代理获得副本，或这些文件已被发送或删除。",
-  },
   other: {
     title: "另一版本的对等代理报告了问题",
     remedy: "请在该代理上运行 `status`。",

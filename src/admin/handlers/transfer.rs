@@ -13,8 +13,8 @@ use super::Api;
 use super::extract::{ApiCall, bounded, invalid_cursor, parse_after, parse_body, time_range};
 use crate::api::problem::Problem;
 use crate::api::transfer::{
-    EvacuateQuery, Evacuated, ExportQuery, FileCheck, HandoffResolved, HandoffStatus, ImportCheck,
-    ImportChecked, ImportQuery, KeptFiles, ResolveQuery,
+    EvacuateQuery, Evacuated, ExportQuery, HandoffResolved, HandoffStatus, ImportCheck,
+    ImportChecked, ImportQuery, ResolveQuery,
 };
 use crate::api::{NoQuery, header};
 use crate::config::is_address;
@@ -121,24 +121,6 @@ pub(crate) async fn saved_file(
 ) -> Result<String, Problem> {
     Arc::clone(&api.saved_files).receive(call.query()?, body).await?;
     Ok(String::new())
-}
-
-pub(crate) async fn peer_file(
-    State(api): Api,
-    call: ApiCall,
-    body: Bytes,
-) -> Result<String, Problem> {
-    Arc::clone(&api.saved_files).receive_copy(call.query()?, body).await?;
-    Ok(String::new())
-}
-
-pub(crate) async fn peer_files(State(api): Api, body: Bytes) -> Result<Json<KeptFiles>, Problem> {
-    let list = parse_body(&body, r#"{"store": "1f", "keep": [], "delete": []}"#)?;
-    Ok(Json(KeptFiles { files: Arc::clone(&api.saved_files).apply_list(list).await? }))
-}
-
-pub(crate) async fn check_files(State(api): Api) -> Json<FileCheck> {
-    Json(Arc::clone(&api.saved_files).check().await)
 }
 
 pub(crate) async fn evacuate(State(api): Api, call: ApiCall) -> Result<Json<Evacuated>, Problem> {

@@ -7,8 +7,8 @@ use crate::api::status::ConditionCode::{
     JournalSetAside, JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver,
     JournalUnavailable, JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate,
     MessagesParked, MessagesRejected, NoBroker, NoNameServer, OverridesNotWritable, PeerSettings,
-    PeerUnreachable, SavedFilesUnprotected, SendsRejected, SlotsSetAside, Starting, StoreFailed,
-    TopicNotWritable, WrongCluster,
+    PeerUnreachable, SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable,
+    WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
 
@@ -109,7 +109,7 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalStandbyBlocked,
         ],
         JournalSetAside => &[JournalLoss],
-        JournalTakenOver | SavedFilesUnprotected => &[PeerUnreachable],
+        JournalTakenOver => &[PeerUnreachable],
         _ => &[],
     }
 }

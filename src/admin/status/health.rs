@@ -130,12 +130,9 @@ impl StatusService {
             (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),
             (ConditionCode::NoNameServer, !has(Latch::NameServer)),
             (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
+            (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),
             (ConditionCode::TooManyClients, has_rejected_clients),
         ]);
-        if let Some(journal) = self.journal.as_ref().filter(|it| it.is_starting()) {
-            let detail = journal.explain_file_wait().unwrap_or_default();
-            all.push(ConditionCode::JournalStarting.condition().with_detail(detail));
-        }
         if let Some(problem) = self.nameservers.list_problem() {
             all.push(ConditionCode::AddressServer.condition().with_detail(problem));
         }

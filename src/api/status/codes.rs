@@ -379,11 +379,6 @@ condition_codes! {
         remedy: "Restore those that are missing from journal/set-aside/ with `import --again`, \
              then delete the files.",
     }
-    SavedFilesUnprotected = "saved-files-unprotected" {
-        severity: Ticket,
-        title: "Files of expired or set-aside messages have no copy at a peer",
-        remedy: "Keep the data directory until a peer has them, or until they are sent or deleted.",
-    }
     Other = "other" {
         severity: Ticket,
         title: "A peer of another release reports a problem",

@@ -29,11 +29,6 @@ impl Overrides {
         self.proxies.get(name).map(|entry| entry.membership)
     }
 
-    pub(crate) fn members(&self) -> impl Iterator<Item = &String> {
-        let members = self.proxies.iter().filter(|(_, it)| it.membership == Membership::Member);
-        members.map(|(name, _)| name)
-    }
-
     /// Leaves out those whose queues have all left the roster.
     pub(crate) fn removed_proxies(&self) -> impl Iterator<Item = &String> {
         let removed = self.proxies.iter().filter(|(_, it)| it.membership == Membership::Removed);

@@ -75,7 +75,6 @@ impl Overrides {
         self.merge_moves(other);
         self.merge_roster(other);
         self.merge_proxies(other);
-        self.merge_saved_files(other);
         self.merge_losses(other);
         self.rates.retain(|_, rate| *rate > 0);
     }
@@ -87,7 +86,7 @@ impl Overrides {
             moves: self.moves.clone(),
             roster: self.roster.clone(),
             proxies: self.proxies.clone(),
-            saved_files: self.saved_files.clone(),
+            saved_files: BTreeMap::new(),
             losses: self.losses.clone(),
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
@@ -107,7 +106,7 @@ impl Overrides {
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
-        let of_journals = moves + queues + losses + self.proxies.len() + self.saved_files.len();
+        let of_journals = moves + queues + losses + self.proxies.len();
         paused.len()
             + rates.len()
             + redirects.len()
@@ -130,7 +129,7 @@ impl Overrides {
             .retain(|name, at| *at > oldest_ms || self.name_targets.contains_key(name));
         self.forget_queues_that_left_before(oldest_ms);
         self.forget_unlisted_proxies(oldest_ms);
-        self.forget_saved_files_of_unlisted_proxies(oldest_ms);
+        self.saved_files.clear();
     }
 }
 

@@ -1,8 +1,6 @@
 //! Moves the saved files to a peer at a graceful stop, because the disk may be replaced next.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
@@ -13,117 +11,56 @@ use crate::api::transfer::SavedFile;
 use crate::disk::access;
 use crate::transfer::target::TargetClient;
 
-/// The files below one directory.
-struct Source {
-    /// Set for the copies of a silent peer, which may return.
-    store: Option<String>,
-    root: PathBuf,
-    files: BTreeSet<SavedFile>,
-}
-
 impl SavedFiles {
-    /// Call it when nothing is saved any more. Fails if a file stays here, or may be at two peers.
+    /// Call it when nothing is saved any more. Fails if a file stays here.
     pub(crate) async fn move_to_peers(self: Arc<Self>) -> anyhow::Result<()> {
-        let sources = Arc::clone(&self).close_and_list(BTreeSet::new()).await?;
-        if sources.iter().all(|it| it.files.is_empty()) && self.known.lock().is_empty() {
-            return Ok(());
-        }
-        let running = self.running_stores().await;
-        let mut sources = Arc::clone(&self).close_and_list(running.clone()).await?;
-        let mut cause = anyhow!("no peer responds");
-        let mut targets = Vec::new();
-        for store in self.by_preference(running) {
-            let target = match TargetClient::connect_to_peer(&self.peers, &store).await {
-                Ok(target) => target,
-                Err(err) => {
-                    cause = err;
-                    continue;
-                }
-            };
-            for source in &mut sources {
-                cause = self.move_all(source, &target).await.err().unwrap_or(cause);
+        let mut files = Arc::clone(&self).close_and_list().await?;
+        let mut cause = anyhow!("no peer is known");
+        for store in self.peers.members.all().keys() {
+            if files.is_empty() {
+                break;
             }
-            targets.push(target);
+            if let Err(err) = self.move_all(&mut files, store).await {
+                cause = err;
+            }
         }
-        let remaining = sources.iter().filter(|it| it.store.is_none());
-        let remaining: BTreeSet<_> = remaining.flat_map(|it| it.files.clone()).collect();
-        let known = self.known.lock().clone();
-        let mut listed = Ok(());
-        for target in targets {
-            let result = target.put_file_list(remaining.clone(), &known).await;
-            listed = listed.and(result.map(drop).context("a peer may take them over twice"));
-        }
-        if sources.iter().all(|it| it.files.is_empty()) { listed } else { Err(cause) }
+        if files.is_empty() { Ok(()) } else { Err(cause) }
     }
 
-    /// Whether this disk has no file that a running peer lacks. False if that is unknown.
-    pub(crate) async fn is_empty(self: Arc<Self>) -> bool {
-        let has_none = async |running| {
-            let sources = Arc::clone(&self).close_and_list(running).await;
-            sources.is_ok_and(|all| all.iter().all(|it| it.files.is_empty()))
-        };
-        has_none(BTreeSet::new()).await || has_none(self.running_stores().await).await
-    }
-
-    /// This proxy's files, and the copies of the peers that are not `running`.
-    async fn close_and_list(self: Arc<Self>, running: BTreeSet<String>) -> io::Result<Vec<Source>> {
+    async fn close_and_list(self: Arc<Self>) -> io::Result<Vec<SavedFile>> {
         let close = move || {
+            self.adopt_copies_of_former_peers()?;
             *self.is_closed.lock() = true;
-            let mut sources = Vec::new();
-            for (store, root) in self.copied_stores()? {
-                let has_left = !self.peers.members.all().contains_key(&store);
-                let is_adopted = has_left && self.adopt_all(&store, &root).is_ok();
-                if !is_adopted && !running.contains(&store) {
-                    sources.push(Source { store: Some(store), files: list(&root)?, root });
-                }
-            }
-            let files = list(&self.data_dir)?;
-            self.known.lock().extend(files.clone());
-            sources.insert(0, Source { store: None, root: self.data_dir.clone(), files });
-            Ok(sources)
+            Ok(Vec::from_iter(list(&self.data_dir)?))
         };
         spawn_blocking(close).await?
     }
 
-    /// Leaves the files in `source` that it has not moved.
+    /// Leaves the files in `files` that the peer with this store has not taken.
     async fn move_all(
         self: &Arc<Self>,
-        source: &mut Source,
-        target: &TargetClient,
+        files: &mut Vec<SavedFile>,
+        store: &String,
     ) -> anyhow::Result<()> {
-        let mut result = Ok(());
-        for file in std::mem::take(&mut source.files) {
-            let path = path_of(&source.root, &file);
-            match self.move_one(source.store.as_deref(), &file, &path, target).await {
-                Ok(()) => {
-                    let peer = target.address();
-                    tracing::warn!(file = %path.display(), %peer, "moved saved messages");
-                }
-                Err(err) => {
-                    result = Err(err).with_context(|| path.display().to_string());
-                    source.files.insert(file);
-                }
-            }
+        let target = TargetClient::connect_to_peer(&self.peers, store).await?;
+        while let Some(file) = files.last() {
+            self.move_one(file, &target).await.context(file.name.clone())?;
+            files.pop();
         }
-        result
+        Ok(())
     }
 
     async fn move_one(
         self: &Arc<Self>,
-        store: Option<&str>,
         file: &SavedFile,
-        path: &Path,
         target: &TargetClient,
     ) -> anyhow::Result<()> {
-        let source = path.to_owned();
+        let path = path_of(&self.data_dir, file);
+        let source = path.clone();
         let contents = spawn_blocking(move || access::read(&source)).await??;
-        let sent = match store {
-            Some(store) => target.put_copy(store, file.clone(), None, contents).await,
-            None => target.import_file(file.clone(), contents).await,
-        };
-        sent.context("the peer may have it too")?;
+        target.import_file(file.clone(), contents).await.context("the peer may have it too")?;
+        tracing::warn!(file = %path.display(), peer = %target.address(), "moved saved messages");
         let this = Arc::clone(self);
-        let path = path.to_owned();
         Ok(spawn_blocking(move || this.remove(&path)).await??)
     }
 }

@@ -197,23 +197,6 @@ fn entries_expire_and_the_lost_directory_returns() {
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
-fn peer_cannot_keep_a_copy_of_an_expired_file() {
-    const EXPIRED: &str = "TimerProxyMessagesExpired ticket messages-expired";
-    let mut test = Deployment::new();
-    test.flag(A, format!("--expire-after={}=1s", TOPICS[0]));
-    let mut test = test.pair();
-    let obstacle = test.path(B, "data/peer-files");
-    fs::write(&obstacle, "not a directory").unwrap();
-    test.command(A, &["pause", TOPICS[0], "--for=5s"]);
-    test.hold(A, TOPICS[0], Kind::Single, 500);
-    test.expect_alerts(&[EXPIRED, "TimerProxyJournalUnprotected ticket saved-files-unprotected"]);
-    fs::remove_file(obstacle).unwrap();
-    fs::remove_dir_all(test.path(A, "data/expired")).unwrap();
-    test.expect_recovery();
-}
-
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
 fn clocks_differ() {
     const SKEW_MS: i64 = 30_000;
     let mut test = Deployment::new();

@@ -119,7 +119,6 @@ impl LocalRequests {
         let saved = self.commits.set_aside.save(half, broker, &policy).await;
         let unsaved = |err| CommitError::Retry(format!("{cause}; cannot set it aside: {err}"));
         let file = saved.map_err(unsaved)?;
-        self.parts.peers.copy_saved_files().await;
         tracing::error!(
             file = %file.display(),
             cause,
