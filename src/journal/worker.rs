@@ -28,7 +28,6 @@ mod resume;
 mod rewrite;
 mod standby;
 mod successor_check;
-mod unread_brokers;
 
 use std::collections::HashSet;
 use std::sync::Arc;

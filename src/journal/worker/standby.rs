@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::unread_brokers::Wait;
 use super::{Claim, POLL_INTERVAL, Standby, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
@@ -83,9 +82,9 @@ impl Worker {
             let may_claim = obstacle.is_none()
                 && self.could_owner_have_written(standby, connection, &mut watch).await?
                 && self.may_claim(standby);
-            let wait =
+            let blockage =
                 if may_claim { self.check_other_brokers(standby, &watch).await } else { None };
-            if let Some(Wait::Blocked(problem)) = wait {
+            if let Some(problem) = blockage {
                 self.set_obstacle(problem);
                 sleep(BLOCKED_INTERVAL).await;
                 continue;
@@ -93,7 +92,7 @@ impl Worker {
             standby.has_failed_append &= !watch.is_alive && (self.queue.is_own() || !is_unused);
             self.report_standby(standby, &watch, obstacle.clone());
             let is_running = self.context.parts.stopping.stage() == Stage::Running;
-            if obstacle.is_none() && is_running && wait.is_none() {
+            if obstacle.is_none() && is_running {
                 if may_claim {
                     match self.claim(standby, connection).await? {
                         None => continue,
@@ -185,20 +184,15 @@ impl Worker {
     }
 
     /// An owner that has written during this connection has shown that this copy is current.
-    async fn check_other_brokers(&self, standby: &Standby, watch: &OwnerWatch) -> Option<Wait> {
+    async fn check_other_brokers(&self, standby: &Standby, watch: &OwnerWatch) -> Option<String> {
         if watch.is_alive {
             return None;
         }
         if let Some(problem) = self.explain_listed_owner().await {
-            return Some(Wait::Blocked(problem));
+            return Some(problem);
         }
-        // Next, because the other checks depend on what those brokers record.
-        let wait = self.await_unread_brokers(standby).await;
-        match self.check_reused_name().await {
-            Some(problem) => Some(Wait::Blocked(problem)),
-            // Another queue may have recorded a move since the caller looked for an obstacle.
-            None => wait.or_else(|| self.obstacle(standby).map(Wait::Blocked)),
-        }
+        // Another queue may have recorded a move since the caller looked for an obstacle.
+        self.check_reused_name().await.or_else(|| self.obstacle(standby))
     }
 
     /// A new entry was written between the previous read and this one, which bounds the skew.

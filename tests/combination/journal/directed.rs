@@ -2,6 +2,7 @@
 
 mod after_takeover;
 mod bad_input;
+mod broken_brokers;
 mod cancel_records;
 mod during_load;
 mod expired_queue;
@@ -17,7 +18,6 @@ mod roster;
 mod standby_restart;
 mod takeover;
 mod unconfirmed_cancels;
-mod unread_brokers;
 mod unreplicated_changes;
 mod upgrade;
 

@@ -1,8 +1,8 @@
-//! A claim waits for the brokers that may know better, and for no others.
+//! A broken broker affects only its own messages.
 
 use std::process::Command;
 
-use super::{JOURNAL_A, Test};
+use super::Test;
 use crate::backend::Backend;
 use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
@@ -11,92 +11,20 @@ use crate::scenario::{Fault, Setup};
 use crate::wire::request::CONFIG;
 use crate::wire::response::BUSY;
 
-const WAITING: &str = "waiting for the journal on broker-b";
-
 fn broken_broker() -> Model {
     let broker = Model::start(Setup::default());
     broker.inject(&[CONFIG], Fault::Reject(BUSY));
     broker
 }
 
-/// The name `broker-a` moves to `broker-b`, which then breaks. Returns that broker, and a test with
-/// an empty directory whose `broker-a` is `replacement`.
-fn after_a_move(mut test: Test, replacement: Model) -> (Test, Model) {
-    test.group.lose(A);
-    let moved = std::mem::replace(&mut test.broker, replacement);
-    moved.inject(&[CONFIG], Fault::Reject(BUSY));
-    test.broker.add_broker(&moved);
-    test.group.members[A].settings.upstream = test.broker.namesrv();
-    test.group.start(A);
-    (test, moved)
-}
-
 #[test]
-fn an_outdated_copy_waits_for_the_broker_that_has_recorded_the_move() {
-    let mut test = Test::single();
-    let cancelled = test.hold();
-    let original = Model::start(Setup::default());
-    original.create_topic(JOURNAL_A);
-    for entry in test.broker.read_topic(JOURNAL_A) {
-        original.append(JOURNAL_A, |_| entry.body.to_vec());
-    }
-    test.rename_and_await("broker-b");
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-    test.end_former_queue(A, "broker-b");
-
-    let (test, moved) = after_a_move(test, original);
-    let queue = test.await_problem(A, "broker-a", WAITING);
-    assert!(queue["problems"].to_string().contains("journal --force-takeover a"), "{queue}");
-    moved.heal();
-    test.await_problem(A, "broker-a", "outdated: it was continued on broker-b");
-    assert_eq!(test.pending(A), 0);
-}
-
-#[test]
-fn a_reused_name_waits_for_the_broker_that_had_it() {
-    let mut test = Test::single();
-    test.hold();
-    test.rename_and_await("broker-b");
-    test.await_messages(A, "broker-a", 1);
-
-    let (test, moved) = after_a_move(test, Model::start(Setup::default()));
-    test.await_problem(A, "broker-a", WAITING);
-    moved.heal();
-    test.await_problem(A, "broker-a", "broker-b had the name broker-a, and still has this queue");
-}
-
-#[test]
-fn a_reused_name_waits_for_a_recorded_broker_without_a_master() {
-    let mut test = Test::single();
-    let other = Model::start(Setup::default());
-    test.broker.add_broker(&other);
-    test.hold();
-    test.rename_and_await("broker-c");
-    test.await_messages(A, "broker-a", 1);
-    test.await_messages(A, "broker-b", 0);
-    // An owner's first entry has the overrides.
-    test.group.stop(A);
-    test.group.start(A);
-    test.await_messages(A, "broker-b", 0);
-    test.group.lose(A);
-    test.broker.replace_broker();
-    test.rename("broker-a");
-    test.group.start(A);
-    test.await_problem(A, "broker-a", "broker-c had the name broker-a, and may still have");
-    test.force_takeover();
-    test.await_messages(A, "broker-a", 0);
-}
-
-#[test]
-fn a_forced_takeover_does_not_wait_for_a_broken_broker() {
+fn a_replacement_does_not_wait_for_a_broken_broker() {
     let mut test = Test::single();
     test.hold();
     test.group.lose(A);
     let other = broken_broker();
     test.broker.add_broker(&other);
     test.group.start(A);
-    test.await_problem(A, "broker-a", WAITING);
-    test.force_takeover();
     test.await_messages(A, "broker-a", 1);
 }
 
@@ -128,15 +56,13 @@ fn a_standby_that_has_seen_the_owner_does_not_wait_for_a_broken_broker() {
 
 /// A name server that has restarted while a master is down knows only the slave, and no topics.
 #[test]
-fn a_slave_without_topics_does_not_show_that_its_master_lacks_the_journal() {
+fn a_replacement_does_not_wait_for_a_lost_master() {
     let mut test = Test::single();
     test.hold();
     test.group.lose(A);
     let slave = Model::start(Setup::default());
     test.broker.add_slave(&slave);
     test.group.start(A);
-    test.await_problem(A, "broker-a", WAITING);
-    test.force_takeover();
     test.await_messages(A, "broker-a", 1);
 }
 
