@@ -41,8 +41,8 @@ use self::listener::AdminListener;
 use self::readiness::Readiness;
 use self::stats::Stats;
 use self::status::health::basic_ready;
+use crate::api::header;
 use crate::api::status::Live;
-use crate::api::{header, path};
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -122,9 +122,11 @@ pub async fn serve(
     let tls_acceptor = options.tls_acceptor.take();
     let descriptors = options.descriptors.clone();
     let metrics = options.state.metrics.clone();
+    let journal = options.api.as_ref().and_then(|(api, _)| api.status.journal.as_ref());
+    let fence = journal.map(|journal| journal.fence().clone()).unwrap_or_default();
     let server = AdminListener::new(router(options), tls_acceptor, descriptors, metrics);
     tokio::select! {
-        () = server.run(listener) => {}
+        () = server.run(listener, fence) => {}
         () = stopping.reached(Stage::Cut) => {}
     }
 }
@@ -169,20 +171,12 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     // request already.
     let caller = request.headers().get(header::PROCESS).and_then(|it| it.to_str().ok());
     let is_own = caller == Some(&peers.process);
-    let is_synchronization = !is_own && request.uri().path() == path::OVERRIDES;
-    let caller = caller.filter(|_| is_synchronization).map(str::to_owned);
     let response = match is_own {
         true => StatusCode::NO_CONTENT.into_response(),
         false => next.run(request).await,
     };
-    // Success shows that the caller has a token.
-    if let Some(caller) = caller.filter(|_| response.status().is_success()) {
-        peers.record_caller(&caller);
-    }
-    let scope = scope.map(ScopeSnapshot::finish).and_then(|mut scope| {
-        peers.add_presence(&mut scope);
-        Some([(header::JOURNAL, serde_json::to_string(&scope).ok()?)])
-    });
+    let scope = scope.map(ScopeSnapshot::finish);
+    let scope = scope.and_then(|it| Some([(header::JOURNAL, serde_json::to_string(&it).ok()?)]));
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
     (identity, scope, [(header::EXACT_HEADERS, "1")], response).into_response()
 }

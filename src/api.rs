@@ -63,6 +63,7 @@ pub(crate) mod path {
     pub(crate) const PEERS: &str = "/api/v1/peers";
     pub(crate) const PEER_FILE: &str = "/api/v1/peers/file";
     pub(crate) const PEER_FILES: &str = "/api/v1/peers/files";
+    pub(crate) const INTRODUCTION: &str = "/api/v1/peers/introduction";
     pub(crate) const PRESENCE: &str = "/api/v1/peers/presence";
     pub(crate) const OBSERVED: &str = "/api/v1/observed";
     pub(crate) const CHANGES: &str = "/api/v1/changes";

@@ -4,6 +4,7 @@
 //! components are connected only here.
 
 mod admin_server;
+mod client_routing;
 mod credentials;
 mod data_dir;
 mod descriptor_monitor;
@@ -37,6 +38,7 @@ use self::services::SharedServices;
 use self::shutdown::FinalSteps;
 pub(crate) use self::signals::Signals;
 use crate::admin::readiness::{Latch, Readiness};
+use crate::admin::status::StatusService;
 use crate::clock::Clock;
 use crate::config::{Config, OnStoreFailure, Settings};
 use crate::disk::Disk;
@@ -246,9 +248,9 @@ impl App {
         let descriptors = DescriptorMonitor::start(context, Arc::clone(&self.sessions)).await;
         self.tasks.spawn(descriptors.run());
         self.tasks.spawn(Arc::clone(&self.requests).save_commits());
-        let gate = self.spawn_admin(admin, context, evacuator)?;
+        let (gate, status) = self.spawn_admin(admin, context, evacuator)?;
         self.spawn_reloaders(context);
-        self.spawn_network(namesrv, due, gate, context).await?;
+        self.spawn_network(namesrv, due, gate, status, context).await?;
         self.readiness.set(Latch::Ports);
         Ok(())
     }
@@ -322,6 +324,7 @@ impl App {
         namesrv: TcpListener,
         due: mpsc::UnboundedReceiver<Notice>,
         gate: StartupGate,
+        status: Arc<StatusService>,
         context: &AppContext,
     ) -> anyhow::Result<()> {
         let (config, cluster) = (&context.settings.config, &context.cluster);
@@ -348,6 +351,7 @@ impl App {
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
         self.spawn_setup_monitor(endpoints.clone(), context);
+        let routing = client_routing::start(status, endpoints.clone(), &mut self.tasks);
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),
@@ -361,7 +365,7 @@ impl App {
         };
         let acceptor = context.credentials.tls.clients.clone();
         let descriptors = context.descriptors.clone();
-        self.drain_tasks.spawn(facade::run(namesrv, parts, acceptor, descriptors).map(Ok));
+        self.drain_tasks.spawn(facade::run(namesrv, parts, acceptor, descriptors, routing).map(Ok));
         Ok(())
     }
 

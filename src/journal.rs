@@ -9,6 +9,7 @@
 //!
 //! Each proxy name has one queue on each broker, and each queue has one owner at a time.
 
+mod availability;
 mod broker_facts;
 mod changed_copies;
 mod commands;
@@ -26,8 +27,6 @@ mod former_names;
 pub(crate) mod fuzz;
 mod header;
 mod host;
-mod key_request_budget;
-mod key_requests;
 mod keys;
 mod known_orphans;
 mod loader;
@@ -36,15 +35,13 @@ mod name_search;
 mod orphans;
 mod outbox;
 mod owner_state;
-mod peer_adapter;
 mod peer_responses;
-mod presence;
 mod queue;
 mod readiness;
 mod reassignments;
 mod record;
+mod recorded_changes;
 mod relevance;
-mod retry_check;
 mod roster;
 mod running_loads;
 mod scope;
@@ -55,7 +52,6 @@ mod store_adapter;
 mod supervisor;
 mod tail;
 mod topic_routes;
-mod unchecked_sends;
 mod unused_check;
 mod view;
 mod waiting_cancels;
@@ -64,12 +60,9 @@ mod worker;
 pub(crate) use self::broker_facts::{BrokerFacts, disk_usage, master_config};
 pub(crate) use self::connection::topic_of;
 pub(crate) use self::context::JournalParts;
-pub(crate) use self::key_requests::record_missed_requests;
-pub(crate) use self::presence::LastAbsence;
 pub(crate) use self::reassignments::Reassignment;
 pub(crate) use self::service::Journal;
 pub(crate) use self::setup::JournalSetup;
-pub(crate) use self::unchecked_sends::LATE_ARRIVAL_MS;
 
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 pub(crate) mod accept;
 pub(crate) mod connection_gate;
 pub(crate) mod descriptor_budget;
+pub(crate) mod fence;
 pub(crate) mod local_address;
 pub(crate) mod reset;
 pub(crate) mod stream;

@@ -4,11 +4,12 @@
 //! which process and which data directory responded.
 
 mod addresses;
-mod callers;
 mod compat;
 mod fan_out;
+mod handover;
+mod introduction;
 mod members;
-mod presence;
+mod owners;
 mod resolver;
 mod responses;
 mod scope;
@@ -28,26 +29,29 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::addresses::LOAD_BALANCED_PROBLEM;
 use self::addresses::PeerAddresses;
-use self::callers::Callers;
 pub(crate) use self::fan_out::FanOut;
+use self::handover::Handover;
 pub(crate) use self::members::PeerMembers;
-use self::presence::{Announcements, MAX_VALIDITY};
 use self::resolver::{Resolution, Resolver};
 pub(crate) use self::responses::Responses;
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;
+#[cfg(test)]
+pub(crate) use self::{members::Member, owners::Owners};
 use crate::api::client::{AdminClient, ConnectionPool, Request, Response};
 use crate::api::journal::JournalScope;
+use crate::api::peers::PeerState;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
-use crate::clock::{Clock, SystemClock, since_boot};
+use crate::clock::{Clock, SystemClock};
 use crate::disk::Disk;
 use crate::net::tls::UpstreamConnector;
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
 use crate::util::slowdown::RequestTimeout;
+use arc_swap::{ArcSwap, ArcSwapOption};
 
 /// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_400);
@@ -70,16 +74,19 @@ pub(crate) struct Peers {
     pub(crate) store: String,
     pub(crate) members: PeerMembers,
     addresses: PeerAddresses,
-    callers: Mutex<Callers>,
     suspects: DashSet<SocketAddr>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
-    /// With the journal's lease.
-    journal: OnceLock<(ScopeSource, Duration)>,
-    announcements: Announcements,
-    started_at: Duration,
+    /// With whether this proxy is a standby for others.
+    journal: OnceLock<(ScopeSource, bool)>,
+    /// The journal scopes of the peers in the last round.
+    last_scopes: ArcSwap<Vec<JournalScope>>,
+    handover: Handover,
+    /// What this proxy tells its peers.
+    pub(crate) own_state: ArcSwap<PeerState>,
+    serving_peer: ArcSwapOption<PeerState>,
     log: LogLimiter,
     clock: SystemClock,
 }
@@ -107,7 +114,6 @@ impl Peers {
             connections: ConnectionPool::default(),
             names,
             addresses: PeerAddresses::new(admin, process.clone()),
-            callers: Mutex::default(),
             process,
             store: format!("{store:x}"),
             members: PeerMembers::read(disk, data_dir)?,
@@ -116,8 +122,10 @@ impl Peers {
             tls,
             token,
             journal: OnceLock::new(),
-            announcements: Announcements::default(),
-            started_at: since_boot(),
+            last_scopes: ArcSwap::default(),
+            handover: Handover::default(),
+            own_state: ArcSwap::default(),
+            serving_peer: ArcSwapOption::empty(),
             log: LogLimiter::default(),
             clock: SystemClock::new(),
         })
@@ -132,13 +140,6 @@ impl Peers {
         if self.is_enabled() { self.members.count() } else { 0 }
     }
 
-    /// Records a synchronization request from another process.
-    pub(crate) fn record_caller(&self, process: &str) {
-        if self.is_enabled() {
-            self.callers.lock().record_call(process);
-        }
-    }
-
     /// Returns the id of the process that has responded. A gateway's error page has none.
     fn record_responder(
         &self,
@@ -148,7 +149,6 @@ impl Peers {
     ) -> Option<String> {
         let process = response.header(header::PROCESS)?;
         self.addresses.record(address, &process, sent_at);
-        self.callers.lock().record_response(&process);
         Some(process)
     }
 
@@ -166,12 +166,16 @@ impl Peers {
         self.members.all().contains_key(&format!("{store:x}"))
     }
 
-    pub(crate) fn set_journal(&self, scope: ScopeSource, lease: Duration) {
-        self.journal.get_or_init(|| (scope, lease));
+    pub(crate) fn set_journal(&self, scope: ScopeSource, is_standby: bool) {
+        self.journal.get_or_init(|| (scope, is_standby));
     }
 
     pub(crate) fn has_journal(&self) -> bool {
         self.journal.get().is_some()
+    }
+
+    fn is_standby(&self) -> bool {
+        self.journal.get().is_some_and(|(_, is_standby)| *is_standby)
     }
 
     /// `None` without a journal.
@@ -183,11 +187,6 @@ impl Peers {
     pub(crate) fn scope_snapshot(&self, extent: Extent) -> Option<ScopeSnapshot> {
         let (scope, _) = self.journal.get()?;
         scope(extent)
-    }
-
-    /// How long an announcement may be valid. A standby waits longer after a lease has expired.
-    fn max_presence(&self) -> Duration {
-        self.journal.get().map_or(MAX_VALIDITY, |(_, lease)| *lease / 2)
     }
 
     /// For a standby without peers: why a message that it does not find may still be pending.
@@ -216,13 +215,6 @@ impl Peers {
         FanOut::new(self, self.own_token(), SHORT_TIMEOUT.get())
     }
 
-    /// For the search for a send's cancelled retries.
-    pub(crate) fn fan_out_for_retries(self: &Arc<Self>) -> FanOut {
-        /// Repeating a slow lookup only adds to a peer's load. A frozen one is detected sooner.
-        const LOOKUP_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(15);
-        FanOut::new(self, self.own_token(), LOOKUP_TIMEOUT.get()).for_messages(Extent::Cancels)
-    }
-
     /// Tells the peers that this proxy is shutting down empty, so that they stop expecting it.
     pub(crate) async fn leave(self: &Arc<Self>) {
         let query =
@@ -244,7 +236,10 @@ impl Peers {
         if !self.suspects.is_empty() {
             self.suspects.retain(|address| all.contains_key(address));
         }
-        (all.into_values().collect(), resolution)
+        let mut candidates = Vec::from_iter(all.into_values());
+        // A peer is remembered at the first address at which it responds.
+        candidates.sort_by_key(|it| !it.is_configured);
+        (candidates, resolution)
     }
 
     /// `None` if the peer does not respond.

@@ -11,7 +11,6 @@
 //! frame. Relayed frames only have their prefix read and their header scanned. A frame is fully
 //! decoded only if it may request a delay or refer to held messages. [`listener`] starts sessions.
 
-mod backlog;
 mod broker_port;
 mod buffer_pool;
 mod classify;
@@ -57,6 +56,7 @@ use crate::metrics::health::FailedSend;
 use crate::namesrv::endpoints::Lease;
 use crate::net::connection_gate::{ClientPort, ConnectionGate};
 use crate::net::descriptor_budget::DescriptorBudget;
+use crate::net::fence::{Fence, FenceToken};
 use crate::net::tls::Tls;
 use crate::remoting::route::BrokerId;
 use crate::session::local_requests::LocalRequests;
@@ -271,6 +271,11 @@ impl SessionShared {
             true => closed.insert(name.clone()),
             false => closed.remove(name),
         });
+    }
+
+    /// Without a journal, it is never fenced.
+    fn fence_token(&self) -> FenceToken {
+        self.journal.as_ref().map_or_else(|| Fence::default().token(), |it| it.fence().token())
     }
 
     /// Makes the outcome of a hold for this broker wait for the journal, if there is one.

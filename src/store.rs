@@ -74,7 +74,7 @@ pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
 pub(crate) use self::key_hash::unique_key_hash;
-pub(crate) use self::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
+pub(crate) use self::key_request::{KeyChange, KeyRequest};
 pub use self::level::Level;
 pub(crate) use self::log::lock_and_format::DirectoryState;
 pub(crate) use self::lookup_names::LookupNames;

@@ -4,12 +4,11 @@
 //! turned into outcomes in one place, [`results`]. The admin API, recalls and imports all use it.
 
 mod bulk_cancel;
+mod compat;
 mod copies;
 mod describe;
 mod expiry;
 pub(crate) mod export_format;
-mod late_sends;
-mod pass_on;
 mod pending_commits;
 mod range_cancel;
 mod recall;
@@ -32,10 +31,9 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-pub(crate) use self::copies::{IfUnknown, LateCause, LateSend, Originals, Retry};
+pub(crate) use self::copies::Originals;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::ExpiryService;
-pub(crate) use self::late_sends::{LateSendChecker, NOTHING_STORED};
 pub(crate) use self::pending_commits::{PendingCommit, PendingCommits};
 use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;
@@ -63,6 +61,9 @@ pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
 /// The timeout for lookups and for bulk changes.
 pub(crate) const BULK_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(30);
 
+/// Ends the remark of a rejected send. Other responses with code 2 may follow a stored message.
+pub(crate) const NOTHING_STORED: &str = "; nothing was stored";
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TimerError {
     #[error(transparent)]
@@ -82,6 +83,8 @@ pub(crate) enum TimerError {
     UnexpectedCount(usize),
     #[error("undecided: a message with this key is being committed or accepted; retry")]
     CommitPending,
+    #[error("undecided: the change cannot be recorded for a replaced proxy: {0}")]
+    Unrecorded(String),
     #[error("the request needs confirmation")]
     Unconfirmed(Preview),
     #[error("nothing was cancelled: cannot write the backup: {0}")]

@@ -472,7 +472,7 @@ groups:
       - alert: TimerProxyJournalBlocked
         expr: >-
           max by (job, cluster, code, severity) (
-            rocketmq_timer_proxy:cause{code=~"journal-unavailable|journal-check-blocked|journal-load-paused|journal-not-recovered"}
+            rocketmq_timer_proxy:cause{code=~"journal-unavailable|journal-load-paused|journal-not-recovered"}
           )
         for: 3m
         annotations:

@@ -28,6 +28,7 @@ use super::tokens::{Permission, Tokens, parse_topics};
 use crate::api::access::AuditEntry;
 use crate::api::header;
 use crate::api::problem::Problem;
+use crate::net::fence::FenceToken;
 use crate::util::text_file;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +41,8 @@ pub(super) struct RoutePolicy {
     pub(super) allows_applications: bool,
     /// For callers other than applications.
     pub(super) audit_kind: AuditKind,
+    /// Its changes end at the fence, because they could reach later messages.
+    pub(super) is_fenced: bool,
 }
 
 impl RoutePolicy {
@@ -47,6 +50,7 @@ impl RoutePolicy {
         limits: BodyLimits::DEFAULT,
         allows_applications: false,
         audit_kind: AuditKind::Operators,
+        is_fenced: false,
     };
 }
 
@@ -161,7 +165,13 @@ pub(super) async fn authorize(
         text_file::decode(start).unwrap_or_else(|_| String::from_utf8_lossy(start)).into_owned();
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
-        let response = next.run(Request::from_parts(parts, Body::from(body))).await;
+        let fence = parts.extensions.remove::<FenceToken>().filter(|_| route.is_fenced);
+        let run = next.run(Request::from_parts(parts, Body::from(body)));
+        let response = match fence {
+            Some(fence) => fence.guard(run).await,
+            None => Some(run.await),
+        };
+        let response = response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
         let entry = AuditEntry {
             who: principal.to_string(),
             request,

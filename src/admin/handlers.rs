@@ -9,7 +9,6 @@ pub(super) mod compat;
 mod errors;
 pub(super) mod extract;
 pub(super) mod journal;
-mod key_requests;
 pub(super) mod messages;
 pub(super) mod names;
 pub(super) mod overrides;

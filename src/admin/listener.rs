@@ -11,24 +11,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use self::connections::{Connection, Connections};
 use crate::clock::{Clock, SystemClock};
 use crate::metrics::{Metrics, Why, why};
-use crate::net::accept::accept;
+use crate::net::accept::accept_unfenced;
 use crate::net::descriptor_budget::DescriptorBudget;
+use crate::net::fence::{Fence, FenceToken};
 use crate::net::stream::{MaybeTlsStream, Stream};
 use crate::net::tls::ClientAcceptor;
 use crate::util::log_limit::LogLimiter;
 
 /// While a new connection waits, another one is told to close this often.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A request extension: where its connection comes from.
+#[derive(Clone, Copy)]
+pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
 pub(super) struct AdminListener {
     router: Router,
@@ -52,17 +60,24 @@ impl AdminListener {
     }
 
     /// Never returns. When it is dropped, each connection closes after its current request.
-    pub(super) async fn run(self: Arc<Self>, listener: TcpListener) {
+    pub(super) async fn run(self: Arc<Self>, listener: TcpListener, fence: Fence) {
         let connections = Connections::new();
         let failed = |err| {
             if let Some(unlogged) = self.may_log("accept") {
                 tracing::error!(%err, unlogged, "cannot accept connections to the admin address");
             }
         };
+        let mut token = fence.token();
         loop {
-            let (socket, peer) = accept(&listener, failed).await;
+            let (socket, peer) = accept_unfenced(&listener, &mut token, failed).await;
+            // Its request has been given up, and a cancel could now reach a later message.
+            if has_hung_up(&socket) {
+                continue;
+            }
             self.make_room(&connections).await;
-            tokio::spawn(Arc::clone(&self).serve(socket, peer, connections.add()));
+            let serve = Arc::clone(&self).serve(socket, peer, connections.add(), token.clone());
+            let token = token.clone();
+            tokio::spawn(async move { token.guard(serve).await });
         }
     }
 
@@ -82,14 +97,24 @@ impl AdminListener {
         }
     }
 
-    async fn serve(self: Arc<Self>, socket: TcpStream, peer: SocketAddr, connection: Connection) {
+    async fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        peer: SocketAddr,
+        connection: Connection,
+        fence: FenceToken,
+    ) {
         let stream = tokio::select! {
             stream = self.negotiate_tls(socket, peer) => stream,
             () = connection.evicted() => return,
         };
         let Some(stream) = stream else { return };
         let router = TowerToHyperService::new(self.router.clone());
-        let service = service_fn(|request| connection.track(router.call(request)));
+        let service = service_fn(|mut request: Request<Incoming>| {
+            request.extensions_mut().insert(ClientAddress(peer));
+            request.extensions_mut().insert(fence.clone());
+            connection.track(router.call(request))
+        });
         let mut http = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         // An error means that the client has left or sent invalid HTTP, which hyper responds to.
         tokio::select! {
@@ -125,4 +150,10 @@ impl AdminListener {
     fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.log.may_log(kind, self.clock.monotonic())
     }
+}
+
+/// On an established connection, hyper notices that before it starts a request.
+fn has_hung_up(socket: &TcpStream) -> bool {
+    let mut sockets = [PollFd::new(socket, PollFlags::RDHUP)];
+    poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }

@@ -118,6 +118,11 @@ impl Route {
         self
     }
 
+    pub(super) fn fenced(mut self) -> Self {
+        self.policy.is_fenced = true;
+        self
+    }
+
     pub(super) fn public(self) -> Self {
         Self { is_public: true, ..self }
     }

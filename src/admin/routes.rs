@@ -33,6 +33,7 @@ use crate::api::overrides::{
     Redriven, Resumed, TopicQuery, UndoRedirectQuery,
 };
 use crate::api::path;
+use crate::api::peers::{Introduction, PeerState};
 use crate::api::peers::{PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::{Brokers, Config, Forecast, ForecastQuery, Observations, Status, Topics};
@@ -48,8 +49,8 @@ const TEXT: &str = "text/plain";
 
 pub(super) fn table() -> Vec<Route> {
     let groups = [
-        ("messages", message_routes()),
-        ("peers", peer_routes()),
+        ("messages", message_routes().into_iter().map(Route::fenced).collect()),
+        ("peers", peer_routes().into_iter().map(Route::fenced).collect()),
         ("transfers", transfer_routes()),
         ("status", status_routes()),
         ("overrides", override_routes()),
@@ -127,8 +128,8 @@ fn peer_routes() -> Vec<Route> {
             .for_applications()
             .body::<ChangeCopies>()
             .returns::<BulkResults>(),
-        Route::new(Get, path::CANCELLED_KEYS, changes::cancelled_keys)
-            .named("findCancelledKeys", "between proxies: find the cancels of retried sends")
+        Route::new(Get, path::CANCELLED_KEYS, compat::cancelled_keys)
+            .named("findCancelledKeys", "for earlier releases: find the cancels of retried sends")
             .query::<CancelledKeysQuery>()
             .returns::<CancelledKeys>()
             .slow(),
@@ -243,8 +244,13 @@ fn status_routes() -> Vec<Route> {
             .named("removePeer", "remove a decommissioned peer")
             .query::<RemovePeerQuery>()
             .returns_merged::<PeerRemoved>(),
-        Route::new(Post, path::PRESENCE, peers::presence)
-            .named("announcePresence", "between proxies: announce a return")
+        Route::new(Post, path::INTRODUCTION, peers::introduce)
+            .named("introducePeer", "between proxies: introduce a proxy")
+            .query::<Introduction>()
+            .returns::<PeerState>()
+            .limits(BodyLimits::HEARTBEAT),
+        Route::new(Post, path::PRESENCE, compat::refuse_presence)
+            .named("announcePresence", "for earlier releases: refuse an announcement")
             .query::<PresenceQuery>()
             .returns::<PresenceAccepted>()
             .limits(BodyLimits::HEARTBEAT),

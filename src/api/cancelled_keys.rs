@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::Merge;
 use super::copies::SendIdentity;
 
 /// The most hashes in one request.
@@ -62,28 +61,11 @@ pub(crate) struct CancelledKeys {
 }
 
 impl CancelledKeysQuery {
-    pub(crate) fn new(hashes: impl Iterator<Item = u64>, since_ms: i64) -> Self {
-        let hashes: Vec<_> = hashes.map(|hash| format!("{hash:x}")).collect();
-        Self { key_hashes: hashes.join("."), since_ms }
-    }
-
     /// `None` if one is malformed, or if there are too many.
     pub(crate) fn hashes(&self) -> Option<Vec<u64>> {
         let texts = self.key_hashes.split('.').take(MAX_KEY_HASHES + 1);
         let hashes: Option<Vec<_>> = texts.map(|it| u64::from_str_radix(it, 16).ok()).collect();
         hashes.filter(|hashes| hashes.len() <= MAX_KEY_HASHES)
-    }
-}
-
-impl Merge for CancelledKeys {
-    fn merge(&mut self, other: Self) {
-        self.cancels.extend(other.cancels);
-        self.postponed.extend(other.postponed);
-        self.missed_requests.extend(other.missed_requests);
-        self.lost_until_ms = self.lost_until_ms.max(other.lost_until_ms);
-        self.imported_from_ms = self.imported_from_ms.max(other.imported_from_ms);
-        self.age_ms = self.age_ms.min(other.age_ms);
-        self.was_upgraded |= other.was_upgraded;
     }
 }
 
@@ -93,9 +75,9 @@ mod tests {
 
     #[test]
     fn a_query_has_a_limited_number_of_hashes() {
-        let query = CancelledKeysQuery::new([0, u64::MAX].into_iter(), 0);
-        assert_eq!(query.hashes(), Some(vec![0, u64::MAX]));
-        let too_many = CancelledKeysQuery::new(0..=MAX_KEY_HASHES as u64, 0);
+        let query = |key_hashes: String| CancelledKeysQuery { key_hashes, since_ms: 0 };
+        assert_eq!(query("0.ffffffffffffffff".into()).hashes(), Some(vec![0, u64::MAX]));
+        let too_many = query(["1"; MAX_KEY_HASHES + 1].join("."));
         assert_eq!(too_many.hashes(), None);
         for text in ["", "1..2", "g", "10000000000000000"] {
             assert_eq!(CancelledKeysQuery { key_hashes: text.into(), since_ms: 0 }.hashes(), None);

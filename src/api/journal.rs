@@ -153,16 +153,10 @@ pub(crate) struct JournalScope {
     /// The names of the other proxies that own queues of the group.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) holders: BTreeSet<String>,
-    /// The addresses and `--peers` entries of the other proxies that need not respond.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) represented: BTreeSet<String>,
-    /// The other proxies that may have unjournaled messages. They must respond themselves.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) present: BTreeSet<String>,
-    /// The proxies with listed queues that have shut down empty, or that an operator has removed.
+    /// The proxies that have shut down empty, or that an operator has removed or retired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) removed: BTreeSet<String>,
-    /// It applies the changes by key that it has missed. Release 0cd96f6 does not.
+    /// It applies the changes that it has missed. Only release bbe34d13 reads this.
     #[serde(default)]
     pub(crate) checks_requests: bool,
     /// Set while it moves the copies of a queue into its store.
@@ -189,10 +183,15 @@ pub(crate) struct SharedJournal {
 
 impl JournalScope {
     /// Whether these proxies have all queues of a journal between them.
-    pub(crate) fn is_owned_among(scopes: &[Self], journal: &str) -> bool {
-        let shares = || scopes.iter().filter_map(|scope| scope.shared.get(journal));
+    pub(crate) fn is_owned_among<'a>(
+        scopes: impl IntoIterator<Item = &'a Self, IntoIter: Clone>,
+        journal: &str,
+    ) -> bool {
+        let mut scopes = scopes.into_iter();
+        let all = scopes.clone();
+        let shares = || all.clone().filter_map(|scope| scope.shared.get(journal));
         let has_owner = |queue| shares().any(|share| share.owned.contains(queue));
-        scopes.iter().any(|scope| scope.owned.contains(journal))
+        scopes.any(|scope| scope.owned.contains(journal))
             || (shares().next().is_some() && shares().flat_map(|it| &it.others).all(has_owner))
     }
 

@@ -72,6 +72,40 @@ impl Merge for PeerRemoved {
     fn merge(&mut self, _other: Self) {}
 }
 
+/// Tells a peer where to find this proxy.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Introduction {
+    /// The id of its data directory.
+    pub(crate) store: String,
+    pub(crate) process: String,
+    /// Its `--admin`. An unspecified IP address stands for the source of the request.
+    pub(crate) admin: String,
+    /// Its `--advertise`, which TLS verifies.
+    pub(crate) host: String,
+}
+
+/// Whether and where a proxy serves clients.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct PeerState {
+    /// The id of its data directory.
+    pub(crate) store: String,
+    /// It can accept and relay sends.
+    pub(crate) serving: bool,
+    /// Its `--advertise`.
+    pub(crate) host: String,
+    pub(crate) ports: Vec<BrokerPort>,
+}
+
+/// The proxy's port for one broker.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BrokerPort {
+    pub(crate) cluster: String,
+    pub(crate) name: String,
+    pub(crate) id: i64,
+    pub(crate) port: u16,
+}
+
 /// Says that a proxy accepts sends, although another one may own its journal.
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[serde(rename_all = "camelCase")]
@@ -89,10 +123,4 @@ pub(crate) struct PresenceQuery {
 pub(crate) struct PresenceAccepted {
     /// May be less than requested.
     pub(crate) valid_ms: u64,
-}
-
-impl Merge for PresenceAccepted {
-    fn merge(&mut self, other: Self) {
-        self.valid_ms = self.valid_ms.min(other.valid_ms);
-    }
 }

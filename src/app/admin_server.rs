@@ -16,6 +16,7 @@ use crate::admin::handlers::AdminServices;
 use crate::admin::status::StatusService;
 use crate::admin::topic_sampler::TopicSampler;
 use crate::api::changes::Transferred;
+use crate::api::peers::Introduction;
 use crate::config::adoption::Mode;
 use crate::disk::state_file::LoadError;
 use crate::dispatch::renames::{RenameDetector, RenameParts};
@@ -89,9 +90,15 @@ impl App {
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&names).catch_up(guard.clone()).map(Ok));
+            let introduction = Introduction {
+                store: peers.store.clone(),
+                process: peers.process.clone(),
+                admin: self.admin.to_string(),
+                host: settings.config.advertise.clone(),
+            };
             self.tasks.spawn(
                 Arc::clone(&peers)
-                    .synchronize(Arc::clone(&shared.overrides), guard.clone())
+                    .synchronize(Arc::clone(&shared.overrides), introduction, guard.clone())
                     .map(Ok),
             );
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
@@ -147,11 +154,12 @@ impl App {
         listener: TcpListener,
         context: &AppContext,
         evacuator: Evacuator,
-    ) -> Result<StartupGate, LoadError> {
+    ) -> Result<(StartupGate, Arc<StatusService>), LoadError> {
         let tokens = context.credentials.tokens.clone();
         let (settings, clock, guard) = (&context.settings, &context.clock, StartupGuard::default());
         let services = self.spawn_services(context, evacuator, &guard)?;
         self.spawn_reassigner(context);
+        let status = Arc::clone(&services.status);
         let (due, wall) = (self.store.clone(), Arc::clone(clock));
         let mut admin_state = admin::ServerOptions::from(admin::State {
             metrics: context.metrics.clone(),
@@ -183,6 +191,6 @@ impl App {
                 Ok(())
             });
         }
-        Ok(guard.gate())
+        Ok((guard.gate(), status))
     }
 }

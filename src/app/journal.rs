@@ -26,10 +26,10 @@ impl AppContext {
             stopping: self.stopping.clone(),
         };
         let data_dir = &self.settings.config.data_dir;
-        let timers = Arc::clone(&self.services.timers);
+        let store = self.services.timers.store.clone();
         let pool = self.broker_pool.clone();
         let (journal, task) =
-            setup.start(data_dir, timers, pool, Arc::clone(&self.brokers), parts)?;
+            setup.start(data_dir, store, pool, Arc::clone(&self.brokers), parts)?;
         self.journal = Some(journal);
         tasks.spawn(task);
         Ok(())

@@ -11,7 +11,6 @@ use crate::names::NameService;
 use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
-use crate::timers::LateSendChecker;
 use crate::upstream::order::{self, OrderSettings};
 
 impl AppContext {
@@ -38,11 +37,6 @@ impl AppContext {
             // The descriptor budget sets the limit, which depends on the number of brokers.
             max_connections: usize::MAX,
         };
-        let (late_sends, late_send_task) = LateSendChecker::new(
-            Arc::clone(&self.services.timers),
-            Arc::clone(&self.services.peers),
-        );
-        tasks.spawn(late_send_task.map(Ok));
         let (names, name_task) = NameService::new(
             Arc::clone(&self.services.timers),
             Arc::clone(&self.services.peers),
@@ -64,7 +58,6 @@ impl AppContext {
             metrics: self.metrics.clone(),
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
-            late_sends,
             names,
             peers: Arc::clone(&self.services.peers),
             broker_names: self.services.overrides.clone(),

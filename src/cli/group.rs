@@ -7,8 +7,9 @@ use super::value_parsers::address;
 use crate::config::journal::parse_name;
 use crate::config::{DEFAULT_ADMIN, DEFAULT_LISTEN, Invalid, is_address, parse_advertise};
 
-/// The limit of `--standby-for`.
 const MAX_MEMBERS: usize = 16;
+/// Each followed journal costs a database for each broker.
+const MAX_FOLLOWED: usize = 2;
 
 /// Values by flag name.
 pub(super) type FlagValues = BTreeMap<String, String>;
@@ -43,9 +44,9 @@ impl Member {
 fn parse_members(text: &str, default_port: u16) -> Result<Vec<Member>, Invalid> {
     let entries = text.split([',', ';']).map(str::trim);
     let entries: Vec<_> = entries.filter(|entry| !entry.is_empty()).collect();
-    if !(2..=MAX_MEMBERS).contains(&entries.len()) {
+    if !(1..=MAX_MEMBERS).contains(&entries.len()) {
         return Err(Invalid(format!(
-            "--group lists 2 to {MAX_MEMBERS} proxies, this one included, as in a=10.0.0.7,b=10.0.0.8"
+            "--group lists 1 to {MAX_MEMBERS} proxies, this one included, as in a=10.0.0.7,b=10.0.0.8"
         )));
     }
     let mut members: Vec<Member> = Vec::new();
@@ -58,6 +59,15 @@ fn parse_members(text: &str, default_port: u16) -> Result<Vec<Member>, Invalid> 
         members.push(member);
     }
     Ok(members)
+}
+
+/// The proxy itself and the next ones in alphabetical order, where the first follows the last.
+fn followed_names(members: &[Member], own: &Member) -> String {
+    let mut ring: Vec<_> = members.iter().map(|it| it.name.as_str()).collect();
+    ring.sort_by_key(|name| (*name < own.name.as_str(), *name));
+    ring.truncate(1 + MAX_FOLLOWED);
+    let followed = members.iter().map(|it| it.name.as_str()).filter(|name| ring.contains(name));
+    followed.collect::<Vec<_>>().join(",")
 }
 
 /// Adds what follows from `--group`, if it is set. Values that are given stay.
@@ -84,7 +94,7 @@ pub(super) fn with_derived(mut values: FlagValues) -> Result<FlagValues, Invalid
         ("advertise", own.host.clone()),
         ("peers", peers.collect::<Vec<_>>().join(",")),
         ("journal", "true".to_owned()),
-        ("standby-for", if has_journal { names } else { String::new() }),
+        ("standby-for", if has_journal { followed_names(&members, own) } else { String::new() }),
         ("lame-duck", "40s".to_owned()),
         ("on-store-failure", "exit".to_owned()),
     ] {

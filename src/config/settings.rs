@@ -29,6 +29,8 @@ pub struct Settings {
     pub admin_token_file: Option<PathBuf>,
     /// The admin addresses (`HOST:PORT`) of the proxies that admin requests are forwarded to.
     pub peers: Vec<String>,
+    /// Whether routes name a ready peer instead of this proxy.
+    pub(crate) routes_to_peer: bool,
     /// The maximum size of a frame from a client or broker, in bytes.
     pub max_frame: u64,
     /// TLS for client, upstream and admin connections.
@@ -51,6 +53,7 @@ impl From<Config> for Settings {
             config,
             admin_token_file: None,
             peers: Vec::new(),
+            routes_to_peer: false,
             max_frame,
             tls: TlsSettings::default(),
             acl: AclSettings::default(),
@@ -105,6 +108,7 @@ impl Settings {
             config,
             admin_token_file,
             peers,
+            routes_to_peer,
             max_frame,
             tls,
             acl,
@@ -117,6 +121,7 @@ impl Settings {
         let mut flags = config.flags();
         flags.push(("admin-token-file", file.unwrap_or_default()));
         flags.push(("peers", peers.join(",")));
+        flags.push(("route-to-peer", routes_to_peer.to_string()));
         flags.push(("max-frame", Bytes(*max_frame).to_string()));
         flags.push(("expire-after", expire_after.to_string()));
         flags.extend(tls.flags());

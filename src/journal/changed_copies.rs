@@ -18,7 +18,6 @@ use super::loader::Precedence;
 use super::outbox::LocalCompletion;
 use super::queue::Queue;
 use super::record::{Record, decode_all, is_repeated_cancel, put_hold};
-use super::unchecked_sends::{UncheckedSend, may_have_retry};
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
@@ -52,7 +51,7 @@ fn key_of(record: &Record) -> Option<MessageKey> {
     match record {
         Record::Hold(key, _) => Some(*key),
         Record::Tombstone(key, tombstone) if !is_repeated_cancel(tombstone) => Some(*key),
-        Record::Tombstone(..) | Record::Overrides(_) => None,
+        Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) => None,
     }
 }
 
@@ -83,7 +82,7 @@ impl ChangedCopies {
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
         let is_rewrite = |(record, _): &(Record, Bytes)| match record {
             Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
-            Record::Tombstone(..) | Record::Overrides(_) => false,
+            Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) => false,
         };
         // It would follow the messages with the same due time that a pass has not reached.
         ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");
@@ -139,13 +138,12 @@ impl ChangedCopies {
         }
     }
 
-    /// Returns the unjournaled sends that need a retry check. Fails if one of the later records
-    /// cannot stay, or if the queue has messages that the store cannot read.
-    pub(super) async fn check_tail(&self) -> anyhow::Result<Vec<UncheckedSend>> {
+    /// Fails if one of the later records cannot stay, or if the queue has messages that the store
+    /// cannot read.
+    pub(super) async fn check_tail(&self) -> anyhow::Result<()> {
         let store = self.context.store();
         store.sync().await?;
         let end = self.queue.outbox.lock().stored_end();
-        let mut sends = Vec::new();
         let mut from = Some(self.unjournaled_from);
         while let Some(start) = from {
             let list = || store.list(&self.queue.lane_broker, PageOrder::Lsn(start..end), false);
@@ -154,11 +152,10 @@ impl ChangedCopies {
             for (_, Held { id, hold }) in page.messages {
                 ensure!(id.0 >= self.unjournaled_from, "a reschedule was not journaled");
                 ensure!(hold.reassignments() == 0, "a reassignment was not journaled");
-                sends.extend(may_have_retry(&hold).then_some((hold.due_ms, id)));
             }
             from = page.next.map(|(_, lsn)| lsn.0 + 1).filter(|start| *start < end);
         }
-        Ok(sends)
+        Ok(())
     }
 
     fn is_journaled(&self, record: &Found) -> bool {
@@ -247,7 +244,7 @@ impl ChangedCopies {
                     }
                 }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
-                Record::Tombstone(..) => {}
+                Record::Tombstone(..) | Record::Change(_) => {}
             }
         }
         if records.is_empty() {

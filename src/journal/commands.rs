@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::readiness::CopiesWait;
-use super::retry_check;
 use super::service::Journal;
 use crate::api::journal::Role;
 use crate::dispatch::overrides::{Listing, drop_command};
+use crate::dispatch::overrides::{Membership, Overrides};
 use crate::store::BrokerTotals;
 
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,12 +63,25 @@ impl Journal {
                 self.unlist(name, &queue.broker, Listing::Ended).await.map_err(explain_save)?;
             }
         }
+        if elsewhere.is_none() && !queues.iter().any(|queue| queue.is_own() || is_active(queue)) {
+            self.remove_proxy(name).await?;
+        }
         self.flush_overrides().await;
         match (queues.iter().find(|queue| is_active(queue)), elsewhere) {
             (Some(queue), _) => Err(format!("{}. Repeat the command", queue.unavailable())),
             (None, Some(cause)) => Err(format!("this proxy's queues are retired, but {cause}")),
             (None, None) => Ok(()),
         }
+    }
+
+    /// No request needs the response of a proxy whose journal a standby has retired.
+    async fn remove_proxy(&self, name: &str) -> Result<(), String> {
+        let overrides = &self.context.parts.overrides;
+        let name = name.to_owned();
+        let now_ms = overrides.now_ms();
+        let remove =
+            move |all: &mut Overrides| all.set_membership(&name, Membership::Removed, now_ms);
+        overrides.change(remove).await.map_err(explain_save)
     }
 
     fn explain_other_owner(&self, queue: &Queue) -> Option<String> {
@@ -198,7 +211,6 @@ impl Journal {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }
-            has_effect |= retry_check::skip(queue);
             if self.misses_former_names(queue) {
                 queue.report.lock().former_names.is_accepted = true;
                 has_effect = true;

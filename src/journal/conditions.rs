@@ -8,10 +8,10 @@ use super::readiness::CopiesWait;
 use super::service::Journal;
 use crate::api::journal::{Replication, Role};
 use crate::api::status::ConditionCode::{
-    JournalCheckBlocked, JournalClockSkew, JournalCompactionPaused, JournalEntriesExpired,
-    JournalInvalidEntries, JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered,
-    JournalNotReplicated, JournalRedirected, JournalSlaveDown, JournalStandbyBlocked,
-    JournalTakenOver, JournalUnavailable, JournalUnprotected,
+    JournalClockSkew, JournalCompactionPaused, JournalEntriesExpired, JournalInvalidEntries,
+    JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalNotReplicated,
+    JournalRedirected, JournalSlaveDown, JournalStandbyBlocked, JournalTakenOver,
+    JournalUnavailable, JournalUnprotected,
 };
 use crate::api::status::{Condition, ConditionCode, ConditionParams, Severity};
 use crate::clock::since_boot;
@@ -30,9 +30,6 @@ impl Journal {
         }
         all.extend(invalid_entries(queue, report));
         let mut add = |code, detail: &str| all.push(of_queue(code, queue).with_detail(detail));
-        for cause in report.retry_check_problem.iter().chain(&report.presence_problem) {
-            add(JournalCheckBlocked, cause);
-        }
         if let Some(ms) = report.skew_ms {
             let detail = format!(
                 "the owner's clock differs by {ms:+} ms, which shifts deliveries after a \
@@ -162,7 +159,6 @@ fn blockage(queue: &Queue, report: &Report) -> Option<Condition> {
     let cause = report.problem.as_ref()?;
     let mode = queue.mode();
     let consequence = match mode {
-        Mode::Local if report.presence_problem.is_some() => "New messages are only on this disk",
         Mode::Local if queue.is_own() => "New messages are delivered, but are only on this disk",
         Mode::Local => "This proxy cannot take over",
         Mode::Journaled | Mode::Removing(_) => {

@@ -10,12 +10,12 @@ use super::host::{Connection, Host, JournalStore, QueueAddress};
 use super::keys::Keyring;
 use super::owner_state::ProcessRecord;
 use super::queue::Queue;
-use super::unchecked_sends::Moment;
-use crate::clock::{Clock, EpochMs, since_boot};
+use crate::clock::{Clock, EpochMs};
 use crate::config::journal::JournalSettings;
 use crate::config::times::stamp;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
+use crate::net::fence::Fence;
 use crate::peers::Peers;
 use crate::shutdown::Stopping;
 use crate::store::Held;
@@ -40,6 +40,7 @@ pub(super) struct JournalContext {
     pub(super) keys: Keyring,
     pub(super) process: ProcessRecord,
     pub(super) started_ms: EpochMs,
+    pub(super) fence: Fence,
     /// Set once deliveries have ended, so that the queues can be released.
     pub(super) is_closing: AtomicBool,
 }
@@ -62,6 +63,7 @@ impl JournalContext {
             keys,
             process,
             started_ms,
+            fence: Fence::default(),
             is_closing: AtomicBool::new(false),
         }
     }
@@ -72,10 +74,6 @@ impl JournalContext {
 
     pub(super) fn wall_ms(&self) -> i64 {
         self.parts.clock.wall_ms()
-    }
-
-    pub(super) fn now(&self) -> Moment {
-        Moment { wall_ms: self.wall_ms(), since_boot: since_boot() }
     }
 
     /// Whether this process must give its queues up for good.

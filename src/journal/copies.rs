@@ -134,7 +134,7 @@ impl Copies {
                 }
                 Record::Hold(key, hold) => (*key, Some(IndexEntry::of(hold))),
                 Record::Tombstone(key, _) => (*key, None),
-                Record::Overrides(_) => continue,
+                Record::Change(_) | Record::Overrides(_) => continue,
             };
             let is_new = self.is_new(key.id.0);
             let previous = match written.remove(&key) {

@@ -1,8 +1,7 @@
 //! `journal/first-start.json`: where the log ended when the directory first had a journal, and
 //! whether a proxy has been ready on it since.
 //!
-//! The messages from before need no check for cancelled retries, so turning the journal on does not
-//! make their deliveries depend on the peers.
+//! No standby has responded in place of this proxy for the messages from before.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ pub(super) struct FirstStart {
     /// `None` if this is the first start. Zero if the position is unknown.
     pub(super) log_end: Option<u64>,
     /// The directory has been in use since this time, or longer.
-    pub(super) started_ms: EpochMs,
+    started_ms: EpochMs,
     /// False if that is unknown.
     pub(super) has_been_ready: bool,
 }

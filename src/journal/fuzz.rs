@@ -78,6 +78,7 @@ pub(super) fn encode_records(records: &[Record]) -> Bytes {
         match record {
             Record::Hold(key, hold) => put_hold(&mut out, *key, hold),
             Record::Tombstone(key, record) => put_tombstone(&mut out, *key, record),
+            Record::Change(change) => super::record::put_change(&mut out, *change),
             Record::Overrides(overrides) => put_overrides(&mut out, overrides),
         }
     }

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names,
-//! 8 the base has the cancels, 16 loaded.
+//! 8 the base has the cancels, 16 loaded, 32 records changes.
 
 use std::time::Duration;
 
@@ -84,6 +84,10 @@ pub(super) struct EntryHeader {
     /// The writer's store has every message that it took over. Release 0cd96f6 never says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_loaded: bool,
+    /// The writer records its cancels and reschedules while it has another proxy's queue. Release
+    /// bbe34d13 does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) records_changes: bool,
     /// The writer's `--name`.
     pub(super) writer: String,
     pub(super) base: Base,
@@ -155,7 +159,8 @@ impl EntryHeader {
                 | u8::from(self.is_refilling) << 1
                 | u8::from(self.has_unrecorded_names) << 2
                 | u8::from(self.base.has_cancels) << 3
-                | u8::from(self.is_loaded) << 4,
+                | u8::from(self.is_loaded) << 4
+                | u8::from(self.records_changes) << 5,
         );
         out.put_u8(self.writer.len() as u8);
         out.put_slice(self.writer.as_bytes());
@@ -212,6 +217,7 @@ impl EntryHeader {
             is_refilling: flags & 2 != 0,
             has_unrecorded_names: flags & 4 != 0,
             is_loaded: flags & 16 != 0,
+            records_changes: flags & 32 != 0,
             writer,
             base,
             coverage,

@@ -21,19 +21,16 @@ use crate::store::{
     BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
     Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, TimerId,
 };
-use crate::timers::Retry;
 
 pub(super) struct Host {
     pub(super) store: Box<dyn JournalStore>,
     pub(super) files: Box<dyn JournalFiles>,
     pub(super) brokers: Box<dyn Connector>,
-    /// `None` without peers.
-    pub(super) peer_cancels: Option<Box<dyn PeerCancels>>,
+    /// Without peers, no standby responds in place of this proxy.
+    pub(super) has_peers: bool,
     /// Where the log ended when this directory first had a journal; `None` if that is now. Nobody has
     /// responded in place of its proxy for the messages from before.
     pub(super) first_log_end: Option<u64>,
-    /// The directory has been in use since this time, or longer.
-    pub(super) first_start_ms: EpochMs,
     /// An earlier process on this directory has recovered the journal, and had complete copies.
     pub(super) has_been_ready: bool,
     pub(super) deferral: Deferral,
@@ -103,6 +100,13 @@ pub(super) trait JournalStore: Send + Sync {
         &'a self,
         completions: &'a [(MessageKey, HistoryRecord)],
     ) -> LookupFuture<'a, Vec<TimerId>>;
+    /// Changes the due time of a pending message, without regard to its queue.
+    fn reschedule_unjournaled(
+        &self,
+        id: TimerId,
+        due_ms: EpochMs,
+    ) -> BoxFuture<'_, anyhow::Result<()>>;
+
     fn insert_history(&self, record: &HistoryRecord);
     fn flush_history(&self) -> BoxFuture<'_, ()>;
 
@@ -120,23 +124,6 @@ pub(super) trait JournalStore: Send + Sync {
         lane_broker: &'a str,
         last_entry_ms: EpochMs,
     ) -> LookupFuture<'a, usize>;
-}
-
-/// Carries cancels between this proxy and its peers.
-pub(super) trait PeerCancels: Send + Sync {
-    /// See [`crate::timers::TimerService::pass_on_cancels`].
-    fn pass_on_cancels(&self, ids: Vec<TimerId>) -> BoxFuture<'static, ()>;
-    /// See [`crate::timers::TimerService::find_cancelled_retries`]. Has a result for each of these
-    /// messages that may be pending.
-    fn find_cancelled_retries<'a>(
-        &'a self,
-        ids: &'a [TimerId],
-        absent_ms: Option<EpochMs>,
-    ) -> BoxFuture<'a, Result<Vec<(Found, Retry)>, String>>;
-    /// The records of those of these messages that may be pending.
-    fn find_held<'a>(&'a self, ids: &'a [TimerId]) -> BoxFuture<'a, Result<Vec<Found>, String>>;
-    /// Cancels a message like a user. Fails if it may still be delivered.
-    fn cancel(&self, record: Found) -> BoxFuture<'_, Result<(), String>>;
 }
 
 pub(super) type TableFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;

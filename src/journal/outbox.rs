@@ -1,8 +1,8 @@
 //! The changes that wait for one journal queue, the requests that wait for them, and the permit to
 //! deliver the queue's messages. The store adds changes and the queue's worker confirms them.
 
-mod absence;
 mod acknowledgments;
+mod lease;
 mod tracking;
 
 use std::collections::VecDeque;
@@ -12,7 +12,6 @@ use std::time::Duration;
 pub(super) use self::tracking::LocalCompletion;
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
-use super::unchecked_sends::UncheckedSends;
 use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
@@ -29,7 +28,7 @@ const DELIVERY_LINGER: Duration = Duration::from_millis(10);
 /// The relation between the store's messages and the queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// None of them is in the queue. They need no lease, but this proxy must not be absent.
+    /// None of them is in the queue. They need no lease.
     #[default]
     Local,
     Journaled,
@@ -112,10 +111,15 @@ pub(super) struct Outbox {
     pub(super) mode_changes: u64,
     pub(super) permit: Arc<DeliveryPermit>,
     lease: Option<Duration>,
+    /// Counts the ends of the lease.
+    revocations: u64,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
-    tracked: Option<tracking::Tracked>,
-    unchecked: UncheckedSends,
+    /// The messages that have completed without a tombstone while the queue is followed. It still
+    /// has them, so they must be loaded again.
+    tracked: Option<Vec<LocalCompletion>>,
+    /// In [`Mode::Local`], deliveries stop at this time, because a standby may have cancelled them.
+    unjournaled_until: Duration,
     last_number: u64,
     buffered_bytes: usize,
     /// Every record of this process from here on is in `changes`, or is confirmed.
@@ -124,8 +128,6 @@ pub(super) struct Outbox {
     stored_end: u64,
     /// After the last reschedule among them.
     pub(super) rescheduled_end: u64,
-    /// Whether `stored_end` includes the records of earlier processes.
-    is_recovered: bool,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
     /// A successor assumes that no later message was sent, even if the wall clock has jumped.
@@ -143,12 +145,6 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(mode: Mode, unchecked: UncheckedSends) -> Self {
-        let this = Self { mode, unchecked, ..Self::default() };
-        this.update_permit();
-        this
-    }
-
     pub(super) fn mode(&self) -> &Mode {
         &self.mode
     }
@@ -171,16 +167,6 @@ impl Outbox {
         self.changes.front().map_or(Duration::ZERO, |it| since_boot().saturating_sub(it.since))
     }
 
-    /// Whether this process owns the queue and can confirm a change promptly.
-    pub(super) fn is_writable(&self) -> bool {
-        self.expiry().is_some_and(|expiry| since_boot() < expiry)
-    }
-
-    pub(super) fn expiry(&self) -> Option<Duration> {
-        let is_caught_up = self.mode == Mode::Journaled && self.coverage.end >= self.buffered_from;
-        self.lease.filter(|_| is_caught_up)
-    }
-
     /// The records that survive the loss of this machine, counting those that are about to.
     pub(super) fn protected(&self) -> Coverage {
         match self.mode {
@@ -195,13 +181,12 @@ impl Outbox {
 
     fn update_permit(&self) {
         let expiry = match self.mode {
-            Mode::Local => self.unchecked.present_until(),
+            Mode::Local => self.unjournaled_until,
             Mode::Forced | Mode::Retired => Duration::MAX,
             Mode::Journaled | Mode::Removing(_) => self.expiry().unwrap_or_default(),
         };
         let limit_ms = self.due_limit_ms.filter(|_| self.mode == Mode::Journaled);
-        let limits_ms = [limit_ms, self.load_limit_ms, self.unchecked.first_due_ms()];
-        let limits_ms = limits_ms.into_iter().flatten();
+        let limits_ms = [limit_ms, self.load_limit_ms].into_iter().flatten();
         let blocked_from_ms = self.rescheduled_ms.iter().copied().chain(limits_ms).min();
         self.permit.set(expiry, blocked_from_ms.unwrap_or(EpochMs::MAX));
     }
@@ -211,16 +196,12 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
-        self.track_stored(records);
         // A backfill passes a replaced record without appending it.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
             self.rescheduled_end = record.lsn.0 + 1;
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
                 waiter.lsn = record.lsn.0;
             }
-        }
-        if self.unchecked.add_in_flight(records, since_boot()) {
-            self.update_permit();
         }
         if self.mode != Mode::Journaled || self.buffered_bytes > MAX_BUFFERED_BYTES {
             return self.drop_holds();
@@ -276,8 +257,7 @@ impl Outbox {
     ) {
         match self.mode {
             Mode::Journaled => {
-                let id = tombstone.1.may_cancel_at_new_owner().then_some(tombstone.0.id);
-                self.cancels.push(self.last_number + 1, id, on_delay, since_boot());
+                self.cancels.push(self.last_number + 1, on_delay, since_boot());
                 if !self.is_writable() {
                     self.cancels.delay_all();
                 }
@@ -291,12 +271,17 @@ impl Outbox {
 
     /// Adds cancels of messages that the queue has never had.
     pub(super) fn add_cancels(&mut self, cancels: &[CancelRecord], then: ReplicatedCallback) {
-        if let Some(replicated) = self.completion_without_queue(None) {
-            return then(replicated);
-        }
         let mut encoded = Vec::new();
         for cancel in cancels {
             put_cancel(&mut encoded, cancel);
+        }
+        self.add_records(encoded, then);
+    }
+
+    /// Adds records that change no message of the queue.
+    pub(super) fn add_records(&mut self, encoded: Vec<u8>, then: ReplicatedCallback) {
+        if let Some(replicated) = self.completion_without_queue(None) {
+            return then(replicated);
         }
         let kind =
             ChangeKind::Completion { is_delivery: false, cancelled_ms: None, local_id: None, then };
@@ -383,10 +368,6 @@ impl Outbox {
     pub(super) fn set_recovered_end(&mut self, log_end: u64) {
         self.buffered_from = self.buffered_from.max(log_end);
         self.stored_end = self.stored_end.max(log_end);
-        self.is_recovered = true;
-        if self.mode == Mode::Local {
-            self.check_unjournaled();
-        }
     }
 
     /// The store has reported all of this queue's records before `log_end`.
@@ -405,7 +386,7 @@ impl Outbox {
         }
         self.reset_unreplicated(&mode);
         self.mode = mode;
-        self.lease = None;
+        self.revoke_lease();
         self.code = 0;
         (self.coverage, self.replicated) = Default::default();
         self.load_limit_ms = None;
@@ -426,11 +407,6 @@ impl Outbox {
 
     pub(super) fn set_load_limit(&mut self, due_ms: Option<EpochMs>) {
         self.load_limit_ms = due_ms;
-        self.update_permit();
-    }
-
-    pub(super) fn revoke_lease(&mut self) {
-        self.lease = None;
         self.update_permit();
     }
 

@@ -16,7 +16,6 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::header::{EntryHeader, EntryKind};
-use super::unchecked_sends::PastAbsence;
 use super::view::LastEntry;
 use crate::api::is_default;
 use crate::clock::EpochMs;
@@ -76,15 +75,9 @@ pub(super) struct OwnerState {
     /// Another queue has shown that the directory is an older copy, and this one is unread since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_be_outdated: bool,
-    /// The messages before the start of the coverage must still be checked for cancelled retries.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_unchecked_sends: bool,
     /// The cancels from this completion time on may be only on the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unreplicated_from_ms: Option<EpochMs>,
-    /// The absence that ended with the claim, or shortly before it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) absence: Option<PastAbsence>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

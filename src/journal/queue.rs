@@ -17,9 +17,9 @@ use super::former_names::FormerNames;
 use super::header::EntryHeader;
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
-use super::unchecked_sends::UncheckedSends;
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
+use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
     HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
@@ -29,8 +29,6 @@ use crate::sync::Mutex;
 
 const FORCED: &str = "the new time applies at this proxy, but during a forced redirect it is not \
     journaled: after a takeover, the message would have its old due time";
-const UNCHECKED: &str = "the peers are being asked whether the message was cancelled during a \
-    takeover; if this lasts, run `journal` for the cause";
 
 /// Queue 0 of one proxy's journal topic on one broker.
 pub(super) struct Queue {
@@ -91,8 +89,6 @@ pub(super) struct Report {
     pub(super) has_been_read: bool,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
-    /// A removal has compared the directory with the queue.
-    pub(super) has_been_compared: bool,
     /// The queue had entries from a later state of the directory, which is an older copy.
     pub(super) was_ahead_of_directory: bool,
     /// Since this process last owned the queue, it has ruled out that the store has a message from
@@ -106,10 +102,6 @@ pub(super) struct Report {
     pub(super) is_load_deferred: bool,
     /// The store lacks messages of its claim, and the queue cannot be read to recover them.
     pub(super) is_load_interrupted: bool,
-    /// Why messages cannot be checked for cancelled retries.
-    pub(super) retry_check_problem: Option<String>,
-    /// Why the unjournaled messages wait for the queue to be claimed.
-    pub(super) presence_problem: Option<String>,
     /// Why a forced redirect cannot take the messages to its target's queue.
     pub(super) reassignment_problem: Option<String>,
     /// Why compaction or the backfill is paused.
@@ -133,6 +125,10 @@ pub(super) struct Report {
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
     pub(super) is_abandoned: bool,
+    /// When this process last recorded a change for the queue's proxy.
+    pub(super) last_change_at: Option<Duration>,
+    /// The former owner had not journaled all messages that have got code 0.
+    pub(super) lacks_acknowledged: bool,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
     pub(super) last_invalid_offset: u64,
@@ -175,6 +171,12 @@ impl Queue {
 
     pub(super) fn is_own(&self) -> bool {
         self.lane_broker == self.broker
+    }
+
+    /// Whether a proxy with another name than the queue's has its messages.
+    pub(super) fn has_other_owner(&self) -> bool {
+        let report = self.report.lock();
+        !report.is_unused && report.owner.as_ref().is_some_and(|owner| *owner != self.journal)
     }
 
     fn may_lose_entries(&self) -> bool {
@@ -246,12 +248,11 @@ impl Queue {
 pub(super) struct Queues {
     /// This proxy's name.
     name: String,
-    wait: Duration,
+    /// `--journal-wait`.
+    pub(super) wait: Duration,
     by_lane: DashMap<String, Arc<Queue>>,
     /// The outboxes have been told of every record before this position.
     log_end: AtomicU64,
-    /// Whether this proxy's own queues are checked for cancelled retries.
-    has_retry_check: AtomicBool,
     pub(super) loads: RunningLoads,
 }
 
@@ -262,20 +263,8 @@ impl Queues {
             wait,
             by_lane: DashMap::new(),
             log_end: AtomicU64::new(0),
-            has_retry_check: AtomicBool::new(false),
             loads: RunningLoads::default(),
         }
-    }
-
-    /// Call it before any queue is used.
-    pub(super) fn enable_retry_check(&self) {
-        assert!(self.by_lane.is_empty(), "no queue may deliver before its check");
-        self.has_retry_check.store(true, Ordering::Release);
-    }
-
-    fn new_outbox(&self, is_own: bool) -> Outbox {
-        let is_checked = is_own && self.has_retry_check.load(Ordering::Acquire);
-        Outbox::new(Mode::Local, UncheckedSends::new(is_checked))
     }
 
     /// Lets the queue's next entry cover the records of the other queues too. So every queue shows
@@ -294,7 +283,7 @@ impl Queues {
             journal: journal.unwrap_or(&self.name).to_owned(),
             broker: broker.to_owned(),
             lane_broker: lane_broker.to_owned(),
-            outbox: Mutex::new(self.new_outbox(journal.is_none())),
+            outbox: Mutex::default(),
             wakeup: Notify::new(),
             report: Mutex::default(),
             copies: ArcSwapOption::empty(),
@@ -317,6 +306,16 @@ impl Queues {
     pub(super) fn of_journal(&self, journal: &str) -> Vec<Arc<Queue>> {
         let mut queues = self.all();
         queues.retain(|queue| queue.journal == journal);
+        queues
+    }
+
+    /// The queues of other proxies on which this one has a lease.
+    pub(super) fn taken_over(&self) -> Vec<Arc<Queue>> {
+        let is_leased = |queue: &Queue| queue.outbox.lock().lease_period().is_some();
+        let foreign = self.by_lane.iter().filter(|queue| !queue.is_own());
+        let mut queues: Vec<_> = foreign.map(|queue| Arc::clone(&queue)).collect();
+        queues.retain(|queue| is_leased(queue));
+        queues.sort_unstable_by(|a, b| a.lane_broker.cmp(&b.lane_broker));
         queues
     }
 
@@ -378,16 +377,11 @@ impl Replicator for Queues {
         let outbox = queue.outbox.lock();
         let needs_queue = matches!(outbox.mode(), Mode::Journaled | Mode::Removing(_));
         let is_forced = *outbox.mode() == Mode::Forced;
-        let is_blocked =
-            (needs_queue && !outbox.is_writable()) || outbox.absent_since_ms().is_some();
-        // A reschedule would journal the message, and a transfer would take it elsewhere.
-        let is_unchecked = outbox.unchecked().may_include(message);
+        let is_blocked = needs_queue && !outbox.is_writable();
         let mode_changes = outbox.mode_changes;
         drop(outbox);
         if is_blocked {
             return Err(queue.unavailable());
-        } else if is_unchecked {
-            return Err(UNCHECKED.to_owned());
         }
         let confirmation = async move {
             if is_forced {
@@ -400,6 +394,10 @@ impl Replicator for Queues {
             if is_same_mode { Ok(()) } else { Err(queue.unavailable()) }
         };
         Ok(confirmation.boxed())
+    }
+
+    fn record_changes(&self, changes: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation> {
+        self.record_in_taken_over(changes)
     }
 
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {

@@ -17,7 +17,9 @@
 //! messages due before that time are missing. With a due time in the year 2100, its key says
 //! which cancels an earlier release has not recorded. Otherwise an id of zero stands for a
 //! transaction whose message has been withdrawn, and the hash is that of its mark. With a key
-//! hash, it stands for a key request instead.
+//! hash, it is a change instead: a cancel or reschedule that the owner has made in place of the
+//! queue's proxy. Its hash is that of the selector, and its acceptance time is the new due time, or
+//! zero for a cancel.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -26,6 +28,7 @@ use crate::store::{
     CancelRecord, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord, Hold,
     LaneKey, MessageKey, TimerId,
 };
+use crate::store::{KeyChange, KeyRequest};
 
 const HOLD: u8 = 1;
 const TOMBSTONE: u8 = 2;
@@ -36,6 +39,7 @@ pub(super) enum Record {
     /// The broker of its lane is empty.
     Hold(MessageKey, Hold),
     Tombstone(MessageKey, HistoryRecord),
+    Change(KeyChange),
     Overrides(Overrides),
 }
 
@@ -83,6 +87,16 @@ pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
     let keys = cancel.unique_key_hash.iter().map(|hash| hash.get()).collect();
     let record = HistoryRecord { ending, keys, details: Some(details) };
     put_tombstone(out, cancel.key, &record);
+}
+
+/// Earlier releases read it as a cancel record that has expired.
+pub(super) fn put_change(out: &mut Vec<u8>, KeyChange { request, new_due_ms }: KeyChange) {
+    let key = MessageKey { id: TimerId(0), hash: request.selector_hash };
+    let accepted_ms = new_due_ms.unwrap_or(0);
+    let details = Some(HistoryDetails { accepted_ms, ..HistoryDetails::default() });
+    let ending =
+        Completed { id: key.foreign_id(), at_ms: 0, completion: Completion::MaybeDelivered };
+    put_tombstone(out, key, &HistoryRecord { ending, keys: vec![request.key_hash], details });
 }
 
 /// Whether a tombstone is worth adding to the history, unlike those from [`put_cancel`].
@@ -175,8 +189,14 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
         broker: take_field(rest)?,
         labels: EncodedLabels::default(),
     };
-    let keys = take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
+    let keys: Vec<_> =
+        take_field(rest)?.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).collect();
     details.labels = EncodedLabels::from_bytes(take_field(rest).unwrap_or_default());
+    if let (TimerId(0), &[key_hash], true) = (key.id, &keys[..], details.topic.is_empty()) {
+        let request = KeyRequest { key_hash, selector_hash: key.hash };
+        let new_due_ms = Some(accepted_ms).filter(|due_ms| *due_ms != 0);
+        return Some(Record::Change(KeyChange { request, new_due_ms }));
+    }
     let ending = Completed { id, at_ms, completion };
     Some(Record::Tombstone(key, HistoryRecord { ending, keys, details: Some(details) }))
 }

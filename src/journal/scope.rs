@@ -1,6 +1,6 @@
 //! Tells requests and peers which journals this proxy's responses cover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -9,7 +9,58 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
+use crate::dispatch::overrides::Membership;
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
+
+/// What a response covers of one queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum QueueState {
+    Owned,
+    /// The store has its messages, but its broker cannot be written.
+    Stored,
+    /// Like `Stored`, but the queue has not been read since the start.
+    Unread,
+    /// Another proxy has its messages.
+    Followed,
+    /// Its messages may be in no store at the moment.
+    Changing,
+    Unused,
+}
+
+/// The queues of one journal, each as the hash of its broker's name.
+#[derive(Default)]
+struct Shares {
+    queues: SharedJournal,
+    /// Queues of another proxy that this one had taken over before their broker failed.
+    unwritable: BTreeSet<u64>,
+}
+
+impl Shares {
+    fn add(&mut self, queue: &Queue, state: QueueState) {
+        let id = xxh3_64(queue.broker.as_bytes());
+        match state {
+            QueueState::Owned => self.queues.owned.insert(id),
+            QueueState::Unused if !queue.is_own() => false,
+            QueueState::Stored | QueueState::Unread if !queue.is_own() => {
+                self.unwritable.insert(id)
+            }
+            _ => self.queues.others.insert(id),
+        };
+    }
+
+    /// A lease on one queue shows that the journal's proxy has not returned.
+    fn add_to(mut self, journal: String, scope: &mut JournalScope) {
+        if self.queues.owned.is_empty() {
+            return;
+        }
+        self.queues.owned.append(&mut self.unwritable);
+        if self.queues.others.is_empty() {
+            scope.owned.insert(journal);
+        } else {
+            scope.shared.insert(journal, self.queues);
+        }
+    }
+}
 
 impl Journal {
     /// Whether a lookup may miss messages that a redirect would recover.
@@ -29,10 +80,10 @@ impl Journal {
     pub(super) fn scope(&self, extent: Extent) -> ScopeSnapshot {
         let name = self.context.settings.name.clone();
         let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
-        let mut journals = BTreeMap::<String, SharedJournal>::new();
+        let mut journals = BTreeMap::<String, Shares>::new();
         // Before the queues, because a load may tell of further ones.
         let mut searchable = self.queues.loads.searchable(extent);
-        let mut loads: Vec<(String, MissCheck)> = Vec::new();
+        let mut checks: Vec<(String, MissCheck)> = Vec::new();
         let queues = self.relevant_queues();
         let is_directory_current = Self::is_directory_current(&queues);
         if !queues.iter().any(|queue| queue.is_own()) {
@@ -40,63 +91,79 @@ impl Journal {
         }
         self.add_holders(&queues, &mut scope);
         for queue in queues {
-            let is_unused = self.is_unused(&queue);
-            let (role, has_been_owned, is_assumed) = {
-                let report = queue.report.lock();
-                // One broker that is down must not make every request incomplete.
-                let is_down = report.problem.is_some() && !report.has_obstacle;
-                let is_assumed = is_directory_current && is_down && !report.has_name_conflict;
-                (report.role, report.has_been_owned, is_assumed)
-            };
-            let is_load_paused = queue.report.lock().load_problem.is_some();
-            // The dispatcher cannot tell that an unloaded message is late.
-            let may_hide_lateness = extent == Extent::Overview && is_load_paused;
-            let lacks_messages =
-                queue.copies.load().is_some() || queue.report.lock().is_load_interrupted;
-            let is_in_store = match queue.mode() {
-                Mode::Journaled => (has_been_owned || is_assumed) && !lacks_messages,
-                Mode::Forced => !lacks_messages,
-                Mode::Local | Mode::Removing(_) | Mode::Retired => false,
-            };
             let journal = queue.journal.clone();
-            let SharedJournal { owned, others } = journals.entry(journal.clone()).or_default();
-            let queue_id = xxh3_64(queue.broker.as_bytes());
+            let lease_period = queue.outbox.lock().lease_period();
+            let load = searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next();
+            // The dispatcher cannot tell that an unloaded message is late.
+            let is_paused = queue.report.lock().load_problem.is_some();
+            let load = load.filter(|_| !(is_paused && extent == Extent::Overview));
+            let state = self.state_of(&queue, load.is_some(), is_directory_current);
             scope.load = scope.load.max(self.load_state(&queue));
-            if queue.mode() == Mode::Journaled && self.misses_former_names(&queue) {
-                others.insert(queue_id);
-                scope.changing.insert(journal);
-                continue;
-            } else if role == Role::Owner {
-                owned.insert(queue_id);
-                continue;
-            } else if role == Role::Loading
-                && !may_hide_lateness
-                && let Some(load) =
-                    searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next()
+            if state == QueueState::Owned {
+                if let Some(load) = load {
+                    checks.push((journal.clone(), Box::new(move || load.has_missed())));
+                }
+                if !queue.is_own() {
+                    // A change is recorded only during the lease.
+                    let queue = Arc::clone(&queue);
+                    let has_ended = move || {
+                        lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
+                    };
+                    checks.push((journal.clone(), Box::new(has_ended)));
+                }
+            }
+            journals.entry(journal.clone()).or_default().add(&queue, state);
+            match state {
+                QueueState::Unread => scope.unread.insert(journal),
+                QueueState::Changing => scope.changing.insert(journal),
+                QueueState::Followed => scope.followed.insert(journal),
+                QueueState::Owned | QueueState::Stored | QueueState::Unused => false,
+            };
+        }
+        journals.into_iter().for_each(|(journal, shares)| shares.add_to(journal, &mut scope));
+        ScopeSnapshot { scope, checks }
+    }
+
+    /// `is_searchable`: a lookup finds the messages that are not loaded yet.
+    fn state_of(&self, queue: &Queue, is_searchable: bool, is_current: bool) -> QueueState {
+        let mode = queue.mode();
+        if mode == Mode::Journaled && self.misses_former_names(queue) {
+            return QueueState::Changing;
+        } else if self.lacks_acknowledged(queue) {
+            return QueueState::Followed;
+        }
+        let is_unused = self.is_unused(queue);
+        let has_copies = queue.copies.load().is_some();
+        let report = queue.report.lock();
+        let has_all = !has_copies && !report.is_load_interrupted;
+        // One broker that is down must not make every request incomplete.
+        let is_down = report.problem.is_some() && !report.has_obstacle;
+        match (report.role, mode) {
+            (Role::Owner, _) => QueueState::Owned,
+            (Role::Loading, _) if is_searchable => QueueState::Owned,
+            (_, Mode::Forced) if has_all => QueueState::Stored,
+            (_, Mode::Journaled) if has_all && report.has_been_owned => {
+                let is_released = !queue.is_own() && report.problem.is_none();
+                if is_released { QueueState::Changing } else { QueueState::Stored }
+            }
+            (_, Mode::Journaled)
+                if has_all && is_current && is_down && !report.has_name_conflict =>
             {
-                loads.push((journal, Box::new(move || load.has_missed())));
-                owned.insert(queue_id);
-                continue;
+                QueueState::Unread
             }
-            others.insert(queue_id);
-            if is_in_store && !has_been_owned && queue.mode() == Mode::Journaled {
-                scope.unread.insert(journal);
-            } else if is_unused || is_in_store || role == Role::Retired {
-                continue;
-            } else if queue.is_own() || queue.mode() != Mode::Local {
-                scope.changing.insert(journal);
-            } else {
-                scope.followed.insert(journal);
-            }
+            (role, _) if is_unused || role == Role::Retired => QueueState::Unused,
+            (_, Mode::Local) if !queue.is_own() => QueueState::Followed,
+            _ => QueueState::Changing,
         }
-        for (journal, queues) in journals {
-            if queues.others.is_empty() {
-                scope.owned.insert(journal);
-            } else if !queues.owned.is_empty() {
-                scope.shared.insert(journal, queues);
-            }
-        }
-        ScopeSnapshot { scope, loads }
+    }
+
+    /// Whether this proxy has taken the queue over from one whose disk has further messages.
+    fn lacks_acknowledged(&self, queue: &Queue) -> bool {
+        let overrides = &self.context.parts.overrides;
+        let is_lacking = queue.report.lock().lacks_acknowledged;
+        is_lacking
+            && queue.mode() == Mode::Journaled
+            && overrides.snapshot().membership(&queue.journal) != Some(Membership::Removed)
     }
 
     fn load_state(&self, queue: &Queue) -> Option<LoadState> {
@@ -129,6 +196,8 @@ impl Journal {
                 scope.holders.insert(holder.to_owned());
             }
         }
+        let incomplete = queues.iter().filter(|queue| self.lacks_acknowledged(queue));
+        scope.holders.extend(incomplete.map(|queue| queue.journal.clone()));
         for listed in self.unfollowed_queues(&overrides) {
             scope.followed.insert(listed.journal.to_owned());
             scope.holders.insert(listed.owner.to_owned());

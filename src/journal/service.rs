@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::context::JournalContext;
 use super::copies::Copies;
-use super::key_request_budget::KeyRequestBudgets;
 use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::peer_responses::PeerResponses;
@@ -24,7 +23,6 @@ use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Rep
 use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
-pub(super) const NO_REPLICATED_QUEUE: &str = "no journal queue is writable and replicated";
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a check-back waits for the copies to be current.
@@ -45,7 +43,6 @@ pub(crate) struct Journal {
     /// What this has added to the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
     pub(super) orphans: Mutex<KnownOrphans>,
-    pub(super) key_request_budgets: Mutex<KeyRequestBudgets>,
 }
 
 impl Journal {
@@ -58,7 +55,6 @@ impl Journal {
             has_set_aside_files: false.into(),
             reported_unloaded: AtomicI64::new(0),
             orphans: Mutex::default(),
-            key_request_budgets: Mutex::default(),
         }
     }
 
@@ -176,7 +172,7 @@ impl Journal {
             let own: Vec<_> =
                 cancels.iter().copied().filter(CancelRecord::has_broker(broker)).collect();
             if own.is_empty() {
-                return Ok(false);
+                return Ok(());
             }
             // Records that concern every queue must not make an unavailable one block the others.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
@@ -191,14 +187,10 @@ impl Journal {
             let result = timeout(IMPORT_TIMEOUT.get(), appended).await;
             let is_done = matches!(result, Ok(Ok(Replicated::Done | Replicated::Bypassed)))
                 && !queue.is_slave_behind();
-            if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(is_done) }
+            if must_wait && !is_done { Err(queue.explain_unreplicated()) } else { Ok(()) }
         };
-        let results: Result<Vec<_>, _> =
-            join_all(brokers.iter().map(add)).await.into_iter().collect();
-        if !results?.contains(&true) && cancels.iter().any(|it| it.key_request_ms().is_some()) {
-            return Err(NO_REPLICATED_QUEUE.to_owned());
-        }
-        Ok(())
+
+        join_all(brokers.iter().map(add)).await.into_iter().collect()
     }
 
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and

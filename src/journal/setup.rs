@@ -16,7 +16,6 @@ use super::first_start::{EarlierUse, FirstStart};
 use super::host::{Deferral, Host};
 use super::keys::Keyring;
 use super::owner_state::{self, OwnerState, lock_identity};
-use super::peer_adapter::PeerAdapter;
 use super::queue::Queues;
 use super::service::Journal;
 use super::store_adapter::StoreAdapter;
@@ -27,7 +26,7 @@ use crate::clock::Clock;
 use crate::config::Settings;
 use crate::config::journal::JournalSettings;
 use crate::store::Replicator;
-use crate::timers::TimerService;
+use crate::store::Store;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -121,7 +120,7 @@ impl JournalSetup {
     pub(crate) fn start(
         self,
         data_dir: &Path,
-        timers: Arc<TimerService>,
+        store: Store,
         pool: Pool,
         registry: Arc<BrokerRegistry>,
         parts: JournalParts,
@@ -133,8 +132,6 @@ impl JournalSetup {
                  the message at that moment"
             );
         }
-        let store = timers.store.clone();
-        let peer_cancels = PeerAdapter { timers, peers: Arc::clone(&parts.peers) };
         let clock = Arc::clone(&parts.clock);
         let had_journal = !matches!(data_dir.join("journal").try_exists(), Ok(false));
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
@@ -152,9 +149,8 @@ impl JournalSetup {
             store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),
             brokers: Box::new(masters.with_registry(registry)),
-            peer_cancels: parts.peers.is_enabled().then(|| Box::new(peer_cancels) as _),
+            has_peers: parts.peers.is_enabled(),
             first_log_end: first_start.log_end,
-            first_start_ms: first_start.started_ms,
             has_been_ready: first_start.has_been_ready,
             deferral: Deferral::default(),
             new_rng: Box::new(new_rng),

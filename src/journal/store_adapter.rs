@@ -102,6 +102,14 @@ impl JournalStore for StoreAdapter {
         self.0.discard_all(completions).boxed()
     }
 
+    fn reschedule_unjournaled(
+        &self,
+        id: TimerId,
+        due_ms: EpochMs,
+    ) -> BoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async move { Ok(self.0.reschedule_with(id, due_ms, false).await.map(drop)?) })
+    }
+
     fn insert_history(&self, record: &HistoryRecord) {
         self.0.insert_history(record);
     }

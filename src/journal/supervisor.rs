@@ -15,7 +15,6 @@ use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, file_stem};
 use super::queue::Queues;
-use super::retry_check;
 use super::service::Journal;
 use super::worker::Worker;
 use crate::api::journal::Role;
@@ -48,22 +47,11 @@ impl Supervisor {
         queues: Arc<Queues>,
         states: Vec<OwnerState>,
     ) -> Self {
-        if context.host.peer_cancels.is_some() {
-            queues.enable_retry_check();
-        }
         for state in &states {
             let queue = queues.get(&state.journal, &state.broker);
             let mut outbox = queue.outbox.lock();
             outbox.set_mode(Mode::Journaled);
             outbox.set_unreplicated_from(state.unreplicated_from_ms);
-            outbox.update_unchecked(|it| it.exclude_before(state.journaled_before));
-            if let Some(absence) = state.absence {
-                outbox.update_unchecked(|it| it.resume_absence(absence, context.now()));
-            }
-            if state.has_unchecked_sends {
-                let end = state.last.header.coverage.start;
-                outbox.update_unchecked(|it| it.start_search(end, since_boot()));
-            }
             drop(outbox);
             let mut report = queue.report.lock();
             report.was_ahead_of_directory = state.may_be_outdated;
@@ -80,8 +68,11 @@ impl Supervisor {
         let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);
         let peers = &journal.context.parts.peers;
-        let lease = journal.context.settings.lease;
-        peers.set_journal(Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))), lease);
+        let is_standby = !journal.context.settings.standby_for.is_empty();
+        peers.set_journal(
+            Box::new(move |extent| Some(scope_of.upgrade()?.scope(extent))),
+            is_standby,
+        );
         Self {
             journal,
             states,
@@ -102,7 +93,6 @@ impl Supervisor {
         let unloaded = unloaded.map(|queue| queue.lane_broker.clone()).collect();
         self.tasks.spawn(sample(Arc::clone(&self.journal), unloaded));
         self.tasks.spawn(self.journal().maintain_roster());
-        self.tasks.spawn(self.journal().maintain_presence());
         self.tasks.spawn(self.journal().survey_peers());
         self.tasks.spawn(self.journal().watch_topic_routes());
         self.tasks.spawn(self.journal().watch_group());
@@ -111,6 +101,7 @@ impl Supervisor {
         self.tasks.spawn(delete_unused_copies(self.journal()));
         let mut next_metrics = Duration::ZERO;
         loop {
+            self.journal.context.fence.check();
             let now = since_boot();
             let queues = self.journal.queues.all();
             for queue in &queues {
@@ -151,8 +142,6 @@ impl Supervisor {
                 };
                 self.tasks.spawn(search.run());
                 queue.outbox.lock().set_recovered_end(log_end.0);
-                let check = retry_check::run(Arc::clone(context), Arc::clone(&queue), log_end.0);
-                self.tasks.spawn(check);
                 let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());
                 self.tasks.spawn(worker.run(state, log_end.0));
             }

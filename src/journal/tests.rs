@@ -10,7 +10,6 @@ mod records;
 mod running_loads;
 mod settings;
 mod simulation;
-mod unchecked_sends;
 mod view;
 
 use std::path::PathBuf;
@@ -91,6 +90,7 @@ fn header() -> EntryHeader {
         is_refilling: false,
         has_unrecorded_names: false,
         is_loaded: false,
+        records_changes: false,
         writer: "proxy-b".to_owned(),
         base: Base {
             offset: 8,

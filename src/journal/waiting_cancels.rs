@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::store::{DelayCallback, TimerId};
+use crate::store::DelayCallback;
 use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the time after which a request reports a cancel as undecided.
@@ -14,8 +14,6 @@ struct WaitingCancel {
     /// That of its change in the outbox.
     number: u64,
     since: Duration,
-    /// `None` if it is not passed on to a new owner.
-    id: Option<TimerId>,
     on_delay: Option<DelayCallback>,
 }
 
@@ -28,14 +26,8 @@ pub(super) struct WaitingCancels {
 }
 
 impl WaitingCancels {
-    pub(super) fn push(
-        &mut self,
-        number: u64,
-        id: Option<TimerId>,
-        on_delay: DelayCallback,
-        now: Duration,
-    ) {
-        self.all.push_back(WaitingCancel { number, since: now, id, on_delay: Some(on_delay) });
+    pub(super) fn push(&mut self, number: u64, on_delay: DelayCallback, now: Duration) {
+        self.all.push_back(WaitingCancel { number, since: now, on_delay: Some(on_delay) });
     }
 
     pub(super) fn delay_all(&mut self) {
@@ -63,10 +55,5 @@ impl WaitingCancels {
 
     pub(super) fn has_any_before(&self, time: Duration) -> bool {
         self.all.front().is_some_and(|cancel| cancel.since < time)
-    }
-
-    /// The ids that the producers got.
-    pub(super) fn ids(&self) -> Vec<TimerId> {
-        self.all.iter().filter_map(|cancel| cancel.id).collect()
     }
 }

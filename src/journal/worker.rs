@@ -16,6 +16,7 @@ mod copy_space;
 mod follow;
 mod load;
 mod lost_changes;
+mod missed_changes;
 mod moves;
 mod offline;
 mod old_copies;
@@ -38,6 +39,7 @@ use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use self::missed_changes::MissedChanges;
 use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::{Base, EntryHeader};
@@ -77,8 +79,12 @@ pub(super) struct Worker {
     view: QueueView,
     /// Whether the view has been checked against the queue on this connection.
     is_verified: bool,
-    /// Whether the last owner has been asked to hand the queue back.
-    is_handback_requested: bool,
+    /// The id of the last owner that has been asked to hand the queue back.
+    asked_owner: Option<u64>,
+    /// Set for an own queue while another proxy may own it.
+    missed_changes: Option<MissedChanges>,
+    /// Where the log ended at startup.
+    recovered_end: u64,
     /// The owner id of a claim whose response or ownership file is missing. It had no lease, so
     /// the next claim need not wait.
     unfinished_claim: Option<u64>,
@@ -207,7 +213,9 @@ impl Worker {
             rng: (context.host.new_rng)(),
             view: QueueView::at(last.as_ref().map_or(0, |it| it.offset + 1), last, since_boot()),
             is_verified: false,
-            is_handback_requested: false,
+            asked_owner: None,
+            missed_changes: None,
+            recovered_end: 0,
             unfinished_claim: None,
             backoff: RECONNECT_BACKOFF,
             location: None,
@@ -220,6 +228,11 @@ impl Worker {
 
     /// `log_end` is where the log ended at startup.
     pub(super) async fn run(mut self, state: Option<OwnerState>, log_end: u64) {
+        self.recovered_end = log_end;
+        if state.is_none() && self.queue.is_own() {
+            let first = self.context.host.first_log_end.unwrap_or(log_end);
+            self.missed_changes = Some(MissedChanges::from_base(first.min(log_end)..log_end));
+        }
         let mut phase = Phase::new(state);
         if let Phase::Claimed(claim) = &mut phase {
             for process in &mut claim.state.processes {
@@ -232,6 +245,7 @@ impl Worker {
         while !self.is_done() {
             let Err(err) = self.run_connection(&mut phase).await else { continue };
             self.queue.outbox.lock().revoke_lease();
+            self.deliver_unless_replaced();
             self.set_role(Role::Waiting);
             self.report(|it| it.is_outage = self.is_verified || err.is::<UpstreamError>());
             let err = self.work_offline(&mut phase).await.err().unwrap_or(err);
@@ -253,6 +267,21 @@ impl Worker {
         self.set_problem(failure.map(str::to_owned));
     }
 
+    /// Messages that are in no queue are delivered although theirs cannot be read.
+    fn deliver_unless_replaced(&self) {
+        if !self.queue.has_other_owner() {
+            self.queue.outbox.lock().deliver_unjournaled_until(Duration::MAX);
+        }
+    }
+
+    /// Call it after an exchange with an own queue that began at `contact`. The margin is that of
+    /// the takeover timeout, halved.
+    fn extend_fence(&self, contact: Duration) {
+        if self.queue.is_own() && self.context.host.has_peers {
+            self.context.fence.extend(contact + self.context.settings.lease * 13 / 10);
+        }
+    }
+
     fn is_done(&self) -> bool {
         self.context.is_finished() || self.queue.mode() == Mode::Retired
     }
@@ -265,6 +294,7 @@ impl Worker {
             it.is_empty = false;
         });
         if self.is_ruled_out() && self.view.last.is_none() {
+            self.deliver_unless_replaced();
             return self.idle(phase).await;
         }
         let topic = self.queue.topic();
@@ -310,15 +340,14 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<()> {
         while !self.is_done() {
-            let started = self.context.now();
+            let started = since_boot();
             let (_, max) = connection.bounds().await?;
             if connection.has_topic(max).await? {
                 break;
             }
             let is_unused = max == 0 && self.view.last.is_none();
             if is_unused {
-                self.report_unused(is_unused, started.since_boot);
-                self.record_presence(is_unused, started);
+                self.report_unused(is_unused, started);
             } else {
                 self.report(|it| it.is_unused = false);
             }
@@ -356,6 +385,9 @@ impl Worker {
 
     fn forget_queue(&mut self, mode: Mode) {
         self.view = QueueView::at(0, None, since_boot());
+        if mode == Mode::Retired {
+            self.context.fence.clear_deadline();
+        }
         self.queue.outbox.lock().set_mode(mode);
         self.report(|it| it.is_load_interrupted = false);
     }

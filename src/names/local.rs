@@ -15,6 +15,7 @@ use crate::api::names::{
 use crate::dispatch::overrides::explain_name_target;
 use crate::intercept::schedule::name_in_topic;
 use crate::remoting::message_id;
+use crate::store::KeyRequest;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::backoff::Backoff;
@@ -35,7 +36,7 @@ const DAMAGED: &str =
 const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The word by which lookups find the messages of a name.
-pub(super) fn mark_of(of: &TopicAndName) -> String {
+fn mark_of(of: &TopicAndName) -> String {
     Mark::Name(&of.name).to_string()
 }
 
@@ -55,7 +56,16 @@ impl NameService {
     pub(crate) async fn run_here(&self, steps: &[NameStep]) -> NameResults {
         let run = async |NameStep { of, action }: &NameStep| match action {
             NameAction::Find(search) => self.find_here(of, *search).await.0,
-            NameAction::Withdraw(withdrawal) => self.withdraw_here(of, withdrawal, None).await,
+            NameAction::Withdraw(withdrawal) => {
+                let request =
+                    || KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None);
+                let recorded =
+                    self.timers.record_for_replaced(Operation::Cancel, || vec![request()]);
+                let mut result = self.withdraw_here(of, withdrawal, None).await;
+                result.undecided =
+                    result.undecided.or(recorded.await.err().map(|err| err.to_string()));
+                result
+            }
         };
         NameResults { results: join_all(steps.iter().map(run)).await }
     }

@@ -121,15 +121,15 @@ impl NameService {
 
     /// A standby does not know the open withdrawals of the proxy that it responds for. It may have
     /// returned one of their messages to a `keep`.
-    fn drop_after_absence(&self) {
-        if let Some(at) = self.journal.as_ref().and_then(|journal| journal.last_absent_at()) {
-            self.open.remove_before(at);
+    fn drop_after_takeover(&self) {
+        if let Some(journal) = &self.journal {
+            self.open.remove_before(journal.fence().check());
         }
     }
 
     /// The withdrawals that a starting peer applies before its first delivery.
     pub(crate) fn open_steps(&self) -> NameSteps {
-        self.drop_after_absence();
+        self.drop_after_takeover();
         let all = self.open.by_name.lock();
         let safe = all.iter().filter(|(_, open)| open.awaits.is_none());
         NameSteps { steps: safe.map(|(of, open)| open.step(of)).collect() }
@@ -157,7 +157,7 @@ impl NameService {
     async fn retry_page(&self, page: Vec<(TopicAndName, OpenWithdrawal)>) -> bool {
         let is_synced = page.iter().any(|(_, open)| open.awaits.is_some())
             && self.timers.store.sync().await.is_ok();
-        self.drop_after_absence();
+        self.drop_after_takeover();
         let mut steps = Vec::new();
         for (of, open) in page {
             let step = open.step(&of);

@@ -7,12 +7,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::NameService;
-use super::local::mark_of;
 use crate::api::client::Request;
-use crate::api::names::{MAX_STEPS, NameAction, NameResult, NameStep, NameSteps};
+use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
 use crate::api::{Merged, path};
-use crate::peers::{Extent, FanOut};
-use crate::store::KeyRequest;
+use crate::peers::Extent;
 
 /// One slow message must not delay all sends, and a peer must not get a connection for each.
 const MAX_CONCURRENT_ROUNDS: usize = 8;
@@ -88,18 +86,25 @@ impl NameService {
     }
 
     /// Returns one result for each step. A message in transit can be missed by both its owners, so
-    /// the steps are then repeated once.
+    /// the steps are then repeated.
     pub(super) async fn run_everywhere(
         &self,
         queue: &RoundQueue,
         steps: Vec<NameStep>,
     ) -> Vec<NameResult> {
+        let wait = self.peers.handover_wait();
         let repeated = self.peers.is_enabled().then(|| steps.clone());
         let mut results = self.run_once(queue, steps).await;
-        let may_have_missed = |it: &NameResult| it.is_transferring || it.has_moved;
-        if let Some(steps) = repeated.filter(|_| results.iter().any(may_have_missed)) {
-            for (first, second) in results.iter_mut().zip(self.run_once(queue, steps).await) {
-                *first = std::mem::take(first).followed_by(second);
+        if let Some(steps) = repeated {
+            let mut may_have_missed = results.iter().any(|it| it.is_transferring || it.has_moved);
+            let is_undecided = |it: &NameResult| it.undecided.is_some() || it.has_moved;
+            while std::mem::take(&mut may_have_missed)
+                || (results.iter().any(is_undecided) && wait.should_repeat().await)
+            {
+                let repeated = self.run_once(queue, steps.clone()).await;
+                for (first, second) in results.iter_mut().zip(repeated) {
+                    *first = std::mem::take(first).followed_by(second);
+                }
             }
         }
         results.into_iter().map(NameResult::into_final).collect()
@@ -121,33 +126,12 @@ impl NameService {
             }
             Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
         };
-        missing.problems.extend(older.into_iter().chain(peers.unsearched_journal()));
-        let complete = match missing.into_complete() {
-            Ok(()) => self.record_for_silent_proxies(&mut peers, &steps.steps).await,
-            Err(cause) => Err(cause),
-        };
-        if let Err(cause) = complete {
+        missing.problems.extend(older.into_iter().chain(peers.unsearched()));
+        if let Err(cause) = missing.into_complete() {
             for result in &mut results {
                 result.undecided.get_or_insert_with(|| cause.clone());
             }
         }
         results
-    }
-
-    /// A standby has only the journaled messages of the proxy that it responds for.
-    async fn record_for_silent_proxies(
-        &self,
-        peers: &mut FanOut,
-        steps: &[NameStep],
-    ) -> Result<(), String> {
-        if peers.silent_journals().is_empty() {
-            return Ok(());
-        }
-        let withdrawals = steps.iter().filter(|it| matches!(it.action, NameAction::Withdraw(_)));
-        let request = |NameStep { of, .. }: &NameStep| {
-            KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None)
-        };
-        let requests: Vec<_> = withdrawals.map(request).collect();
-        crate::journal::record_missed_requests(self.journal.as_deref(), peers, &requests).await
     }
 }

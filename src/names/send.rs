@@ -359,9 +359,9 @@ impl NameService {
         if Instant::now() >= deadline {
             return Err(TIMED_OUT.to_owned());
         }
-        match self.journal.as_ref().and_then(|journal| journal.absent_since_ms(broker)) {
-            Some(_) => Err("a standby may be responding in place of this proxy".to_owned()),
-            None => Ok(()),
+        match self.journal.as_ref().is_some_and(|journal| journal.may_be_replaced(broker)) {
+            true => Err("a standby may be responding in place of this proxy".to_owned()),
+            false => Ok(()),
         }
     }
 

@@ -5,6 +5,7 @@
 //! bytes received, not for a declared length, and a slow connection does not block the others.
 
 mod acting_master;
+mod client_routing;
 mod compat;
 mod replicas;
 mod response;
@@ -16,11 +17,14 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::client_routing::ClientRouting;
+use self::client_routing::should_leave;
 pub use self::compat::serve;
 use self::response::{FacadeResponse, Responder};
 use super::endpoints::Endpoints;
@@ -43,7 +47,7 @@ use crate::util::log_limit::LogLimiter;
 
 /// The same idle timeout as a stock name server's.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// During shutdown: the idle time after which a client is disconnected, and the maximum wait.
+/// During shutdown, or when a peer serves better: the idle time after which a client is disconnected, and the maximum wait.
 const SHUTDOWN_DISCONNECT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// As above, when the proxy cannot serve routes. Shorter, because each failed query fails a send.
 const FAILOVER_DISCONNECT: (Duration, Duration) =
@@ -89,6 +93,7 @@ pub(crate) async fn run(
     parts: Parts,
     tls_acceptor: Option<Arc<ClientAcceptor>>,
     descriptors: DescriptorBudget,
+    routing: watch::Receiver<ClientRouting>,
 ) {
     let gate = ConnectionGate::new(
         ClientPort::NameServer,
@@ -103,6 +108,7 @@ pub(crate) async fn run(
             cluster: parts.cluster,
             endpoints: parts.endpoints,
             routes: parts.routes,
+            routing,
         },
         budget: parts.budget,
         metrics: parts.metrics,
@@ -248,6 +254,7 @@ impl<'a> Connection<'a> {
         // Avoids waiting for delayed ACKs. A failure only affects latency.
         drop(self.socket.socket().set_nodelay(true));
         let mut stopping_soon = stopping.clone();
+        let mut routing = self.facade.responder.routing.clone();
         let mut stage = Stage::Running;
         loop {
             let draining = stage == Stage::Draining;
@@ -265,6 +272,9 @@ impl<'a> Connection<'a> {
                 () = stopping.reached(Stage::Cut) => return Ok(()),
                 () = stopping_soon.reached(next), if !draining => {
                     stage = next;
+                    self.schedule_disconnect(SHUTDOWN_DISCONNECT);
+                }
+                true = should_leave(&mut routing), if self.disconnect.is_none() => {
                     self.schedule_disconnect(SHUTDOWN_DISCONNECT);
                 }
                 Some(done) = self.requests.join_next(), if busy => {

@@ -7,8 +7,12 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
+use super::fence::FenceToken;
 use crate::util::backoff::Backoff;
+use std::os::fd::AsFd;
 
+/// The default of `net.core.somaxconn`.
+const MAX_LISTEN_QUEUE: usize = 4_096;
 const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// Returns the next connection. Errors that the client did not cause, such as running out of file
@@ -28,6 +32,30 @@ pub(crate) async fn accept(
             }
         }
     }
+}
+
+/// Like [`accept`], but closes the connections that are waiting when the fence is raised.
+pub(crate) async fn accept_unfenced(
+    listener: &TcpListener,
+    token: &mut FenceToken,
+    on_error: impl Fn(io::Error),
+) -> (TcpStream, SocketAddr) {
+    loop {
+        if let Some(accepted) = token.guard(accept(listener, &on_error)).await {
+            return accepted;
+        }
+        token.renew();
+        if let Err(err) = close_waiting(listener) {
+            on_error(err);
+        }
+    }
+}
+
+/// Bypasses the runtime, which may not have noticed the connections yet.
+fn close_waiting(listener: &TcpListener) -> io::Result<()> {
+    let listener = std::net::TcpListener::from(listener.as_fd().try_clone_to_owned()?);
+    listener.incoming().take(MAX_LISTEN_QUEUE).map_while(Result::ok).for_each(drop);
+    Ok(())
 }
 
 fn is_client_error(err: &io::Error) -> bool {

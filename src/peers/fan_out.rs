@@ -1,6 +1,7 @@
 //! Executes a request locally and at every peer, concurrently.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,17 +9,18 @@ use futures_util::future::{join, join_all};
 use hyper::StatusCode;
 use tokio::time::Instant;
 
-use super::Peers;
 use super::addresses::label;
 use super::compat::LegacyPeers;
 use super::members::Member;
+use super::owners::Owners;
 use super::responses::{LOCAL, Responses};
 use super::scope::{Extent, ScopeSnapshot};
+use super::{Candidate, Peers};
 use crate::api::changes::{HasResults, Results};
 use crate::api::client::{Request, Response, unexpected};
 use crate::api::journal::JournalScope;
 use crate::api::problem::Problem;
-use crate::api::{Merge, Merged, header, path};
+use crate::api::{Merge, Merged, header};
 use crate::clock::since_boot;
 
 /// Forwards one request to the peers, possibly in several rounds.
@@ -37,8 +39,6 @@ pub(crate) struct FanOut {
     extent: Option<Extent>,
     /// The journal scopes of this proxy and of the peers that responded in the last round.
     scopes: Vec<JournalScope>,
-    /// The journals whose owners have responded in place of a silent proxy, in any round.
-    silent_journals: BTreeSet<String>,
 }
 
 impl FanOut {
@@ -52,7 +52,6 @@ impl FanOut {
             legacy: LegacyPeers::default(),
             extent: None,
             scopes: Vec::new(),
-            silent_journals: BTreeSet::new(),
         }
     }
 
@@ -91,7 +90,11 @@ impl FanOut {
             self.scopes.clear();
             return self.combine(own_scope, local.await, Vec::new());
         }
-        let (local, remote) = join(local, Box::pin(self.send(request))).await;
+        let (local, remote) = join(
+            local,
+            Box::pin(self.send_each(own_scope.as_ref(), |address, _| request(address))),
+        )
+        .await;
         self.combine(own_scope, local, remote)
     }
 
@@ -100,56 +103,13 @@ impl FanOut {
         self.local.as_ref()?.scope_snapshot(self.extent?)
     }
 
-    fn add_own_scope(&mut self, snapshot: Option<ScopeSnapshot>) {
-        let mut scope = snapshot.map(ScopeSnapshot::finish);
-        if let Some((peers, scope)) = self.peers.as_ref().zip(scope.as_mut()) {
-            peers.add_presence(scope);
-        }
-        self.scopes.extend(scope);
-        self.silent_journals.extend(self.silent_in_last_round());
-    }
-
-    /// The name of this proxy's journal.
-    pub(crate) fn own_journal(&self) -> Option<String> {
-        Some(self.local.as_ref()?.journal_scope()?.name)
-    }
-
-    pub(crate) fn silent_journals(&self) -> BTreeSet<String> {
-        self.silent_journals.clone()
-    }
-
-    fn silent_in_last_round(&self) -> BTreeSet<String> {
-        let scopes = self.scopes.iter().filter(|_| self.has_peers());
-        let owned = scopes.flat_map(|scope| scope.owned.iter().chain(scope.shared.keys()));
-        owned.filter(|name| !self.has_responded(name)).cloned().collect()
-    }
-
-    /// Asks the peers again. Fails if the proxy of one of these journals may have returned.
-    pub(crate) async fn check_still_silent(
-        &mut self,
-        journals: &BTreeSet<String>,
-    ) -> Result<(), String> {
-        let own_scope = self.own_scope();
-        self.send(|_| Request::get(path::LIVE)).await;
-        self.add_own_scope(own_scope);
-        let silent = self.silent_in_last_round();
-        let is_present = |name| self.scopes.iter().any(|scope| scope.present.contains(name));
-        match journals.iter().find(|name| !silent.contains(*name) || is_present(*name)) {
-            Some(name) => Err(format!("{name} may have returned")),
-            None => {
-                let unanswered = self.missing_responses();
-                Merged { body: (), unanswered, problems: Vec::new() }.into_complete()
-            }
-        }
-    }
-
     fn combine<T: Merge>(
         &mut self,
         own_scope: Option<ScopeSnapshot>,
         local: Result<T, Problem>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
-        self.add_own_scope(own_scope);
+        self.scopes.extend(own_scope.map(ScopeSnapshot::finish));
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
         all.unsearched = self.unsearched();
         all.push(LOCAL.to_owned(), local);
@@ -164,41 +124,9 @@ impl FanOut {
 
     /// Why a message that the last round has not found may exist, although no response is missing.
     pub(crate) fn unsearched(&self) -> Option<String> {
-        self.unsearched_journal().or_else(|| self.unsearched_disk())
-    }
-
-    fn unsearched_disk(&self) -> Option<String> {
-        Some(format!("not found, but {}", self.explain_unjournaled()?))
-    }
-
-    /// A standby has only the journaled messages of the proxy that it responds for.
-    pub(crate) fn explain_unjournaled(&self) -> Option<String> {
-        let members = &self.peers.as_ref().filter(|_| self.extent.is_some())?.members;
-        let silent = self.silent_in_last_round();
-        if self.unanswered.is_empty() && silent.is_empty() {
-            return None;
-        }
-        let known = members.all().into_iter().find(|(store, member)| {
-            self.unanswered.iter().any(|peer| member.is_called(store, peer))
-        });
-        let (proxy, id) = match known {
-            Some((store, member)) => (member.address.to_string(), store),
-            None => {
-                let name = silent.into_iter().find(|name| !is_removed(name, &self.scopes))?;
-                (format!("the proxy {name}"), name)
-            }
-        };
-        Some(format!(
-            "{proxy} has not responded, and may have accepted a match without journaling it; start \
-             that proxy, or run `peers --remove {id}` if its disk is gone for good"
-        ))
-    }
-
-    /// Like [`Self::unsearched`], for what has been journaled.
-    pub(crate) fn unsearched_journal(&self) -> Option<String> {
         let peers = self.local.as_ref().filter(|_| self.extent.is_some())?;
         let Some(journal) = self.scopes.iter().flat_map(|scope| &scope.unread).next() else {
-            return if peers.is_enabled() { self.silent_holder() } else { peers.owned_elsewhere() };
+            return peers.owned_elsewhere();
         };
         Some(format!(
             "not found, but journal {journal} may have it on a broker that has been unreachable \
@@ -206,65 +134,43 @@ impl FanOut {
         ))
     }
 
-    /// Whether every proxy that is known from the flags or the journals has responded in the last
-    /// round, and none is recovering the messages of one that has not.
-    pub(crate) fn has_all_proxies(&self) -> bool {
-        let mut names = self.scopes.iter().flat_map(|scope| {
-            let names = [&scope.owned, &scope.changing, &scope.unread, &scope.holders];
-            names.into_iter().flatten().chain(scope.shared.keys())
-        });
-        self.unanswered.is_empty() && names.all(|name| self.has_responded(name))
-    }
-
-    fn has_responded(&self, name: &str) -> bool {
-        self.scopes.iter().any(|scope| scope.name == name)
-    }
-
-    /// A proxy with an empty disk knows of a peer that is gone only through the journals.
-    fn silent_holders(&self) -> impl Iterator<Item = &String> {
-        let holders = self.scopes.iter().flat_map(|scope| &scope.holders);
-        holders.filter(|name| !self.has_responded(name))
-    }
-
-    fn silent_holder(&self) -> Option<String> {
-        let holder = self.silent_holders().next()?;
-        Some(format!(
-            "not found, but the proxy {holder} may have it, and has not responded; check --peers, \
-             and run `journal` for the state of its messages"
-        ))
-    }
-
-    /// The peers that did not respond. For messages: those that no journal's owner responds for,
-    /// and the journals that are changing hands.
+    /// The peers that did not respond. For messages: only those that may own some, and the journals
+    /// that are changing hands.
     fn missing_responses(&self) -> Vec<String> {
         let mut missing = self.unanswered.clone();
-        let Some(peers) = self.local.as_ref().filter(|_| self.extent.is_some()) else {
+        let is_for_owners = self.extent.is_some() && !self.scopes.is_empty();
+        let Some(peers) = self.local.as_ref().filter(|_| is_for_owners) else {
             return missing.into_iter().collect();
         };
-        let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
-        let mut present = peers.announcements.names(since_boot());
-        present.extend(self.scopes.iter().flat_map(|scope| &scope.present).cloned());
-        let is_represented = |name: &String| is_owned(name) && !present.contains(name);
-        if !missing.is_empty() && !self.scopes.is_empty() {
-            let members = peers.members.all();
-            missing.retain(|peer| {
-                let mut named =
-                    members.iter().filter(|(store, it)| it.is_called(store, peer)).peekable();
-                match named.peek() {
-                    Some(_) => !named.all(|(_, it)| it.journal.iter().any(is_represented)),
-                    // This proxy has never seen it, for example because its disk is new.
-                    None => !self.scopes.iter().any(|scope| scope.represented.contains(peer)),
-                }
-            });
+        let members = if missing.is_empty() { BTreeMap::new() } else { peers.members.all() };
+        let owners =
+            Owners { scopes: &self.scopes, members: &members, is_in_group: peers.is_standby() };
+        if !peers.is_enabled() {
+            // Its responses never cover another proxy.
+            return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();
         }
-        let changing = self.scopes.iter().flat_map(|it| &it.changing).filter(|it| !is_owned(it));
-        missing.extend(changing.map(|name| format!("journal {name} (being recovered)")));
-        if missing.is_empty() && peers.is_enabled() {
-            // Their addresses are unknown, but they may have further matches or copies.
-            let silent = self.silent_holders().filter(|name| !is_represented(name));
-            missing.extend(silent.map(|name| format!("proxy {name} (owns a journal)")));
+        missing = owners.missing(missing);
+        if self.extent == Some(Extent::Names) {
+            // A former owner still has its copies of the messages, and cannot change them.
+            let changing = self.scopes.iter().flat_map(|it| it.changing.iter().chain(&it.unread));
+            peers.handover.observe(missing.iter().chain(changing).cloned().collect(), since_boot());
         }
         missing.into_iter().collect()
+    }
+
+    /// The candidates whose response the last round did not need, and that would only delay this
+    /// one. The synchronization finds out when they return.
+    fn needless(&self, peers: &Peers, own: &JournalScope, candidates: &[Candidate]) -> Vec<String> {
+        let remote = peers.last_scopes.load();
+        let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
+        let members = peers.members.all();
+        let owners = Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() };
+        let is_needless = |address: &SocketAddr| match peers.suspects.contains(address) {
+            true => !owners.needs(&address.to_string()),
+            false => self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string()),
+        };
+        let addresses = candidates.iter().map(|peer| peer.client.address);
+        addresses.filter(is_needless).map(|address| address.to_string()).collect()
     }
 
     /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
@@ -297,7 +203,8 @@ impl FanOut {
             return None;
         }
         let choose = |peers| if is_pending_here || peers > 1 { if_none } else { request };
-        let remote = Box::pin(self.send_each(|_, peers| choose(peers).clone())).await;
+        let remote =
+            Box::pin(self.send_each(own_scope.as_ref(), |_, peers| choose(peers).clone())).await;
         let is_decided =
             |status: StatusCode| status.is_success() || status == StatusCode::NOT_FOUND;
         if !remote.iter().all(|(_, response)| is_decided(response.0.status())) {
@@ -322,7 +229,8 @@ impl FanOut {
         let may_delegate = matches!(has_matches, Ok(false))
             && self.peers.as_ref().is_some_and(|it| it.has_one_responsive_peer());
         let choose = |peers| if may_delegate && peers == 1 { change } else { select };
-        let remote = Box::pin(self.send_each(|_, peers| choose(peers).clone())).await;
+        let remote =
+            Box::pin(self.send_each(own_scope.as_ref(), |_, peers| choose(peers).clone())).await;
         self.combine(own_scope, has_matches.map(|_| T::default()), remote)
     }
 
@@ -359,7 +267,7 @@ impl FanOut {
     fn has_all_journals(&self) -> bool {
         let is_owned = |name: &String| JournalScope::is_owned_among(&self.scopes, name);
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
-        !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched_journal().is_none()
+        !self.scopes.is_empty() && followed.all(is_owned) && self.unsearched().is_none()
     }
 
     /// One response per peer, with its address.
@@ -367,17 +275,21 @@ impl FanOut {
         &mut self,
         request: impl Fn(&str) -> Request,
     ) -> Vec<(String, Response)> {
-        self.send_each(|address, _| request(address)).await
+        self.send_each(None, |address, _| request(address)).await
     }
 
     /// `request` gets a peer's address and the number of peers.
     async fn send_each(
         &mut self,
+        own_scope: Option<&ScopeSnapshot>,
         request: impl Fn(&str, usize) -> Request,
     ) -> Vec<(String, Response)> {
         self.scopes.clear();
-        let Some(peers) = &self.peers else { return Vec::new() };
+        let Some(peers) = self.peers.clone() else { return Vec::new() };
         let (mut candidates, resolution) = peers.candidates().await;
+        if let Some(own) = own_scope {
+            self.unanswered.extend(self.needless(&peers, &own.scope, &candidates));
+        }
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(resolution.unresolved.iter().cloned());
         let authorized = |address: String| {
@@ -409,11 +321,10 @@ impl FanOut {
                 let scope = response.header(header::JOURNAL);
                 let scope = scope.and_then(|it| serde_json::from_str::<JournalScope>(&it).ok());
                 let journal = scope.as_ref().map(|it| it.name.clone());
-                let checks_requests = scope.as_ref().is_some_and(|it| it.checks_requests);
                 self.scopes.extend(scope);
                 match response.header(header::STORE) {
                     Some(store) if stores.insert(store.clone()) => {
-                        let member = Member { address, name, journal, checks_requests };
+                        let member = Member { address, name, journal };
                         peers.members.insert(&store, &process, member);
                     }
                     Some(_) => {}
@@ -424,6 +335,18 @@ impl FanOut {
         }
         let balanced = peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_any());
         self.unanswered.extend(balanced.into_iter().map(label));
+        peers.last_scopes.store(Arc::new(self.scopes.clone()));
+        self.add_silent_members(&peers, &stores, &responses);
+        responses
+    }
+
+    /// `stores` are those of the peers that have responded.
+    fn add_silent_members(
+        &mut self,
+        peers: &Peers,
+        stores: &HashSet<String>,
+        responses: &[(String, Response)],
+    ) {
         for (store, Member { address, journal, .. }) in peers.members.all() {
             let has_recovered = |it: &JournalScope| {
                 journal.as_ref() == Some(&it.name) && it.owned.contains(&it.name)
@@ -443,32 +366,9 @@ impl FanOut {
                 });
             }
         }
-        responses
     }
 
     pub(crate) fn unanswered(&self) -> &BTreeSet<String> {
         &self.unanswered
-    }
-}
-
-/// Whether all proxies that record removals confirm this one, and there is such a proxy. One that
-/// has been down may not know that the removed proxy has returned.
-fn is_removed(name: &str, scopes: &[JournalScope]) -> bool {
-    let mut recording = scopes.iter().filter(|scope| scope.checks_requests).peekable();
-    recording.peek().is_some() && recording.all(|scope| scope.removed.contains(name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_removal_needs_a_proxy_that_confirms_it() {
-        let earlier_release = JournalScope::default;
-        let unaware = || JournalScope { checks_requests: true, ..earlier_release() };
-        let confirming = || JournalScope { removed: ["b".to_owned()].into(), ..unaware() };
-        assert!(is_removed("b", &[confirming(), earlier_release()]));
-        assert!(!is_removed("b", &[confirming(), unaware()]));
-        assert!(!is_removed("b", &[earlier_release()]));
     }
 }

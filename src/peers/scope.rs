@@ -18,21 +18,21 @@ pub(crate) enum Extent {
 /// Reports which journals this proxy covers at the moment.
 pub(crate) type ScopeSource = Box<dyn Fn(Extent) -> Option<ScopeSnapshot> + Send + Sync>;
 
-/// Says whether a lookup may have missed a message since the snapshot was taken.
+/// Says whether a request may have missed a message since the snapshot was taken.
 pub(crate) type MissCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The scope before a request, which may miss a message that is loaded meanwhile.
 pub(crate) struct ScopeSnapshot {
     pub(crate) scope: JournalScope,
-    /// The journals that are being loaded, and count as if that had ended.
-    pub(crate) loads: Vec<(String, MissCheck)>,
+    /// For the journals that are being loaded or may be handed back, and count as owned.
+    pub(crate) checks: Vec<(String, MissCheck)>,
 }
 
 impl ScopeSnapshot {
     /// Call it after the request.
     pub(crate) fn finish(self) -> JournalScope {
-        let Self { mut scope, loads } = self;
-        for (journal, _) in loads.into_iter().filter(|(_, has_missed)| has_missed()) {
+        let Self { mut scope, checks } = self;
+        for (journal, _) in checks.into_iter().filter(|(_, has_missed)| has_missed()) {
             scope.owned.remove(&journal);
             scope.shared.remove(&journal);
             scope.changing.insert(journal);

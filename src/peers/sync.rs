@@ -10,8 +10,10 @@ use hyper::Method;
 use tokio::time::{Instant, sleep};
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
+use super::introduction::OutdatedPeers;
 use super::{FanOut, Peers};
 use crate::api::client::Request;
+use crate::api::peers::Introduction;
 use crate::api::status::{Condition, ConditionCode, ConditionParams};
 use crate::api::{Merged, path};
 use crate::clock::Clock;
@@ -20,8 +22,6 @@ use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
-const UNLISTED_CALLER: &str = "another proxy sends requests here, but no address in --peers leads \
-    to it, so changes miss its messages; list each proxy's own address, and no load balancer";
 /// How often each address is sampled in the first round. Later rounds take one sample.
 const FIRST_SAMPLES: usize = 12;
 /// Short, because a silent peer must not delay the round. The next round samples again.
@@ -32,16 +32,21 @@ impl Peers {
     pub(crate) async fn synchronize(
         self: Arc<Self>,
         overrides: Arc<OverrideStore>,
+        introduction: Introduction,
         guard: StartupGuard,
     ) {
         let mut guard = Some(guard);
         // An earlier release stays behind, because it ignores what it does not know.
         let mut last_push = None;
         let mut samples = FIRST_SAMPLES;
+        let mut outdated = OutdatedPeers::new();
         loop {
             let mut fan_out = self.fan_out();
-            let ((others, mut errors), ()) =
-                tokio::join!(read_overrides(&mut fan_out), self.sample_addresses(samples));
+            let ((others, mut errors), (), ()) = tokio::join!(
+                read_overrides(&mut fan_out),
+                self.sample_addresses(samples),
+                self.introduce(&introduction, &mut outdated)
+            );
             samples = 1;
             for (peer, cause) in &errors {
                 self.log_sync_error(&format!("{peer}: {cause}"));
@@ -55,6 +60,7 @@ impl Peers {
                 )),
                 Err(err) => self.log_sync_error(&err.to_string()),
             }
+            self.forget_removed(&overrides.snapshot());
             if let Err(err) = self.members.save().await {
                 self.log_sync_error(&err.to_string());
             }
@@ -71,6 +77,17 @@ impl Peers {
             }
             self.connections.close_expired();
             sleep(SYNC_INTERVAL).await;
+        }
+    }
+
+    /// Applies the removals that were made at other proxies. A running peer joins again by itself.
+    fn forget_removed(&self, overrides: &Overrides) {
+        for (store, member) in self.members.all() {
+            let is_removed =
+                overrides.removed_proxies().any(|it| Some(it) == member.journal.as_ref());
+            if is_removed && self.suspects.contains(&member.address) {
+                self.members.remove(&store, None);
+            }
         }
     }
 
@@ -129,12 +146,7 @@ impl Peers {
             let params = ConditionParams { journal, ..ConditionParams::of_peer(peer) };
             ConditionCode::PeerUnreachable.about(params).with_detail(cause)
         };
-        let mut all: Vec<_> = self.failures.lock().iter().map(condition).collect();
-        if all.is_empty() && self.callers.lock().has_unreached() {
-            let params = ConditionParams::of_peer("(unlisted)");
-            all.push(ConditionCode::PeerSettings.about(params).with_detail(UNLISTED_CALLER));
-        }
-        all
+        self.failures.lock().iter().map(condition).collect()
     }
 
     fn log_sync_error(&self, cause: &str) {

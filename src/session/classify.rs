@@ -2,7 +2,6 @@
 
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
-use super::late_sends::SendTime;
 use crate::admission::{HoldScope, Rejection, topic_of};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -12,7 +11,6 @@ use crate::intercept::decide::{
 use crate::intercept::hold::lane;
 use crate::intercept::order::is_ordered;
 use crate::intercept::validate;
-use crate::journal::LATE_ARRIVAL_MS;
 use crate::metrics::{Why, why};
 use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
@@ -109,7 +107,7 @@ impl RequestContext {
         let unheld_names = self.unheld_names(send, &decision, scope, arrival, policy);
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
-                if let Some(messages) = self.hold_for_retry_check(send, arrival, policy) {
+                if let Some(messages) = self.overtaken_messages(send, arrival, policy) {
                     return Ok(RequestClass::Admit(Intent::Hold(messages)));
                 }
                 match self.queue_behind_backlog(send, arrival, policy) {
@@ -170,30 +168,23 @@ impl RequestContext {
         self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
     }
 
-    /// The messages, if they may have become due on their way, and their retry may have been
-    /// cancelled meanwhile.
-    fn hold_for_retry_check(
+    /// The messages, if they have become due on their way, and a change has overtaken them. They
+    /// are admitted like a hold, and then rejected.
+    fn overtaken_messages(
         &self,
         send: &Command,
         arrival: EpochMs,
         policy: &Policy,
     ) -> Option<ValidatedMessages> {
-        if is_half(send) {
+        /// A send may be older than it looks, and a pause may have kept its retry pending.
+        const MARGIN_MS: i64 = 120_000;
+        let time = self.send_time(send, arrival).filter(|it| it.is_late() && !is_half(send))?;
+        let earliest_ms = time.sent_ms.saturating_sub(MARGIN_MS);
+        let Decision::Hold { kind, .. } = decide(send, earliest_ms, true, policy) else {
             return None;
-        }
-        let time = self.send_time(send, arrival);
-        let journal = self.shared.journal.as_ref();
-        let current_ms = journal.and_then(|it| it.absent_since_ms(&self.port.broker.name));
-        let recent_ms = time.and_then(|it| it.absence).map(|(since_ms, _)| since_ms);
-        let absent_ms = current_ms.into_iter().chain(recent_ms).min();
-        let late_ms = time.filter(SendTime::is_late).map(|it| it.sent_ms);
-        // It may have been sent that long before, and a pause may have kept its retry pending.
-        let since_ms = absent_ms.into_iter().chain(late_ms).min()?.saturating_sub(LATE_ARRIVAL_MS);
-        let Decision::Hold { kind, .. } = decide(send, since_ms, true, policy) else { return None };
+        };
         let mut messages = self.validate_messages(send, arrival, arrival, kind, policy).ok()?;
-        let needs_check =
-            absent_ms.is_some() || !self.announce(send, &mut messages, time?).is_empty();
-        needs_check.then_some(messages)
+        self.check_late(send, &mut messages, time).is_err().then_some(messages)
     }
 
     /// The message, if earlier ones of its queue are due and not delivered yet.

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::SessionShared;
-use super::backlog::ConnectionBacklog;
 use super::broker_port::BrokerPort;
 use super::context::RequestContext;
 use super::frame_tracker::RawHeader;
@@ -92,7 +91,7 @@ impl Session {
             responses: Arc::clone(&responses),
             admission,
             sequencer: Default::default(),
-            backlog: ConnectionBacklog::new(accepted_at),
+            fence: shared.fence_token(),
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
         });
         Self {

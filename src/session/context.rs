@@ -7,7 +7,6 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::SessionShared;
-use super::backlog::ConnectionBacklog;
 use super::broker_port::BrokerPort;
 use super::producer_clock::ProducerClock;
 use super::response_queue::{Reservation, ResponseContent, ResponsePermit, ResponseQueue};
@@ -15,6 +14,7 @@ use super::sequencer::Sequencer;
 use crate::admission::{Admission, Rejection};
 use crate::intercept::hold::PendingResponse;
 use crate::metrics::Why;
+use crate::net::fence::FenceToken;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
@@ -31,7 +31,7 @@ pub(super) struct RequestContext {
     pub(super) responses: Arc<ResponseQueue>,
     pub(super) admission: Arc<Admission>,
     pub(super) sequencer: Sequencer,
-    pub(super) backlog: ConnectionBacklog,
+    pub(super) fence: FenceToken,
     pub(super) producer_clock: Mutex<ProducerClock>,
 }
 

@@ -20,6 +20,7 @@ use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send as SendView;
 use crate::session::local_requests::{LocalRequests, RequestOrigin};
+use crate::timers::NOTHING_STORED;
 use crate::upstream::capabilities::Capability;
 use crate::upstream::config_cache::ConfigState;
 
@@ -72,7 +73,7 @@ impl RequestContext {
         }
         let (position, this) = (self.sequencer.enqueue(&topic), Arc::clone(self));
         self.spawn(async move {
-            let decided = deciding.await;
+            let Some(decided) = this.fence.guard(deciding).await else { return };
             let executed = this.sequencer.run(position, || this.execute(decided, reservation));
             let Some((forward, original, reservation)) = executed.await else { return };
             let request = match forward {
@@ -102,7 +103,7 @@ impl RequestContext {
         let mut result = self.admit(&request, &intent).await;
         if let (Ok(Some(_)), Intent::Hold(messages)) = (&result, &mut intent)
             && let Some(time) = send_time.filter(|time| self.may_be_missed(&request, *time))
-            && let Err(rejection) = Box::pin(self.check_late(&request, messages, time)).await
+            && let Err(rejection) = self.check_late(&request, messages, time)
         {
             result = Err(rejection);
         }
@@ -169,19 +170,25 @@ impl RequestContext {
                 self.count_relayed(why::PAST);
                 Ok(None)
             }
-            Ok(admitted) if is_hold => self.check_journal_for(request).map(|()| Some(admitted)),
+            Ok(admitted) if is_hold => self.await_journal(request).await.map(|()| Some(admitted)),
             result => result.map(Some),
         }
     }
 
-    /// Rejects a send that would get code 10 to 12 from the journal, if its client takes that for a
-    /// failure. Each of its retries would be held as a new message.
-    fn check_journal_for(&self, send: &Command) -> Result<(), Rejection> {
-        let is_repeated = send.header.is_resent_as_new_message() && !send.is_oneway();
-        let Some(journal) = self.shared.journal.as_ref().filter(|_| is_repeated) else {
-            return Ok(());
-        };
-        journal.check_replicating(&self.port.broker.name).map_err(Rejection::unavailable)
+    /// Waits briefly for a lease. Without one, the send gets code 11, unless that would do harm.
+    async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
+        let Some(journal) = &self.shared.journal else { return Ok(()) };
+        let broker = &self.port.broker.name;
+        if journal.await_lease(broker).await.is_err() && journal.should_give_way() {
+            let remark =
+                format!("this proxy cannot write its journal, but a peer can{NOTHING_STORED}");
+            return Err(Rejection::unavailable(remark));
+        }
+        // This client takes code 11 for a failure, and each retry would be held as a new message.
+        if send.header.is_resent_as_new_message() && !send.is_oneway() {
+            journal.check_replicating(broker).map_err(Rejection::unavailable)?;
+        }
+        Ok(())
     }
 
     /// Rejects a half message that could not be held if it were committed now.
@@ -232,8 +239,9 @@ impl RequestContext {
                 return Some((Forward::DelayedHalf(half), request, reservation));
             }
             (Ok(Some(_)), Intent::Cancel) => {
+                let fence = self.fence.clone();
                 self.respond_later(request, reservation, |requests, request, origin| async move {
-                    (requests.cancel(&request, &origin).await, None)
+                    (fence.guard(requests.cancel(&request, &origin)).await.flatten(), None)
                 });
             }
             (Ok(Some(admitted)), Intent::Read) => {

@@ -28,7 +28,7 @@ use crate::timers::PendingCommit;
 
 /// The validated contents of a send request.
 pub(super) struct ValidatedMessages {
-    pub(super) arrival: EpochMs,
+    arrival: EpochMs,
     largest: StoredSize,
     contents: SendContents,
     /// Set if cancels wait for these messages.
@@ -54,13 +54,11 @@ impl ValidatedMessages {
         Self { arrival, largest, contents, announced: Vec::new() }
     }
 
-    /// Each message of `request` that is to be held, with its due time.
-    pub(super) fn due_times<'a>(&'a self, request: &'a Command) -> Vec<(&'a Command, EpochMs)> {
+    /// Each message of `request` that is to be held.
+    pub(super) fn held<'a>(&'a self, request: &'a Command) -> Vec<&'a Command> {
         match &self.contents {
-            SendContents::Single { due_ms, .. } => vec![(request, *due_ms)],
-            SendContents::Batch { held, .. } => {
-                held.iter().map(|member| (&member.send, member.due_ms)).collect()
-            }
+            SendContents::Single { .. } => vec![request],
+            SendContents::Batch { held, .. } => held.iter().map(|member| &member.send).collect(),
         }
     }
 

@@ -99,8 +99,6 @@ impl<'a> Inbound<'a> {
             if is_halting && self.is_at_boundary() {
                 return Ok(());
             }
-            let backlog = &self.session.context.backlog;
-            let wait_start = backlog.is_draining().then(Instant::now);
             tokio::select! {
                 biased;
                 () = self.client.readable() => {}
@@ -108,9 +106,6 @@ impl<'a> Inbound<'a> {
                     is_halting = true;
                     continue;
                 }
-            }
-            if let Some(start) = wait_start {
-                backlog.record_wait(start.elapsed());
             }
             self.read(is_halting).await?;
         }

@@ -87,8 +87,9 @@ async fn accept(listener: &TcpListener, port: &Arc<BrokerPort>, shared: &Arc<Ses
             tracing::error!(port = port.port, %err, unlogged, "cannot accept connections");
         }
     };
+    let mut fence = shared.fence_token();
     loop {
-        let (client, peer) = accept::accept(listener, on_error).await;
+        let (client, peer) = accept::accept_unfenced(listener, &mut fence, on_error).await;
         admit(ClientStream::new(client), peer, port, shared);
     }
 }
@@ -147,11 +148,12 @@ fn admit(
     shared.metrics.session_opened.inc();
     shared.metrics.session_open.inc();
     let in_use = port.lease.connected();
+    let fence = shared.fence_token();
     let session =
         serve_client(client, peer, Arc::clone(port), Arc::clone(shared), permit.revoked());
     let open = shared.metrics.session_open.clone();
     shared.tasks.spawn(async move {
-        session.await;
+        fence.guard(session).await;
         open.dec();
         drop(in_use);
         drop(permit);

@@ -39,7 +39,7 @@ use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
-use crate::timers::{LateSendChecker, TimerService};
+use crate::timers::TimerService;
 use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
@@ -116,7 +116,6 @@ pub(crate) struct LocalRequestParts {
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
-    pub(crate) late_sends: LateSendChecker,
     pub(crate) names: Arc<NameService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) broker_names: Arc<dyn BrokerNames>,
@@ -155,10 +154,6 @@ impl LocalRequests {
 
     pub(crate) fn names(&self) -> &Arc<NameService> {
         &self.parts.names
-    }
-
-    pub(crate) fn late_sends(&self) -> &LateSendChecker {
-        &self.parts.late_sends
     }
 
     /// The response to a lookup, and a permit to keep until it is written.

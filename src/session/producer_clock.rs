@@ -1,12 +1,12 @@
 //! Estimates how long a send was on its way, from its born time.
 //!
 //! The quickest recent send of a connection gives the offset of the producer's clock. The first
-//! sends may all be one backlog, so for them the producer's clock is taken as correct.
+//! sends may all be one backlog, so for them the producer's clock is taken as correct. No
+//! send is taken to be older than its connection.
 
 use std::time::Duration;
 
 use crate::clock::EpochMs;
-use crate::journal::LATE_ARRIVAL_MS;
 
 /// How long after its first send a connection's offset is used.
 const CALIBRATION_MS: i64 = 2_000;
@@ -14,8 +14,6 @@ const CALIBRATION_MS: i64 = 2_000;
 const PERIOD_MS: i64 = 120_000;
 /// A born time that precedes the previous one by more than this shows a step of the clock.
 const STEP_MS: i64 = 10_000;
-/// A born time that is further ahead says nothing about the age of a first send.
-const MAX_LEAD_MS: i64 = 1_000;
 /// A value that is further from the proxy's clock is taken as a constant.
 const MAX_OFFSET_MS: u64 = 86_400_000;
 
@@ -50,13 +48,8 @@ impl ProducerClock {
             return Duration::ZERO;
         }
         let now_ms = millis(now);
-        let connection_age_ms = now_ms - self.accepted_ms;
-        let age_ms = match self.calibrated_age_ms(born_ms, now_ms) {
-            Some(age_ms) => age_ms,
-            None if born_ms - wall_ms > MAX_LEAD_MS => connection_age_ms + MAX_LEAD_MS,
-            // A forwarder or the listen queue may have kept the connection waiting.
-            None => (wall_ms - born_ms).min(connection_age_ms + LATE_ARRIVAL_MS),
-        };
+        let age_ms = self.calibrated_age_ms(born_ms, now_ms).unwrap_or(wall_ms - born_ms);
+        let age_ms = age_ms.min(now_ms - self.accepted_ms);
         Duration::from_millis(age_ms.try_into().unwrap_or(0))
     }
 
@@ -102,9 +95,7 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_matters_only_for_the_first_sends() {
-        for (skew_ms, first_age_ms) in
-            [(0, 0), (-30_000, 30_000), (-3_600_000, 120_500), (30_000, 1_500)]
-        {
+        for (skew_ms, first_age_ms) in [(0, 0), (-300, 300), (-3_600_000, 500), (30_000, 0)] {
             let sends = [(500, 500), (3_000, 3_000), (4_000, 9_000), (4_001, 600_000)];
             let sends = sends.map(|(sent_ms, now_ms)| (sent_ms + skew_ms, now_ms));
             assert_eq!(ages(sends), [first_age_ms, 0, 5_000, 595_999], "{skew_ms}");
@@ -118,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_offset_follows_a_clock_that_is_set_back() {
-        assert_eq!(ages([(0, 0), (-50_000, 10_000), (-48_000, 12_000)]), [0, 60_000, 0]);
+        assert_eq!(ages([(0, 0), (-50_000, 10_000), (-48_000, 12_000)]), [0, 10_000, 0]);
         assert_eq!(ages([(0, 0), (119_000, 120_000), (239_000, 240_000)]), [0, 1_000, 0]);
     }
 

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
 use super::key_hash::unique_key_hash;
-use super::key_request::{KEY_REQUEST_RETENTION_MS, KeyRequest};
+use super::key_request::KEY_REQUEST_RETENTION_MS;
 use super::marks::{Mark, Origin};
 use super::message::{Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
@@ -64,8 +64,8 @@ pub(crate) enum CancelCause {
     Unconfirmed { maybe_sent: bool },
     /// The unconfirmed cancel of the record at this place has its result.
     Settled,
-    /// Not about one message: a cancel or reschedule by key was complete although a proxy had not
-    /// responded. The hashes are those of its [`KeyRequest`].
+    /// Not about one message: release bbe34d13 has confirmed a change by key although a proxy had
+    /// not responded. The hashes are those of its [`super::KeyRequest`].
     KeyRequest,
 }
 
@@ -144,16 +144,6 @@ impl CancelRecord {
             self.cause = CancelCause::KeyRequest;
         }
         self
-    }
-
-    /// It belongs in every queue, because any broker may be removed.
-    pub(crate) fn of_key_request(request: KeyRequest, made_ms: EpochMs) -> Self {
-        let until_ms = made_ms.saturating_add(KEY_REQUEST_RETENTION_MS);
-        Self {
-            key: MessageKey { hash: request.selector_hash, ..NO_KEY },
-            unique_key_hash: NonZeroU64::new(request.key_hash),
-            ..Self::without_key(until_ms, CancelCause::KeyRequest)
-        }
     }
 
     /// When the request was made, for a record of [`CancelCause::KeyRequest`].
@@ -306,10 +296,7 @@ impl CancelRecord {
     pub(super) fn is_passed_on(&self) -> bool {
         self.as_cancel().is_some()
             || self.is_transaction()
-            || matches!(
-                self.cause,
-                CancelCause::Forgotten | CancelCause::Unrecorded | CancelCause::KeyRequest
-            )
+            || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
     }
 
     /// Returns a test for the records that belong in the journal queue of this broker field.
@@ -342,7 +329,8 @@ impl CancelRecord {
     pub(crate) fn import(bytes: &[u8]) -> Option<Self> {
         let record = Self::decode(bytes).filter(|_| bytes.len() == CANCEL_RECORD_LEN)?;
         let is_valid = record.place == NO_PLACE && record.key.id < TimerId::LIMIT;
-        (record.is_passed_on() && is_valid).then_some(record)
+        let is_known = record.is_passed_on() || record.cause == CancelCause::KeyRequest;
+        (is_known && is_valid).then_some(record)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

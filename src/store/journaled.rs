@@ -61,6 +61,14 @@ impl Store {
         Some(self.shared.replicator.as_ref()?.load_page(&rest, limit)?.await)
     }
 
+    /// See [`super::Replicator::record_changes`].
+    pub(crate) fn record_changes(
+        &self,
+        changes: &dyn Fn() -> Vec<super::KeyChange>,
+    ) -> Option<ChangeConfirmation> {
+        self.shared.replicator.as_ref()?.record_changes(changes)
+    }
+
     /// See [`super::Replicator::load_all`]. Each request that needs all messages starts with it.
     pub(crate) fn load_all(&self) {
         if let Some(replicator) = &self.shared.replicator {

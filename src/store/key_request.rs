@@ -1,14 +1,12 @@
 //! Identifies the messages that a cancel or reschedule by key has selected.
 //!
-//! A proxy that has missed such a request checks its unjournaled messages against the records of
-//! them. See [`super::CancelRecord::of_key_request`].
+//! A standby records them in the queue of the proxy that it responds for.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::key_hash::unique_key_hash;
 
-/// How long the record of a request is kept. Its time is derived from this, so it is part of the
-/// format.
+/// How long release bbe34d13 has kept the record of a request. Its time is derived from this.
 pub(crate) const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,13 +17,21 @@ pub(crate) struct KeyRequest {
     pub(crate) selector_hash: u64,
 }
 
+/// A cancel or a reschedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeyChange {
+    pub(crate) request: KeyRequest,
+    /// `None` for a cancel.
+    pub(crate) new_due_ms: Option<i64>,
+}
+
 impl KeyRequest {
     /// Without a topic, the key is a unique key.
     pub(crate) fn new(topic: Option<&[u8]>, key: &[u8], tag: Option<&[u8]>) -> Self {
         Self::of_hash(topic, unique_key_hash(key), tag)
     }
 
-    fn of_hash(topic: Option<&[u8]>, key_hash: u64, tag: Option<&[u8]>) -> Self {
+    pub(crate) fn of_hash(topic: Option<&[u8]>, key_hash: u64, tag: Option<&[u8]>) -> Self {
         let with_topic = xxh3_64_with_seed(topic.unwrap_or_default(), key_hash);
         let selector_hash = xxh3_64_with_seed(tag.unwrap_or_default(), with_topic);
         Self { key_hash, selector_hash }
@@ -45,7 +51,7 @@ impl KeyRequest {
         Self::new(None, b"any key", None)
     }
 
-    /// The form in which it is recorded for the proxy with this journal.
+    /// The form in which release bbe34d13 records it for the proxy with this journal.
     pub(crate) fn missed_by(self, journal: &str) -> Self {
         Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }

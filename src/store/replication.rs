@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
+use super::KeyChange;
 use super::cancel_record::CancelRecord;
 use super::lookup_names::LookupNames;
 use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
@@ -89,6 +90,10 @@ pub(crate) trait Replicator: Send + Sync {
 
     /// Fails with the reason if this proxy may not change the message at the moment.
     fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String>;
+
+    /// Records the changes for the proxies in whose place this one responds. `None` if there is no
+    /// such proxy.
+    fn record_changes(&self, changes: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation>;
 
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 

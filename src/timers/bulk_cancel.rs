@@ -10,6 +10,7 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
+use crate::store::KeyRequest;
 use crate::store::{Filter, HistoryQuery, LookupError, TimerId, unique_key_hash};
 
 /// The distinct names of a request.
@@ -22,6 +23,12 @@ struct Names<'a> {
 }
 
 impl Names<'_> {
+    fn requests(&self, is_refused: &[bool]) -> Vec<KeyRequest> {
+        let keys = self.keys.iter().zip(is_refused).filter(|(_, is_refused)| !**is_refused);
+        keys.flat_map(|(key, _)| self.scope.restrict(KeyRequest::new(self.topic, key, None)))
+            .collect()
+    }
+
     fn is_id_of(&self, at: usize, timer: &Timer) -> bool {
         self.ids[at].is_some_and(|id| [timer.id, timer.local_id].contains(&id))
     }
@@ -78,7 +85,9 @@ impl TimerService {
         let by_id = all.filter(|(timer, own)| own.iter().any(|at| names.is_id_of(*at, timer)));
         let by_id = by_id.map(|(timer, _)| timer).collect();
         with_deadline(deadline, self.read_content_hashes(by_id)).await?;
+        let recorded = self.record_for_replaced(Operation::Cancel, || names.requests(&too_many));
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
+        recorded.await?;
         let mut results: Vec<_> =
             too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
         for (timer, positions) in matches.timers.iter().zip(&matches.names) {

@@ -1,15 +1,9 @@
 //! Finds and changes this proxy's copies of a message, which a producer's retries have left.
 
-mod cancelled_keys;
-mod cancelled_retries;
 mod content;
 mod everywhere;
-mod keyed_retries;
-mod late_send;
-mod missed_requests;
 mod older_peers;
 mod results;
-mod retry_comparison;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
@@ -17,8 +11,6 @@ use std::sync::LazyLock;
 use tokio::time::Instant;
 
 pub(crate) use self::everywhere::Originals;
-pub(crate) use self::late_send::{IfUnknown, LateCause, LateSend};
-pub(crate) use self::retry_comparison::Retry;
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
 use super::select::CHANGE_TIMEOUT;
@@ -32,6 +24,7 @@ use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::remoting::properties::Properties;
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
+use crate::store::KeyRequest;
 use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
 
 /// Limits the work for a request whose messages share their unique key with many others.
@@ -126,7 +119,13 @@ impl TimerService {
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
         let Copies { mut timers, of_each, is_proven } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
+        let select = |send: &SendIdentity| {
+            Some(KeyRequest::of_hash(Some(send.topic.as_bytes()), send.key_hash?, None))
+        };
+        let recorded =
+            self.record_for_replaced(operation, || sends.iter().filter_map(select).collect());
         self.apply_to_proven(&mut timers, &is_proven, operation, deadline).await;
+        recorded.await?;
         let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
             results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),

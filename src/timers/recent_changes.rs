@@ -1,5 +1,5 @@
 //! Remembers when a cancel or reschedule last named each key, whether or not it found a message.
-//! A send that was on its way at that time has been missed, and must be checked.
+//! A send that was on its way at that time has been missed, and is rejected.
 
 use std::time::Duration;
 

@@ -139,7 +139,13 @@ impl TimerService {
             let copies = with_deadline(deadline, self.delivered_copies(&timers)).await?;
             timers.extend(copies.timers);
         }
+        // A change by id is recorded when it is extended to the message's copies.
+        let recorded = (by != MatchedBy::Id)
+            .then(|| self.record_for_replaced(operation, || selector.key_requests()));
         self.apply(&mut timers, operation, deadline).await;
+        if let Some(recorded) = recorded {
+            recorded.await?;
+        }
         let mut results =
             Results { candidates: self.results(&candidates).messages, ..Results::default() };
         for timer in &timers {
@@ -294,9 +300,9 @@ impl TimerService {
 }
 
 impl Selector {
-    pub(crate) fn key_request(&self) -> KeyRequest {
+    fn key_requests(&self) -> Vec<KeyRequest> {
         let (topic, key) = self.topic_and_key();
-        KeyRequest::new(topic, key, self.tag().map(String::as_bytes))
+        self.scope().restrict(KeyRequest::new(topic, key, self.tag().map(String::as_bytes)))
     }
 
     /// Set if the key is the mark of a `SCHEDULE_NAME`.

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use crate::store::KeyRequest;
 use crate::store::{Found, HistoryRecord};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,6 +13,14 @@ pub(crate) enum TopicScope {
 }
 
 impl TopicScope {
+    /// The requests that select the same messages in these topics.
+    pub(super) fn restrict(&self, request: KeyRequest) -> Vec<KeyRequest> {
+        match self {
+            Self::All => vec![request],
+            Self::Only(topics) => request.within(topics),
+        }
+    }
+
     pub(crate) fn is_limited(&self) -> bool {
         *self != Self::All
     }

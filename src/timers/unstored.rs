@@ -2,8 +2,10 @@
 
 use std::collections::HashSet;
 
+use super::Operation;
 use super::{TimerError, TimerService};
 use crate::clock::since_boot;
+use crate::store::{KeyChange, KeyRequest};
 use crate::store::{TimerId, unique_key_hash};
 use crate::util::slowdown::RequestTimeout;
 
@@ -24,7 +26,22 @@ impl Unstored {
 }
 
 impl TimerService {
-    /// Has the sends with these keys checked that are on their way now.
+    /// Covers the unjournaled messages of the proxies in whose place this one responds. The records
+    /// are appended at once, and the change is complete when the future succeeds.
+    pub(crate) fn record_for_replaced<F: Fn() -> Vec<KeyRequest>>(
+        &self,
+        operation: Operation,
+        requests: F,
+    ) -> impl Future<Output = Result<(), TimerError>> + use<F> {
+        let change = |request| KeyChange { request, new_due_ms: operation.new_due_ms() };
+        let recorded = self.store.record_changes(&|| requests().into_iter().map(change).collect());
+        async move {
+            let Some(recorded) = recorded else { return Ok(()) };
+            recorded.await.map_err(TimerError::Unrecorded)
+        }
+    }
+
+    /// Rejects the sends with these keys that are on their way now.
     pub(crate) fn record_changes(&self, key_hashes: &[u64]) {
         self.recent_changes.record(key_hashes, since_boot());
     }

@@ -59,7 +59,7 @@ main() {
     if [[ $* == simulation ]]; then
         export ROCKETMQ_TIMER_PROXY_TEST_SEED=$seed JOURNAL_SEEDS=${JOURNAL_SEEDS:-10000}
         say "Simulating the journal with $JOURNAL_SEEDS seeds from $seed"
-        cargo test --locked --profile simulation --lib simulation::random_faults -- --nocapture
+        cargo test --locked --profile simulation --lib -- --nocapture simulation::random_faults simulation::a_group
         say "OK"
         return
     fi

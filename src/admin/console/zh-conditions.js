@@ -167,10 +167,6 @@ export const zhConditions = {
     title: "备用代理无法接管 Broker {broker} 上的复制日志 {journal}",
     remedy: "请排除故障，否则所有者故障时消息会延误。",
   },
-  "journal-check-blocked": {
-    title: "Broker {broker} 上的复制日志 {journal} 所缺的消息正在等待对等代理确认",
-    remedy: "请启动未返回结果的代理或 Broker。",
-  },
   "journal-load-paused": {
     title: "Broker {broker} 上的复制日志 {journal} 无法加载",
     remedy: "请排除故障，常见原因是磁盘空间或 --near-memory 不足；之后加载会继续。",

@@ -8,7 +8,6 @@ use axum::response::{IntoResponse, Response};
 
 use super::cancel_list::{self, ListedName};
 use super::extract::{ApiCall, Caller};
-use super::key_requests::{of_bulk_cancel, record_for_silent_proxies};
 use super::messages::find_local;
 use super::{AdminServices, Api};
 use crate::api::cancel_list::{CancelListQuery, ListFormat};
@@ -28,7 +27,7 @@ const MAX_SHOWN_CHARS: usize = 256;
 
 pub(crate) async fn cancel(
     State(api): Api,
-    mut call: ApiCall,
+    call: ApiCall,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let query: CancelListQuery = call.query()?;
@@ -38,28 +37,45 @@ pub(crate) async fn cancel(
     }
     let list = read_list(body, query.clone()).await?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
-    let is_forwarded = call.is_forwarded();
-    let local =
-        || async { Ok(api.timers.cancel_all(topic, &names, is_forwarded, &call.scope).await?) };
     // Peers of every release read plain lines.
     let plain = CancelListQuery { topic: query.topic.clone(), ..CancelListQuery::default() };
     let request = call.request.clone().query(&plain).body(names.join("\n"));
-    let mut merged = call.peers.change(&request, local).await?;
+    let attempt = |call| cancel_everywhere(&api, topic, &names, &request, call);
+    let is_decided = |(merged, _): &(Merged<BulkResults>, ApiCall)| {
+        let mut results = merged.body.0.iter().flat_map(|it| &it.results.messages);
+        !merged.is_partial() && results.all(|it| it.outcome != Outcome::Undecided)
+    };
+    let (mut merged, mut call) = call.across_handover(&api, is_decided, attempt).await?;
     if call.caller == Caller::Peer {
         return Ok(Json(merged.body).into_response());
     }
-    let key_requests = of_bulk_cancel(topic, &names, &merged.body);
-    record_for_silent_proxies(&api, &mut call, &key_requests, &mut merged).await;
-    let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
-    let missing = api.timers.extend_to_copies(&mut call.peers, Operation::Cancel, originals).await;
-    merged.add_missing(missing);
     let text = result_lines(&names, &mut merged, &call);
-    if !is_forwarded && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
+    if !call.is_forwarded() && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
         Box::pin(check_format(&api, &mut call, topic, &list, &merged.body.0)).await?;
     }
     let unanswered =
         (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
     Ok((unanswered, text).into_response())
+}
+
+async fn cancel_everywhere(
+    api: &AdminServices,
+    topic: Option<&str>,
+    names: &[&str],
+    request: &Request,
+    mut call: ApiCall,
+) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
+    let is_forwarded = call.is_forwarded();
+    let local =
+        || async { Ok(api.timers.cancel_all(topic, names, is_forwarded, &call.scope).await?) };
+    let mut merged = call.peers.change(request, local).await?;
+    if call.caller != Caller::Peer {
+        let originals = names.iter().zip(&mut merged.body.0).flat_map(named_by_id).collect();
+        let missing =
+            api.timers.extend_to_copies(&mut call.peers, Operation::Cancel, originals).await;
+        merged.add_missing(missing);
+    }
+    Ok((merged, call))
 }
 
 async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedName>, Problem> {

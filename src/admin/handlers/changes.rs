@@ -6,10 +6,8 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
-use super::key_requests::record_for_silent_proxies;
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
-use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
     Reschedule, Results, Time,
@@ -28,6 +26,8 @@ use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerErr
 
 /// A due time from a peer can be this far in the past.
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
+/// Exceeds the time for which a request is repeated during a handover.
+const REPEAT_PERIOD_MS: i64 = 3_000;
 /// Part of the token of a preview that some peer has missed. No proxy confirms it.
 const MISSING_TOKEN: &str = "0000000000000000";
 
@@ -37,7 +37,7 @@ pub(crate) async fn cancel_one(
     call: ApiCall,
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
-    change(&api, &by_id(&api, &name, &call)?, Operation::Cancel, None, call).await
+    change_by_id(&api, &name, Operation::Cancel, call).await
 }
 
 pub(crate) async fn reschedule_one(
@@ -48,7 +48,7 @@ pub(crate) async fn reschedule_one(
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
     let operation = new_due_time(&api, &body, &mut call)?;
-    change(&api, &by_id(&api, &name, &call)?, operation, None, call).await
+    change_by_id(&api, &name, operation, call).await
 }
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
@@ -99,6 +99,24 @@ fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
     Err(Problem::of("due", format!("is {delay} ahead, but --max-delay allows only {max}")))
 }
 
+/// A second attempt would report a message as delivered that the first has made due.
+fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> bool {
+    let is_due_soon = matches!(operation, Operation::Reschedule(due_ms)
+        if due_ms < api.status.overrides.now_ms() + REPEAT_PERIOD_MS);
+    changed.complete || (is_due_soon && !changed.results.messages.is_empty())
+}
+
+async fn change_by_id(
+    api: &AdminServices,
+    name: &str,
+    operation: Operation,
+    call: ApiCall,
+) -> Reply<Changed> {
+    let selector = by_id(api, name, &call)?;
+    let attempt = |call| change(api, &selector, operation, None, call);
+    call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
+}
+
 async fn change(
     api: &AdminServices,
     selector: &Selector,
@@ -112,26 +130,11 @@ async fn change(
         let originals = with_ids(&mut changed.body.results).collect();
         let missing = extend_to_copies(api, operation, originals, &mut call).await;
         changed.add_missing(missing);
-        return finish(changed, &call);
     }
-    finish_by_key(api, selector, changed, call).await
-}
-
-async fn finish_by_key(
-    api: &AdminServices,
-    selector: &Selector,
-    mut changed: Merged<Changed>,
-    mut call: ApiCall,
-) -> Reply<Changed> {
-    record_for_silent_proxies(api, &mut call, &[selector.key_request()], &mut changed).await;
     finish(changed, &call)
 }
 
-async fn change_by_key(
-    api: &AdminServices,
-    operation: Operation,
-    mut call: ApiCall,
-) -> Reply<Changed> {
+async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall) -> Reply<Changed> {
     let query = match call.has_param("name") {
         true => ChangeQuery::Name(call.query()?),
         false => ChangeQuery::Key(call.query()?),
@@ -144,44 +147,52 @@ async fn change_by_key(
     if !call.peers.has_peers() {
         return change(api, &selector, operation, expect, call).await;
     }
-    if expect.is_none()
-        && let Some(changed) =
-            Box::pin(change_at_one(api, &selector, operation, &query, &mut call)).await
-    {
-        return finish_by_key(api, &selector, changed?, call).await;
+    let (selector, query) = (&selector, &query);
+    if expect.is_some() {
+        // A second attempt would find fewer messages.
+        return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
-    Box::pin(count_and_change(api, selector, operation, query, call)).await
+    let attempt = |mut call: ApiCall| async move {
+        match Box::pin(change_at_one(api, selector, operation, query, &mut call)).await {
+            Some(changed) => finish(changed?, &call),
+            None => Box::pin(count_and_change(api, selector, operation, query, call)).await,
+        }
+    };
+    call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
 }
 
 /// The limit applies to the total, so all proxies count first.
 async fn count_and_change(
     api: &AdminServices,
-    selector: Selector,
+    selector: &Selector,
     operation: Operation,
-    query: ChangeQuery,
+    query: &ChangeQuery,
     mut call: ApiCall,
 ) -> Reply<Changed> {
     let expect = query.expected();
-    let found = call
-        .peers
-        .gather(
-            &Request::get(path::TIMERS).query(&query.expecting(None)),
-            find_local(api, &selector, false),
-        )
-        .await;
+    let count = Request::get(path::TIMERS).query(&query.expecting(None));
+    let wait = api.peers.handover_wait();
+    let found = loop {
+        let mut peers = call.peers.clone();
+        let found = peers.gather(&count, find_local(api, selector, false)).await;
+        if expect.is_none() || found.unanswered.is_empty() || !wait.should_repeat().await {
+            call.peers = peers;
+            break found;
+        }
+    };
     let held = |found: &Messages| found.messages.iter().filter(|it| it.state.is_held()).count();
     let total = found.bodies.iter().map(|(_, it)| held(it)).sum();
     check_count(total, expect)?;
     if expect.is_none() {
-        return change(api, &selector, operation, None, call).await;
+        return change(api, selector, operation, None, call).await;
     }
     let share = |peer: Option<&str>| Some(found.of(peer).map_or(0, held));
-    let local = async { Ok(api.timers.change(&selector, operation, share(None)).await?) };
+    let local = async { Ok(api.timers.change(selector, operation, share(None)).await?) };
     let changed = call
         .peers
         .gather_each(|peer| call.request.clone().query(&query.expecting(share(Some(peer)))), local)
         .await;
-    finish_by_key(api, &selector, changed.merge()?, call).await
+    finish(changed.merge()?, &call)
 }
 
 /// See [`crate::peers::FanOut::change_at_one`].
@@ -254,9 +265,6 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
     call.peers = call.peers.for_messages(Extent::Names);
     let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
     changed.add_missing(missing);
-    if !changed.is_partial() {
-        changed.problems.extend(call.peers.explain_unjournaled());
-    }
     let mut tokens = query.confirm.iter().flat_map(|it| it.split(','));
     if !changed.is_partial() && tokens.any(|token| token == MISSING_TOKEN) {
         changed.problems.push("the preview was incomplete; preview the range again".to_owned());
@@ -356,21 +364,6 @@ pub(crate) async fn change_copies(
         check_max_delay(&api, due_ms.saturating_sub(api.timers.now_ms()))?;
     }
     Ok(Json(api.timers.change_copies(&request).await?))
-}
-
-/// Tells a peer that returns after a takeover which of its unique keys were cancelled here.
-pub(crate) async fn cancelled_keys(
-    State(api): Api,
-    call: ApiCall,
-) -> Result<Json<CancelledKeys>, Problem> {
-    let query: CancelledKeysQuery = call.query()?;
-    let hashes = query.hashes().ok_or_else(|| {
-        Problem::of("keyHashes", format!("must be 1 to {MAX_KEY_HASHES} hexadecimal numbers"))
-    })?;
-    let mut found = api.timers.cancelled_keys(&hashes, query.since_ms).await?;
-    let directory_age_ms = api.status.journal.as_ref().and_then(|it| it.directory_age_ms());
-    found.age_ms = found.age_ms.max(directory_age_ms.unwrap_or_default());
-    Ok(Json(found))
 }
 
 pub(super) fn check_is_from_peer(call: &ApiCall) -> Result<(), Problem> {

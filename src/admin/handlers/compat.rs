@@ -9,8 +9,13 @@ use bytes::Bytes;
 
 use super::Api;
 use super::extract::{ApiCall, parse_body};
+use crate::api::cancelled_keys::{
+    CancelledKeys, CancelledKeysQuery, MAX_KEY_HASHES, MissedRequest,
+};
+use crate::api::peers::{PresenceAccepted, PresenceQuery};
 use crate::api::problem::Problem;
 use crate::api::transfer::{FileCheck, KeptFiles, PeerFileQuery};
+use crate::store::KeyRequest;
 use crate::transfer::TransferError;
 
 pub(crate) async fn put_peer_file(call: ApiCall, _body: Bytes) -> Result<String, Problem> {
@@ -30,4 +35,27 @@ pub(crate) async fn list_peer_files(
 
 pub(crate) async fn check_peer_files(State(api): Api) -> Json<FileCheck> {
     Json(Arc::clone(&api.saved_files).check().await)
+}
+
+/// No announcement is honored, so its proxy delivers no unjournaled message before the handback.
+pub(crate) async fn refuse_presence(call: ApiCall) -> Result<Json<PresenceAccepted>, Problem> {
+    call.query::<PresenceQuery>()?;
+    Ok(Json(PresenceAccepted { valid_ms: 0 }))
+}
+
+/// The changes during a takeover are only in the journal, so any key may have been among them.
+pub(crate) async fn cancelled_keys(
+    State(api): Api,
+    call: ApiCall,
+) -> Result<Json<CancelledKeys>, Problem> {
+    let query: CancelledKeysQuery = call.query()?;
+    let hashes = query.hashes().ok_or_else(|| {
+        Problem::of("keyHashes", format!("must be 1 to {MAX_KEY_HASHES} hexadecimal numbers"))
+    })?;
+    let mut found = api.timers.cancelled_keys(&hashes, query.since_ms).await?;
+    for (journal, made_ms) in api.status.journal.iter().flat_map(|it| it.last_recorded_changes()) {
+        let selector_hash = KeyRequest::any().missed_by(&journal).selector_hash;
+        found.missed_requests.push(MissedRequest { selector_hash, made_ms });
+    }
+    Ok(Json(found))
 }

@@ -38,6 +38,7 @@ pub(super) enum Caller {
 }
 
 /// An incoming request, with the context needed to forward it to the peers.
+#[derive(Clone)]
 pub(crate) struct ApiCall {
     pub(super) caller: Caller,
     pub(super) token: Option<String>,
@@ -114,6 +115,29 @@ impl ApiCall {
         parse_query(self.uri.query().unwrap_or_default())
     }
 
+    /// Repeats a user's request while it is undecided because a journal is changing hands.
+    pub(super) async fn across_handover<T, F: Future<Output = Result<T, Problem>>>(
+        self,
+        api: &AdminServices,
+        is_decided: impl Fn(&T) -> bool,
+        attempt: impl Fn(Self) -> F,
+    ) -> Result<T, Problem> {
+        if !self.peers.has_peers() {
+            return attempt(self).await;
+        }
+        let wait = api.peers.handover_wait();
+        loop {
+            let result = attempt(self.clone()).await;
+            let is_final = match &result {
+                Ok(response) => is_decided(response),
+                Err(problem) => problem.status() != StatusCode::SERVICE_UNAVAILABLE,
+            };
+            if is_final || !wait.should_repeat().await {
+                return result;
+            }
+        }
+    }
+
     /// Runs the request locally and on all peers, and merges the responses.
     pub(super) async fn run_on_all<T: Merge>(
         &mut self,
@@ -153,9 +177,7 @@ fn has_key_or_name(uri: &Uri) -> bool {
 pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
     match uri.path() {
         path::TIMERS if has_key_or_name(uri) => Extent::Names,
-        // `FanOut::check_still_silent` requests /live after a change by key.
         path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
-        path::PRESENCE => Extent::Names,
         path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,

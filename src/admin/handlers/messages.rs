@@ -72,12 +72,15 @@ async fn find(
     api: &AdminServices,
     selector: &Selector,
     body: Option<bool>,
-    mut call: ApiCall,
+    call: ApiCall,
 ) -> Reply<Messages> {
     if body == Some(true) {
         call.check_is_operator("read bodies")?;
     }
-    let mut found = call.run_on_all(find_local(api, selector, body == Some(true))).await?;
+    let attempt = |mut call: ApiCall| async move {
+        call.run_on_all(find_local(api, selector, body == Some(true))).await
+    };
+    let mut found = call.across_handover(api, |found| !found.is_partial(), attempt).await?;
     found.body.hide_former_owners();
     Ok(found)
 }

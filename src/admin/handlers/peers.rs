@@ -1,6 +1,4 @@
-//! Lists and removes peers, and accepts their announcements.
-
-use std::time::Duration;
+//! Lists and removes peers, and accepts their introductions.
 
 use axum::Json;
 use axum::extract::State;
@@ -8,15 +6,17 @@ use axum::http::StatusCode;
 
 use super::extract::ApiCall;
 use super::{AdminServices, Api, Reply};
+use crate::admin::listener::ClientAddress;
 use crate::api::client::Request;
-use crate::api::peers::{
-    Peer, PeerList, PeerRemoved, PresenceAccepted, PresenceQuery, ProxyHealth, RemovePeerQuery,
-};
+use crate::api::peers::{Introduction, PeerState};
+use crate::api::peers::{Peer, PeerList, PeerRemoved, ProxyHealth, RemovePeerQuery};
 use crate::api::problem::Problem;
 use crate::api::status::Status;
 use crate::api::{NoQuery, header, path};
-use crate::config::journal::parse_name;
+use crate::config::parse_advertise;
 use crate::dispatch::overrides::Membership;
+use axum::Extension;
+use std::net::SocketAddr;
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<PeerList>, Problem> {
     call.query::<NoQuery>()?;
@@ -82,23 +82,25 @@ pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemo
     call.run_on_all(local).await
 }
 
-pub(crate) async fn presence(
+/// The route needs a full token, so this proxy's token goes only to a caller that has one.
+pub(crate) async fn introduce(
     State(api): Api,
+    Extension(ClientAddress(source)): Extension<ClientAddress>,
     call: ApiCall,
-) -> Result<Json<PresenceAccepted>, Problem> {
+) -> Result<Json<PeerState>, Problem> {
     if !call.is_forwarded() {
         return Err(Problem::new(StatusCode::FORBIDDEN, "this endpoint is for other proxies"));
     }
-    let PresenceQuery { name, valid_ms } = call.query()?;
-    let name = parse_name(&name).map_err(|err| Problem::of("name", err.to_string()))?;
-    if api.status.overrides.snapshot().membership(&name) == Some(Membership::Removed) {
-        set_membership(&api, name.clone(), Membership::Member).await?;
+    let introduction: Introduction = call.query()?;
+    let mut address: SocketAddr =
+        introduction.admin.parse().map_err(|err| Problem::of("admin", err))?;
+    if address.ip().is_unspecified() {
+        address.set_ip(source.ip().to_canonical());
     }
-    let validity = api.peers.accept_presence(name, Duration::from_millis(valid_ms));
-    let validity = validity.ok_or_else(|| {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many proxies have announced themselves")
-    })?;
-    Ok(Json(PresenceAccepted { valid_ms: u64::try_from(validity.as_millis()).unwrap_or(valid_ms) }))
+    u64::from_str_radix(&introduction.store, 16).map_err(|err| Problem::of("store", err))?;
+    parse_advertise(&introduction.host).map_err(|err| Problem::of("host", err))?;
+    api.peers.accept_introduction(introduction, address).await;
+    Ok(Json(PeerState::clone(&api.peers.own_state.load())))
 }
 
 async fn set_membership(api: &AdminServices, name: String, to: Membership) -> Result<(), Problem> {

@@ -65,6 +65,10 @@ pub(super) fn have_always_failed(masters: &Masters) -> bool {
     !masters.is_empty() && relevant.all(|it| it.reachability.has_always_failed())
 }
 
+pub(super) fn are_all_unreachable(masters: &Masters) -> bool {
+    masters.values().all(|master| master.reachability.problem(since_boot()).is_some())
+}
+
 fn clusters_with_clients(masters: &Masters) -> BTreeSet<&String> {
     masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
 }

@@ -2,13 +2,12 @@
 
 use crate::api::status::ConditionCode::{
     AccountRejected, AddressServer, BrokerFailing, BrokerUnreachable, CommitsOpen, Damage,
-    DiskFull, DiskLow, DiskSlow, JournalCheckBlocked, JournalCompactionPaused,
-    JournalEntriesExpired, JournalLag, JournalLoadPaused, JournalLoss, JournalNotRecovered,
-    JournalSetAside, JournalSlaveDown, JournalStandbyBlocked, JournalStarting, JournalTakenOver,
-    JournalUnavailable, JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate,
-    MessagesParked, MessagesRejected, NoBroker, NoNameServer, OverridesNotWritable, PeerSettings,
-    PeerUnreachable, SendsRejected, SlotsSetAside, Starting, StoreFailed, TopicNotWritable,
-    WrongCluster,
+    DiskFull, DiskLow, DiskSlow, JournalCompactionPaused, JournalEntriesExpired, JournalLag,
+    JournalLoadPaused, JournalLoss, JournalNotRecovered, JournalSetAside, JournalSlaveDown,
+    JournalStandbyBlocked, JournalStarting, JournalTakenOver, JournalUnavailable,
+    JournalUnprotected, KeyIndexFailed, MemoryFull, MessagesLate, MessagesParked, MessagesRejected,
+    NoBroker, NoNameServer, OverridesNotWritable, PeerSettings, PeerUnreachable, SendsRejected,
+    SlotsSetAside, Starting, StoreFailed, TopicNotWritable, WrongCluster,
 };
 use crate::api::status::{Condition, ConditionCode, Severity};
 
@@ -52,7 +51,6 @@ fn possible_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             BrokerUnreachable,
             BrokerFailing,
             JournalUnavailable,
-            JournalCheckBlocked,
             TopicNotWritable,
             MessagesRejected,
             DiskSlow,
@@ -86,7 +84,6 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalUnavailable,
             JournalEntriesExpired,
         ],
-        JournalCheckBlocked => &[BrokerUnreachable, JournalUnavailable, PeerUnreachable],
         JournalLoadPaused => &[StoreFailed, DiskFull, DiskSlow, MemoryFull, OverridesNotWritable],
         JournalCompactionPaused => &[BrokerUnreachable, JournalEntriesExpired],
         JournalSlaveDown | JournalNotRecovered => &[BrokerUnreachable],
@@ -96,18 +93,13 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
             JournalStandbyBlocked,
             JournalSlaveDown,
             JournalEntriesExpired,
-            JournalCheckBlocked,
             JournalCompactionPaused,
             StoreFailed,
             DiskSlow,
         ],
-        JournalStarting => &[
-            Starting,
-            JournalUnavailable,
-            JournalLoadPaused,
-            JournalCheckBlocked,
-            JournalStandbyBlocked,
-        ],
+        JournalStarting => {
+            &[Starting, JournalUnavailable, JournalLoadPaused, JournalStandbyBlocked]
+        }
         JournalSetAside => &[JournalLoss],
         JournalTakenOver => &[PeerUnreachable],
         _ => &[],

@@ -104,10 +104,19 @@ impl StatusService {
         if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
             missing.push("journal");
         }
-        if self.lacks_broker(&missing) {
+        if self.lacks_broker(&missing) || self.journal.iter().any(|it| it.should_give_way()) {
             missing.push("broker");
         }
         ready(&missing, conditions)
+    }
+
+    /// Whether this proxy can accept and relay sends.
+    pub(crate) fn can_serve(&self) -> bool {
+        let masters = self.broker_registry.health(None);
+        self.ready_with(&[]).ready
+            && self.timers.store.rejection().is_none()
+            && !broker_conditions::are_all_unreachable(&masters)
+            && !self.journal.iter().any(|journal| journal.is_cut_off())
     }
 
     /// No send is held without a connection to its master. A later outage does not count, because

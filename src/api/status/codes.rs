@@ -296,11 +296,6 @@ condition_codes! {
         title: "A standby cannot take over journal {journal} on broker {broker}",
         remedy: "Fix the cause, or the messages are late when their owner fails.",
     }
-    JournalCheckBlocked = "journal-check-blocked" {
-        severity: Page,
-        title: "Unjournaled messages of {journal} on broker {broker} are waiting for the peers",
-        remedy: "Start the proxy or broker that gives no result.",
-    }
     JournalLoadPaused = "journal-load-paused" {
         severity: Page,
         title: "Journal {journal} on broker {broker} cannot be loaded",

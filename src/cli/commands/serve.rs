@@ -356,6 +356,20 @@ pub(crate) struct ServeArgs {
     )]
     peers: Option<PeerAddresses>,
 
+    /// Name a ready peer in the routes instead of this proxy. A client then keeps sending when the
+    /// machine of its name server dies. All clients must reach every proxy's --advertise.
+    #[arg(
+        long,
+        env = "ROCKETMQ_TIMER_PROXY_ROUTE_TO_PEER",
+        hide_env_values = true,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "false",
+        default_missing_value = "true"
+    )]
+    route_to_peer: bool,
+
     /// Maximum size of a frame from a client or broker, 16MiB to 128MiB. Raise it if they set a
     /// larger com.rocketmq.remoting.frameMaxLength.
     #[arg(
@@ -446,6 +460,7 @@ impl ServeArgs {
         config.check()?;
         let mut settings = Settings::from(config);
         settings.admin_token_file = self.admin_token_file;
+        settings.routes_to_peer = self.route_to_peer;
         settings.peers = self.peers.map(|PeerAddresses(peers)| peers).unwrap_or_default();
         settings.max_frame = self.max_frame;
         settings.expire_after = self.expire_after;

@@ -1,4 +1,4 @@
-//! Which proxies of a group may have unjournaled messages on their disks. It is saved and replicated
+//! Which proxies belong to a group. It is saved and replicated
 //! with the overrides, so a proxy with an empty disk knows it too.
 
 use serde::{Deserialize, Serialize};
@@ -29,11 +29,9 @@ impl Overrides {
         self.proxies.get(name).map(|entry| entry.membership)
     }
 
-    /// Leaves out those whose queues have all left the roster.
     pub(crate) fn removed_proxies(&self) -> impl Iterator<Item = &String> {
         let removed = self.proxies.iter().filter(|(_, it)| it.membership == Membership::Removed);
-        let names = removed.map(|(name, _)| name);
-        names.filter(|name| self.listed_queues().any(|queue| queue.journal == *name))
+        removed.map(|(name, _)| name)
     }
 
     pub(crate) fn set_membership(&mut self, name: &str, membership: Membership, now_ms: EpochMs) {

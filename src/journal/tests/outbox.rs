@@ -17,9 +17,16 @@ fn removing() -> Mode {
     Mode::Removing("b".into())
 }
 
+fn journaled() -> Outbox {
+    let mut outbox = Outbox::default();
+    outbox.set_mode(Mode::Journaled);
+    outbox.set_unreplicated_from(None);
+    outbox
+}
+
 /// The outbox of an owner with a lease and an empty log.
 fn owner() -> Outbox {
-    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
+    let mut outbox = journaled();
     outbox.confirm(&ack(&Batch::default(), Some(0)));
     outbox
 }
@@ -169,8 +176,7 @@ fn after_a_timeout_requests_do_not_wait_until_the_queue_responds() {
 
 #[test]
 fn a_timeout_during_the_backfill_does_not_affect_new_records() {
-    let (mut outbox, coverage) =
-        (Outbox::new(Mode::Journaled, Default::default()), Coverage::starting_at(100));
+    let (mut outbox, coverage) = (journaled(), Coverage::starting_at(100));
     outbox.set_recovered_end(100);
     outbox.confirm(&Acknowledgment { coverage, last_number: 0, code: Some(0), lease: FOREVER });
     let old = wait(&mut outbox, 50);
@@ -213,7 +219,7 @@ fn an_overflow_drops_holds_but_keeps_completions_and_stops_deliveries() {
 
 #[test]
 fn the_records_of_an_earlier_process_come_before_any_delivery() {
-    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
+    let mut outbox = journaled();
     outbox.set_recovered_end(100);
     for (end, is_caught_up) in [(99, false), (100, true)] {
         outbox.confirm(&ack(&Batch { end, ..Batch::default() }, Some(0)));
@@ -224,7 +230,7 @@ fn the_records_of_an_earlier_process_come_before_any_delivery() {
 
 #[test]
 fn the_permit_needs_an_unexpired_lease() {
-    let mut outbox = Outbox::new(Mode::Journaled, Default::default());
+    let mut outbox = journaled();
     assert!(!outbox.permit.allows(NOW_MS));
     let later = since_boot() + Duration::from_hours(1);
     for (lease, is_allowed) in
@@ -276,6 +282,9 @@ fn leaving_the_queue_settles_waiting_and_later_requests() {
         store(&mut outbox, 10);
         let before = (wait(&mut outbox, 10), complete(&mut outbox, 1, Completion::Cancelled));
         outbox.set_mode(mode.clone());
+        if mode == Mode::Local {
+            outbox.deliver_unjournaled_until(Duration::MAX);
+        }
         store(&mut outbox, 20);
         let after = (wait(&mut outbox, 20), complete(&mut outbox, 2, Completion::Cancelled));
         for (hold, cancel) in [before, after] {
@@ -293,10 +302,10 @@ fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
     store(&mut outbox, 10);
     flush(&mut outbox, Some(0));
     outbox.set_mode(Mode::Journaled);
-    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (0, true));
+    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (1, true));
     outbox.set_mode(removing());
     outbox.set_mode(Mode::Journaled);
-    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (2, false));
+    assert_eq!((outbox.mode_changes, outbox.permit.allows(NOW_MS)), (3, false));
     assert_eq!(result(&wait(&mut outbox, 10)), None);
 }
 
@@ -337,7 +346,6 @@ fn a_cancel_goes_to_the_store_first_unless_it_is_confirmed_promptly() {
     outbox.revoke_lease();
     let blocked = cancel(&mut outbox, 3);
     assert_eq!(result(&blocked), Some(None));
-    assert_eq!(outbox.cancels.ids(), [key(2).id, key(3).id]);
     assert!(outbox.cancels.has_any_before(Duration::MAX));
 
     flush(&mut outbox, Some(0));
@@ -382,7 +390,7 @@ fn a_takeover_does_not_undo_the_completion_of_a_message_that_the_queue_never_had
 
 #[test]
 fn a_send_that_is_rescheduled_before_its_backfill_waits_for_the_new_record() {
-    let mut outbox = Outbox::new(Mode::Local, Default::default());
+    let mut outbox = Outbox::default();
     store(&mut outbox, 10);
     let send = wait(&mut outbox, 10);
     store_record(&mut outbox, 20, 10, &hold(10));

@@ -43,9 +43,7 @@ fn state() -> OwnerState {
         journaled_before: 0,
         needs_reset: false,
         may_be_outdated: false,
-        has_unchecked_sends: false,
         unreplicated_from_ms: None,
-        absence: None,
     }
 }
 

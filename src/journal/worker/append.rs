@@ -61,6 +61,7 @@ impl Worker {
         header.changes = last.map_or(0, |it| it.changes).wrapping_add((!records.is_empty()).into());
         header.written =
             last.map_or(0, |it| it.written).wrapping_add(MIN_ENTRY_COST.max(records.len() as u64));
+        header.records_changes = true;
         header.process = self.context.process.id;
         header.wall_ms = self.context.wall_ms();
         header.lease_ms = settings.lease.as_millis() as u32;

@@ -1,17 +1,14 @@
 //! Keeps cancels in effect that were made while the queue was not writable, or had another owner.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::{Claim, POLL_INTERVAL, Worker};
 use crate::clock::EpochMs;
-use crate::journal::header::EntryKind;
 use crate::journal::owner_state::Urgency;
-use crate::journal::unchecked_sends::{Moment, Presence, UNKNOWN_START};
 use crate::journal::view::LastEntry;
-use crate::store::{LookupError, TimerId};
+use crate::store::LookupError;
 
 impl Worker {
     /// Lets a restart know of unreplicated cancels before they complete. `position` precedes their
@@ -83,73 +80,11 @@ impl Worker {
         can_append && outbox.cancels.has_any_before(deadline)
     }
 
-    /// Whether unjournaled messages are being checked for cancelled retries.
-    pub(super) fn is_checking_retries(&self) -> bool {
-        self.queue.outbox.lock().unchecked().is_checking()
-    }
-
     /// Reports whether the queue has neither messages nor an owner.
     pub(super) fn report_unused(&self, is_unused: bool, caught_up_at: Duration) {
         self.report(|it| {
             it.is_unused = is_unused;
             it.caught_up_at = Some(caught_up_at);
         });
-    }
-
-    /// Call it when a read that began at `observed` has reached the end of the queue.
-    pub(super) fn record_presence(&self, is_unused: bool, observed: Moment) {
-        if let Some(since_ms) = self.without_standby_since_ms() {
-            // A standby claims an unused queue only after this proxy has.
-            let until = observed.since_boot + self.context.settings.lease * u32::from(is_unused);
-            let presence = Presence { observed, since_ms: Some(since_ms), until };
-            self.queue.outbox.lock().record_presence(presence);
-        }
-    }
-
-    /// The time from which the queue, read to its end, shows that no other proxy has owned it.
-    fn without_standby_since_ms(&self) -> Option<EpochMs> {
-        if self.view.unreadable.is_some() {
-            return None;
-        }
-        let Some(header) = self.view.header() else {
-            // Otherwise entries have expired or were lost.
-            let overrides = self.context.parts.overrides.snapshot();
-            let is_listed = overrides.listing(&self.queue.journal, &self.queue.broker).is_some();
-            return (self.view.next == 0 && !is_listed).then_some(UNKNOWN_START);
-        };
-        // A retire waits for the check, and a newer directory had no messages at that time.
-        let covers_all_sends =
-            header.kind == EntryKind::Retire || header.wall_ms <= self.context.host.first_start_ms;
-        let since_ms = if covers_all_sends { UNKNOWN_START } else { header.wall_ms };
-        (header.writer == self.context.settings.name).then_some(since_ms)
-    }
-
-    /// Call it before a claim. Returns where the claim's coverage starts. The messages before
-    /// that position are journaled only after their check.
-    pub(super) fn end_absence(&self) -> u64 {
-        let had_standby = self.without_standby_since_ms().is_none();
-        let mut outbox = self.queue.outbox.lock();
-        if had_standby {
-            let observed = self.context.now();
-            outbox.record_presence(Presence { observed, since_ms: None, until: Duration::ZERO });
-        }
-        outbox.stored_end()
-    }
-
-    /// Stops journaling, because `owner` has taken the queue over. It gets the cancels that have
-    /// not reached the queue.
-    pub(super) fn begin_removal(&self, owner: &Arc<str>, unjournaled_from: TimerId) {
-        let last_entry_ms = self.view.header().map_or(UNKNOWN_START, |header| header.wall_ms);
-        let undone = {
-            let mut outbox = self.queue.outbox.lock();
-            outbox.update_unchecked(|it| it.begin_absence(last_entry_ms));
-            let undone = outbox.cancels.ids();
-            outbox.begin_removal(Arc::clone(owner), unjournaled_from);
-            undone
-        };
-        if let Some(peers) = self.context.host.peer_cancels.as_ref().filter(|_| !undone.is_empty())
-        {
-            tokio::spawn(peers.pass_on_cancels(undone));
-        }
     }
 }

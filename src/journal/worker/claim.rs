@@ -8,7 +8,7 @@ use rand::Rng;
 use super::copy_before_removal::NextStandby;
 use super::load::LoadSource;
 use super::{Claim, Standby, Worker};
-use crate::clock::{EpochMs, since_boot};
+use crate::clock::EpochMs;
 use crate::dispatch::overrides::Listing;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -32,6 +32,7 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<Option<Box<Claim>>> {
         self.set_old_copies_aside(standby).await?;
+        self.apply_missed_changes(connection).await?;
         let copied_until = self.view.last.clone();
         let previous = self.view.header().cloned();
         let has_gap = self.view.unreadable.is_some()
@@ -39,7 +40,7 @@ impl Worker {
             || self.missed_move(standby).is_some();
         let is_complete = !has_gap && standby.is_complete();
         let owner = self.rng.random();
-        let coverage = Coverage::starting_at(self.end_absence());
+        let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());
         let mut header = match &previous {
             Some(previous) => previous.claimed_by(owner, coverage),
             None => {
@@ -108,7 +109,6 @@ impl Worker {
     ) -> anyhow::Result<Claim> {
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
-        let absence = self.queue.outbox.lock().unchecked().past_absence(since_boot());
         let mut claim = Claim::new(OwnerState {
             proxy: self.context.settings.name.clone(),
             journal: self.queue.journal.clone(),
@@ -120,15 +120,13 @@ impl Worker {
             has_given_up_copies: false,
             needs_reset,
             may_be_outdated: false,
-            has_unchecked_sends: self.is_checking_retries(),
             unreplicated_from_ms,
-            absence,
         });
         self.save(&mut claim).await?;
         claim.is_process_saved = true;
         self.set_problem(None);
         self.is_verified = true;
-        self.is_handback_requested = false;
+        self.asked_owner = None;
         self.unfinished_claim = None;
         self.queue.outbox.lock().set_mode(Mode::Journaled);
         self.queue.outbox.lock().set_unreplicated_from(unreplicated_from_ms);
@@ -144,12 +142,18 @@ impl Worker {
 
     /// Only the proxy that the journal is named for has messages from before it.
     fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
-        if let Some(previous) = previous.filter(|_| !self.queue.is_own())
-            && previous.writer == self.queue.journal
-            && !previous.coverage.is_backfilled()
-        {
-            self.report(|it| it.awaits_backfill_of = Some(previous.writer.clone()));
-        }
+        let is_open = |header: &&EntryHeader| {
+            header.writer == self.queue.journal && !header.coverage.is_backfilled()
+        };
+        let open = previous.filter(|_| !self.queue.is_own()).filter(is_open);
+        self.report(|it| {
+            // The backfill after a later claim has only messages that got another code.
+            it.lacks_acknowledged =
+                open.is_some_and(|it| it.former_owners.is_empty() || it.is_refilling);
+            if let Some(header) = open {
+                it.awaits_backfill_of = Some(header.writer.clone());
+            }
+        });
     }
 
     /// Whether the queue may have had messages, and no rename has taken it to another broker.

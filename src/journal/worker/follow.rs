@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rand::Rng;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::load::LoadSource;
-use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
-use crate::api::cancelled_keys::MAX_KEY_HASHES;
+use super::{Claim, ClaimStatus, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
@@ -24,7 +23,6 @@ use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::record::decode_all;
-use crate::journal::unchecked_sends::UncheckedSend;
 use crate::journal::view::QueueView;
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -55,7 +53,6 @@ impl Worker {
             && claim.diverged_at.is_none()
             && self.view.unreadable.is_none()
             && self.view.header().is_some_and(is_whole)
-            && !self.is_checking_retries()
     }
 
     /// Call it at the first entry that this directory has not written, if [`Self::may_follow`].
@@ -99,16 +96,16 @@ impl Worker {
         let latest = self.view.header().context("the queue is empty")?.clone();
         self.report_if_outdated(claim, &latest);
         changed.move_due(latest.wall_ms).await?;
-        let unjournaled = changed.check_tail().await?;
-        self.check_peers(&unjournaled).await?;
+        changed.check_tail().await?;
         let release = self.await_release(&mut changed, connection, own).await?;
 
+        self.apply_missed_changes(connection).await?;
         changed.move_due(release.delivered_until_ms()).await?;
         self.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
         ensure!(self.move_by_successor(claim).is_none(), "the queue has moved");
         let (completed, start) = {
             let mut outbox = self.queue.outbox.lock();
-            let completed = outbox.end_following(own.coverage.end, unjournaled, self.context.now());
+            let completed = outbox.end_following();
             (completed, outbox.stored_end())
         };
         changed.restore(completed).await?;
@@ -153,6 +150,7 @@ impl Worker {
         store.rejection().map_or(Ok(()), Err)?;
         store.check_none_set_aside()?;
         store.wait_ready(Instant::now() + KEY_INDEX_TIMEOUT).await?;
+        self.begin_missed_changes(claim, connection, own.coverage.end).await?;
         let table = context.host.files.create_table(self.table_name()).await?;
 
         // From now on, the store lacks messages that the queue has.
@@ -160,7 +158,10 @@ impl Worker {
         claim.state.add_process(&context.process);
         self.save(claim).await?;
         self.queue.outbox.lock().start_tracking();
-        self.begin_removal(&latest.writer.as_str().into(), TimerId(own.coverage.end));
+        self.queue
+            .outbox
+            .lock()
+            .begin_removal(latest.writer.as_str().into(), TimerId(own.coverage.end));
         self.set_problem(None);
         self.report(|it| {
             it.role = Role::Removing;
@@ -221,19 +222,6 @@ impl Worker {
                 bytes = 0;
             }
         }
-    }
-
-    /// The standby keeps delivering unless the retry check of these messages can succeed.
-    async fn check_peers(&self, unjournaled: &[UncheckedSend]) -> anyhow::Result<()> {
-        let ids: Vec<_> = unjournaled.iter().take(MAX_KEY_HASHES).map(|(_, id)| *id).collect();
-        let peers = self.context.host.peer_cancels.as_ref();
-        let Some(peers) = peers.filter(|_| !ids.is_empty()) else { return Ok(()) };
-        let check = async {
-            while peers.find_cancelled_retries(&ids, None).await.is_err() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(self.context.settings.lease, check).await.context("the peers give no result")
     }
 
     /// Requests the handback, and returns the header of the release.

@@ -11,7 +11,6 @@ use anyhow::Context;
 
 use super::{Claim, Standby, Worker};
 use crate::dispatch::overrides::{Overrides, QueueMove};
-use crate::journal::header::EntryKind;
 use crate::journal::queue::Queue;
 
 impl Worker {
@@ -66,32 +65,6 @@ impl Worker {
         Ok(())
     }
 
-    /// A new broker may have taken the name of a renamed one that still has the queue. A claim of
-    /// the new broker's empty queue would hide those messages. Asks the brokers that had the name,
-    /// and returns why the claim must wait.
-    pub(super) async fn check_reused_name(&self) -> Option<String> {
-        let Queue { journal, broker, skips_unreadable, .. } = &*self.queue;
-        let is_unknown = self.queue.is_own() && self.view.last.is_none() && self.location.is_none();
-        let has_returned = self.last_move().is_some_and(|it| it.to == *broker);
-        if !is_unknown || has_returned || skips_unreadable.load(Ordering::Acquire) {
-            return None;
-        }
-        for other in self.former_holders() {
-            let cause = match self.has_queue_on(&other).await {
-                Ok(false) => continue,
-                Ok(true) => format!(
-                    "still has this queue: stop the new {broker} until the queue is recovered"
-                ),
-                Err(err) => format!("may still have this queue ({err:#}): start or repair {other}"),
-            };
-            return Some(format!(
-                "{other} had the name {broker}, and {cause}. To give its messages up, run `journal \
-                 --force-takeover {journal}`"
-            ));
-        }
-        None
-    }
-
     /// The current names of the other brokers that have had this queue.
     pub(super) fn former_holders(&self) -> BTreeSet<String> {
         let Queue { journal, broker, .. } = &*self.queue;
@@ -115,14 +88,6 @@ impl Worker {
         }
         names.remove(broker);
         names
-    }
-
-    /// An unreadable entry may be this queue's, so it counts.
-    async fn has_queue_on(&self, other: &str) -> anyhow::Result<bool> {
-        let connection = self.context.connect(&self.queue.topic(), other, None).await?;
-        let tail = self.read_tail(&connection).await?;
-        let is_open = tail.last.is_some_and(|it| it.header.kind != EntryKind::Retire);
-        Ok(is_open || tail.unreadable.is_some())
     }
 
     pub(super) fn explain_outdated(&self, missed: &QueueMove) -> String {

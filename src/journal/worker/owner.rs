@@ -55,6 +55,7 @@ impl Worker {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
         claim.state.needs_reset |= was_retired | std::mem::take(&mut claim.may_have_lost_cancels);
         claim.state.may_be_outdated = false;
+        self.missed_changes = None;
         self.report(|it| it.checked_until_ms = None);
         self.follow_unrecorded_names();
         self.register_process(claim).await?;
@@ -244,6 +245,7 @@ impl Worker {
                 lease: may_deliver.then_some(appended.sent + lease),
             });
             drop(outbox);
+            self.extend_fence(appended.sent);
             session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
             session.was_slow = wait && since_boot() >= session.next_heartbeat;
         }
@@ -276,11 +278,6 @@ impl Worker {
         let changes = header.changes;
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
         let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
-        let is_checking = self.is_checking_retries();
-        if claim.state.has_unchecked_sends != is_checking {
-            claim.state.has_unchecked_sends = is_checking;
-            session.is_state_changed = true;
-        }
         let unreplicated_ms = self.queue.outbox.lock().unreplicated_from_ms();
         let saved_ms = std::mem::replace(&mut claim.state.unreplicated_from_ms, unreplicated_ms);
         session.is_state_changed |= is_flag_changed || unreplicated_ms != saved_ms;
@@ -366,10 +363,11 @@ impl Worker {
             EntryKind::Release
         } else if is_loaded
             && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_end())
-            && !self.is_checking_retries()
         {
             EntryKind::Retire
-        } else if self.is_handback_requested && claim.may_hand_back() && self.is_replayable(header)
+        } else if self.is_handback_requested(header)
+            && claim.may_hand_back()
+            && self.is_replayable(header)
         {
             tracing::info!(
                 journal = self.queue.journal,
@@ -380,7 +378,7 @@ impl Worker {
         } else {
             return None;
         };
-        self.is_handback_requested = false;
+        self.asked_owner = None;
         self.queue.outbox.lock().revoke_lease();
         Some((kind, since_boot() + RELEASE_TIMEOUT))
     }

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Worker;
 use crate::journal::entry::{Entry, Unreadable, digest, is_framed};
+use crate::journal::header::EntryHeader;
 use crate::journal::host::Connection;
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::view::LastEntry;
@@ -84,7 +85,7 @@ impl Worker {
         Ok(Some(page))
     }
 
-    async fn read_at(
+    pub(super) async fn read_at(
         &self,
         connection: &Connection,
         next: u64,
@@ -188,13 +189,15 @@ impl Worker {
     /// Counts an entry that is skipped, and notes a handback request.
     pub(super) fn note_entry(&mut self, entry: &Entry, offset: u64) {
         match entry {
-            Entry::HandbackRequest(owner) => {
-                self.is_handback_requested |=
-                    !self.queue.is_own() && self.view.header().is_some_and(|it| it.owner == *owner);
-            }
+            Entry::HandbackRequest(owner) => self.asked_owner = Some(*owner),
             Entry::Invalid | Entry::Unreadable(_) => self.count_invalid(offset),
             Entry::Valid(_) | Entry::Misplaced => {}
         }
+    }
+
+    /// Whether the queue's proxy has asked the writer of this entry for the queue.
+    pub(super) fn is_handback_requested(&self, header: &EntryHeader) -> bool {
+        !self.queue.is_own() && self.asked_owner == Some(header.owner)
     }
 
     /// Each entry counts once, although a blocked worker keeps reading it.

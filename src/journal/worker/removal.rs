@@ -128,13 +128,15 @@ impl Worker {
         // Later messages of this directory's proxy were never sent to the queue.
         let limit = claim.limit_before_announcement.unwrap_or(state.log_limit());
         let owner: Arc<str> = latest.writer.as_str().into();
+        let unjournaled_from = knowledge.unjournaled_from().min(limit);
+        self.begin_missed_changes(claim, connection, unjournaled_from).await?;
         // Only a loaded directory finds a divergence again.
         let is_repeatable = !state.needs_reset && claim.diverged_at.is_none();
         if tail.last.is_some() && is_repeatable && !self.is_done() {
             // A restart may find no other owner's entry, and must not resume with what is left.
             self.save_as_unloaded(claim).await?;
         }
-        self.begin_removal(&owner, TimerId(knowledge.unjournaled_from().min(limit)));
+        self.queue.outbox.lock().begin_removal(Arc::clone(&owner), TimerId(unjournaled_from));
         self.report(|it| (it.role, it.owner) = (Role::Removing, Some(owner.to_string())));
         self.report_if_outdated(claim, &latest);
         claim.stop_load().await;
@@ -147,7 +149,6 @@ impl Worker {
             let result = async {
                 self.remove_all((knowledge, limit), &owner, &mut counts).await?;
                 self.context.store().flush_history().await;
-                self.queue.outbox.lock().check_unjournaled();
                 self.end_claim(claim, Mode::Local).await
             };
             let Err(err) = result.await else {
@@ -214,10 +215,7 @@ impl Worker {
             || latest.writer == self.context.settings.name
                 && latest.changes != state.last.header.changes
                 && !is_reloading;
-        self.report(|it| {
-            it.was_ahead_of_directory |= is_outdated;
-            it.has_been_compared = true;
-        });
+        self.report(|it| it.was_ahead_of_directory |= is_outdated);
     }
 
     /// Whether a later owner is running, and has loaded the messages of this directory. Waits for
@@ -307,18 +305,21 @@ impl Worker {
         Ok(())
     }
 
+    pub(super) async fn read_bodies(&self, mut messages: Vec<Held>) -> anyhow::Result<Vec<Held>> {
+        for held in &mut messages {
+            let found = self.context.store().find_with_body(held.id).await?;
+            *held = found.context("a message has moved")?;
+        }
+        Ok(messages)
+    }
+
     pub(super) async fn set_aside(
         &self,
         mut messages: Vec<Held>,
         has_bodies: bool,
     ) -> anyhow::Result<()> {
-        for held in messages.iter_mut().filter(|_| !has_bodies) {
-            *held = self
-                .context
-                .store()
-                .find_with_body(held.id)
-                .await?
-                .context("a message has moved")?;
+        if !has_bodies {
+            messages = self.read_bodies(messages).await?;
         }
         let cause = "cannot tell whether the journal's new owner has these messages";
         self.context.set_aside(&self.queue, messages, cause).await

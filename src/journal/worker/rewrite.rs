@@ -31,8 +31,6 @@ use crate::store::{
     CancelRecord, Held, Lsn, MessageKey, MessagePage, PageOrder, Place, StoredRecord,
 };
 
-const UNCHECKED: &str = "unjournaled messages cannot be checked for cancelled retries";
-
 /// A pass starts when a replay would read this many times the pending bytes, plus the slack.
 const MAX_REPLAY_FACTOR: u64 = 3;
 const REPLAY_SLACK_BYTES: u64 = 64 << 20;
@@ -226,12 +224,6 @@ impl Worker {
             let list = list_cancels(context, broker, from_ms, delay, Arc::clone(connection));
             rewriter.listing = Some((Purpose::Cancels, AbortOnDropHandle::new(tokio::spawn(list))));
             return starts_pass;
-        } else if needs_backfill && self.is_checking_retries() {
-            // A successor would deliver the messages unchecked.
-            self.report(|it| {
-                it.rewrite_problem = it.retry_check_problem.as_ref().map(|_| UNCHECKED.to_owned());
-            });
-            return false;
         } else if needs_backfill {
             (Purpose::Backfill(coverage.start), PageOrder::Lsn(coverage.filled..coverage.start))
         } else if let Some((_, cursor)) = rewriter.progress.pass {

@@ -15,8 +15,6 @@ use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::shutdown::Stage;
 
-/// How long a handback waits for a retry check that is not failing.
-const RETRY_CHECK_LEASES: u32 = 3;
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
 const SKEW_SAMPLES: u32 = 5;
@@ -34,8 +32,6 @@ struct OwnerWatch {
     /// When the broker first stored a probe on this connection.
     probed_at: Option<Duration>,
     next_probe: Duration,
-    /// When the handback first waited for the retry check.
-    checking_since: Option<Duration>,
     /// Why this proxy does not request a handback.
     refusal: Option<String>,
 }
@@ -52,22 +48,24 @@ impl Worker {
         self.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
         while !self.is_done() && self.follow_location() {
-            let started = self.context.now();
+            let started = since_boot();
+            let started_ms = self.context.wall_ms();
+            self.apply_missed_changes(connection).await?;
             let Some(is_last) = self.copy_page(standby, connection).await? else {
                 self.start_replay(standby, connection).await?;
                 continue;
             };
+            self.extend_fence(started);
             if !is_last {
                 continue;
             }
             self.backoff.reset();
             self.adopt_locations(standby).await?;
             self.resolve_old_copies(standby).await?;
-            self.watch_owner(&mut watch, started.wall_ms);
+            self.watch_owner(&mut watch, started_ms);
             let is_unused = self.view.unreadable.is_none()
                 && self.view.header().is_none_or(|it| it.kind == EntryKind::Retire);
-            self.report_unused(is_unused, started.since_boot);
-            self.record_presence(is_unused, started);
+            self.report_unused(is_unused, started);
             if is_unused && self.queue.wants_retire.load(Ordering::Acquire) {
                 self.forget_queue(Mode::Retired);
                 break;
@@ -98,11 +96,8 @@ impl Worker {
                         None => continue,
                         claim => return Ok(claim),
                     }
-                } else if self.is_owned_by_standby()
-                    && started.since_boot >= watch.next_request
-                    && !self.awaits_retry_check(&mut watch)
-                {
-                    watch.next_request = started.since_boot + self.context.settings.lease;
+                } else if self.is_owned_by_standby() && started >= watch.next_request {
+                    watch.next_request = started + self.context.settings.lease;
                     watch.refusal = self.explain_no_handback(standby, connection).await?;
                     if watch.refusal.is_none() {
                         self.request_handback(connection).await?;
@@ -179,6 +174,13 @@ impl Worker {
         !release.is_loaded && self.is_writer(release) && release.process != self.context.process.id
     }
 
+    /// Whether another proxy has written the release at a stop, and has left all its messages.
+    fn has_stopped(&self, release: &EntryHeader) -> bool {
+        !self.is_writer(release)
+            && !self.is_handback_requested(release)
+            && release.coverage.is_backfilled()
+    }
+
     fn has_missed_heartbeat(&self, now: Duration) -> bool {
         self.view.silent_for(now) >= self.context.settings.lease * 2 / 5
     }
@@ -188,11 +190,8 @@ impl Worker {
         if watch.is_alive {
             return None;
         }
-        if let Some(problem) = self.explain_listed_owner().await {
-            return Some(problem);
-        }
         // Another queue may have recorded a move since the caller looked for an obstacle.
-        self.check_reused_name().await.or_else(|| self.obstacle(standby))
+        self.explain_listed_owner().await.or_else(|| self.obstacle(standby))
     }
 
     /// A new entry was written between the previous read and this one, which bounds the skew.
@@ -310,21 +309,11 @@ impl Worker {
                 EntryKind::Retire => is_own,
                 EntryKind::Release if is_own => true,
                 EntryKind::Release if self.was_restarted_during_load(header) => true,
+                EntryKind::Release if self.has_stopped(header) => true,
                 EntryKind::Data if self.unfinished_claim == Some(header.owner) => true,
                 _ => is_abandoned,
             },
         }
-    }
-
-    /// The standby keeps delivering while the check runs. But on an overloaded machine each late
-    /// announcement starts the check again, and only a claim ends that.
-    fn awaits_retry_check(&self, watch: &mut OwnerWatch) -> bool {
-        if !self.is_checking_retries() {
-            return false;
-        }
-        let since = *watch.checking_since.get_or_insert_with(since_boot);
-        self.report(|it| it.retry_check_problem.is_some())
-            || since_boot() < since + self.context.settings.lease * RETRY_CHECK_LEASES
     }
 
     fn is_owned_by_standby(&self) -> bool {

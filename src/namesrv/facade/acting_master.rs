@@ -6,20 +6,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::namesrv::endpoints::Endpoints;
+use super::client_routing::AdvertisedPorts;
 use crate::remoting::route::{AddressMapper, BrokerId, broker_addresses, queues};
 use crate::upstream::cluster::replica_ids;
 
 /// Maps the brokers of one route to proxy addresses.
 pub(super) struct RoutePorts<'a> {
-    endpoints: &'a Endpoints,
+    endpoints: AdvertisedPorts<'a>,
     /// Maps each missing master to the slave that acts for it.
     acting: BTreeMap<BrokerId, BrokerId>,
 }
 
 impl<'a> RoutePorts<'a> {
     pub(super) fn new(
-        endpoints: &'a Endpoints,
+        endpoints: AdvertisedPorts<'a>,
         route: &[u8],
         table: &BTreeMap<BrokerId, String>,
     ) -> Self {

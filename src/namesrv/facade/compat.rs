@@ -8,5 +8,6 @@ use crate::net::descriptor_budget::DescriptorBudget;
 /// Serves plain TCP until shutdown reaches [`crate::shutdown::Stage::LameDuck`], then waits for all
 /// connections to close.
 pub async fn serve(listener: TcpListener, parts: Parts) {
-    super::run(listener, parts, None, DescriptorBudget::default()).await;
+    let (_, routing) = tokio::sync::watch::channel(Default::default());
+    super::run(listener, parts, None, DescriptorBudget::default(), routing).await;
 }

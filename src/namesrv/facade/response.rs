@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::acting_master::RoutePorts;
+use super::client_routing::{AdvertisedPorts, ClientRouting};
 use super::replicas;
 use crate::namesrv::endpoints::Endpoints;
 use crate::namesrv::routes::LastRoutes;
@@ -33,6 +34,7 @@ use crate::upstream::client::{Request, UpstreamResponse};
 use crate::upstream::cluster::{Cluster, replica_ids};
 use crate::upstream::nameservers::NameServers;
 use crate::util::slowdown::RequestTimeout;
+use tokio::sync::watch;
 
 /// During an outage, how long to wait for a name server before serving the cached route. An
 /// unresponsive name server would use up the client's whole 3 s timeout.
@@ -48,6 +50,7 @@ pub(super) struct Responder {
     pub(super) cluster: Cluster,
     pub(super) endpoints: Endpoints,
     pub(super) routes: LastRoutes,
+    pub(super) routing: watch::Receiver<ClientRouting>,
 }
 
 #[derive(Default)]
@@ -215,8 +218,8 @@ impl Responder {
         let ensured = self.endpoints.ensure(needed).await;
         ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
         let ports =
-            current.into_iter().filter_map(|id| Some((id.clone(), self.endpoints.by_id(id)?)));
-        let body = rewrite(&body, &self.endpoints).map_err(rewrite_error)?;
+            current.into_iter().filter_map(|id| Some((id.clone(), self.ports().by_id(id)?)));
+        let body = rewrite(&body, &self.ports()).map_err(rewrite_error)?;
         let mut response = command.reply(SUCCESS, None);
         response.body = replicas::replace(&body, &ports.collect()).map_err(rewrite_error)?.into();
         self.routes.served();
@@ -254,7 +257,7 @@ impl Responder {
         if body.is_empty() {
             return relay(response);
         }
-        let ports = RoutePorts::new(&self.endpoints, &body, &self.cluster.watch().borrow());
+        let ports = RoutePorts::new(self.ports(), &body, &self.cluster.watch().borrow());
         let body = match rewrite(&body, &ports) {
             Ok(body) => body,
             Err(_) => {
@@ -297,6 +300,10 @@ impl Responder {
             Some(response) => relay(&response),
             None => Err((SYSTEM_ERROR, proxy_remark("no name server is available"))),
         }
+    }
+
+    fn ports(&self) -> AdvertisedPorts<'_> {
+        AdvertisedPorts { endpoints: &self.endpoints, routing: &self.routing }
     }
 
     fn no_response_error(&self, err: &UpstreamError) -> ErrorReply {

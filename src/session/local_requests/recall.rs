@@ -49,6 +49,16 @@ impl LocalRequests {
 
     /// Cancels the messages at whichever proxy holds them.
     pub(crate) async fn recall(&self, recall: &Recall) -> Result<(), Rejection> {
+        let wait = self.parts.peers.handover_wait();
+        loop {
+            match self.recall_once(recall).await {
+                Err(it) if it.code == SYSTEM_BUSY && wait.should_repeat().await => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn recall_once(&self, recall: &Recall) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let mut peers = self.parts.peers.fan_out().for_messages(Extent::Names);
         let merged = self.parts.timers.recall_everywhere(recall, &mut peers).await;

@@ -42,6 +42,10 @@ impl Replicator for BlockedJournal {
         Err("blocked".into())
     }
 
+    fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation> {
+        None
+    }
+
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
         Vec::new()
     }

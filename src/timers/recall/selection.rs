@@ -10,6 +10,7 @@ use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::RequestedDelay;
 use crate::remoting::properties::{Properties, name};
+use crate::store::KeyRequest;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
 use crate::timers::resolve::{Operation, with_deadline};
 use crate::timers::timer::{Timer, TimerState};
@@ -29,7 +30,11 @@ impl TimerService {
     pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
         let deadline = Instant::now() + RECALL_TIMEOUT.get();
         self.prepare_change_of(recall.key.as_bytes(), None).await?;
+        let request =
+            || KeyRequest::new(Some(recall.topic.as_bytes()), recall.key.as_bytes(), None);
+        let recorded = self.record_for_replaced(Operation::Cancel, || vec![request()]);
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
+        recorded.await?;
         Ok(Selection { timers, deadline })
     }
 

@@ -2,17 +2,12 @@
 
 use std::fs;
 
-use test_support::fault::Fault::Refuse;
-
-use super::brokers::UNREACHABLE;
 use super::deployment::Deployment;
 use super::prometheus::Files;
 use super::{A, B, TOPICS};
-use crate::backend::Backend;
 use crate::child_guard::now_ms;
 use crate::clock::Clock;
 use crate::cluster::from_env;
-use crate::pair::relay::{Mode, Relay};
 use crate::scenario::{Fault, HOUR, Kind};
 use crate::wire::request::{ALL_SENDS, PULL};
 use crate::wire::response::{BUSY, NO_SLAVE, OK};
@@ -258,30 +253,4 @@ fn broker_is_renamed_before_a_recovery() {
     test.expect("TimerProxyJournalBlocked page journal-not-recovered");
     test.command(A, &["redirect", "broker-a", "broker-c"]);
     test.expect_recovery();
-}
-
-/// Two faults, so two alerts.
-#[test]
-#[ignore = "run by tests/run.sh alerts"]
-fn unjournaled_messages_wait_for_a_silent_peer() {
-    let mut test = Deployment::new();
-    test.broker.create_topic(JOURNAL_A);
-    test.broker.inject(ALL_SENDS, Fault::Reject(BUSY));
-    let relay = Relay::start();
-    relay.attach(&test.settings[B].admin);
-    test.configure_pair();
-    test.settings[A].flags.retain(|it| !it.starts_with("--peers"));
-    test.flag(A, format!("--peers={}", relay.address));
-    test.start(B);
-    test.start(A);
-    test.await_status(A, "journal-unavailable");
-    test.wait_until("a held message", || {
-        test.send(A, TOPICS[0], Kind::Single, HOUR).is_some_and(|it| it.code != BUSY)
-    });
-    relay.set_mode(Mode::DropAll);
-    // A proxy that can read its queue need not ask its peers.
-    test.set_broker_link(Refuse);
-    test.monitor();
-    test.expect_alerts(&[UNREACHABLE, "TimerProxyPeerUnreachable ticket peer-unreachable"]);
-    test.expect_effect("journal-check-blocked");
 }

@@ -1,19 +1,21 @@
 //! Directed scenarios against the model broker.
 
 mod after_takeover;
+mod availability;
 mod bad_input;
 mod broken_brokers;
 mod cancel_records;
 mod during_load;
 mod expired_queue;
+mod fence;
 mod former_names;
 mod handback;
 mod lifecycle;
 mod lost_broker;
+mod missed_changes;
 mod readiness;
 mod reassignment;
 mod renames;
-mod retried_sends;
 mod roster;
 mod standby_restart;
 mod takeover;

@@ -95,12 +95,6 @@ impl HistoryRecord {
         self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
     }
 
-    /// Whether a withdrawal that a takeover has undone can be repeated as a cancel. Of a replace,
-    /// that would cancel the send's retries too. And a `keep` may have returned a named message.
-    pub(crate) fn may_cancel_at_new_owner(&self) -> bool {
-        self.ended_as().is_none() && self.has_topic() && self.name_hash().is_none()
-    }
-
     /// False for a repeated tombstone, and for a message whose record is gone.
     fn has_topic(&self) -> bool {
         self.details.as_ref().is_some_and(|details| !details.topic.is_empty())

@@ -3,7 +3,6 @@
 use std::process::Command;
 
 use super::Test;
-use crate::backend::Backend;
 use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
 use crate::model::Model;

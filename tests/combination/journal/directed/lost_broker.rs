@@ -121,17 +121,6 @@ fn an_outdated_directory_refills_an_expired_queue_only_if_that_is_forced() {
 }
 
 #[test]
-fn a_listed_queue_that_starts_at_offset_0_again_is_reported_as_a_loss() {
-    let mut test = Test::quick();
-    let _other = test.start_with_two_brokers();
-    test.hold();
-    test.group.lose(A);
-    test.broker.truncate(JOURNAL_A, 0);
-    test.start_owner();
-    test.await_problem(A, "broker-a", "journal --acknowledge-loss a");
-}
-
-#[test]
 fn a_standby_sets_its_copies_of_a_dropped_queue_aside() {
     for is_restarted in [false, true] {
         let mut test = Test::pair();

@@ -369,30 +369,6 @@ fn a_queue_follows_the_rename_and_not_an_operators_redirect() {
 }
 
 #[test]
-fn a_new_broker_with_a_former_name_does_not_hide_its_queue() {
-    let mut test = Test::new(Setup::default());
-    test.rename("broker-b");
-    test.group.start(A);
-    test.await_messages(A, "broker-b", 0);
-    test.hold();
-    test.rename_and_await("broker-c");
-    test.hold();
-    test.await_messages(A, "broker-c", 1);
-    test.group.lose(A);
-    let other = Model::start(Setup::default());
-    test.broker.add_broker(&other);
-    test.group.start(A);
-    test.await_problem(A, "broker-b", "broker-c had the name broker-b, and still has this queue");
-
-    // A running proxy would remember the stopped broker for 40 s.
-    test.group.lose(A);
-    test.broker.remove_other_broker();
-    test.group.start(A);
-    test.await_messages(A, "broker-b", 1);
-    assert_eq!(test.pending(A), 2);
-}
-
-#[test]
 fn a_backup_that_is_imported_during_a_recovery_restores_nothing() {
     let mut test = Test::single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());

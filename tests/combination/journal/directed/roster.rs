@@ -400,14 +400,12 @@ fn a_loss_is_reported_on_a_new_disk_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_proxy_that_is_known_only_by_its_journal_may_have_unjournaled_messages() {
+fn a_proxy_that_is_known_only_by_its_journal_is_not_waited_for() {
     let mut test = Test::quick();
     test.abandon_journal_of_b();
     test.start_owner();
     test.group.await_owner(A, B);
-    let cancel = || test.group.api(A, "DELETE", "timers/unknown", "").body;
-    poll_until(TIMEOUT, cancel, || cancel().contains("`peers --remove b`").then_some(()));
-    assert_eq!(test.cancel_unknown(A), 503);
+    test.await_not_found(A);
     assert_eq!(test.group.api(A, "DELETE", "peers?address=b", "").status, 200);
     test.group.lose(A);
     test.start_owner();

@@ -1,7 +1,5 @@
 //! A cancel withdraws its message although the journal is not writable, and is confirmed later.
 
-use rustix::process::Signal;
-
 use super::Test;
 use crate::accounts::Sender;
 use crate::backend::Backend;
@@ -128,27 +126,6 @@ fn a_handback_applies_the_cancels_that_a_takeover_has_undone() {
     poll_until(TIMEOUT, || "the cancel".into(), is_cancelled);
     assert_eq!(test.producer.cancel(A, By::UniqueKey, withdrawn), "never");
     test.group.await_journal(B, A, |it| it["role"] == "standby" && it["copies"] == 0);
-    test.finish();
-}
-
-#[test]
-fn a_standby_passes_its_unconfirmed_cancels_on_to_the_next_owner() {
-    let mut test = Test::new(Setup::default());
-    test.group.start_pair();
-    let [withdrawn, _] = [(); 2].map(|()| test.hold());
-    test.group.lose(A);
-    test.await_pending(B, 2);
-    test.broker.inject(&[SEND], Fault::Reject(BUSY));
-    test.group.await_problem(B, A, "are not delivered");
-    test.withdraw(B, By::Id, withdrawn);
-    test.group.process(B).signal(Signal::STOP);
-    test.broker.heal();
-    test.group.start(A);
-    test.await_pending(A, 2);
-
-    test.group.process(B).signal(Signal::CONT);
-    test.await_pending(A, 1);
-    assert_eq!(test.producer.cancel(B, By::Id, withdrawn), "never");
     test.finish();
 }
 

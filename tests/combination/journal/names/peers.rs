@@ -230,7 +230,12 @@ fn an_import_skips_a_message_whose_name_has_a_later_one() {
 
 #[test]
 fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
-    let mut test = Test::journal_pair();
+    let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
+    for side in [A, B] {
+        // The fence, which drops the withdrawal, must come after the response.
+        test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+    }
+    test.group.start_pair();
     let kept = test.apply(A, "replace");
     test.broker.inject(ALL_SENDS, Fault::DropRequest);
     assert_eq!(test.send(A, &named(NAME, "cancel", 0)).code, BUSY);
@@ -254,9 +259,6 @@ fn an_evacuation_to_a_proxy_that_is_not_a_peer_outlasts_the_loss_of_its_source()
     let mut test = Test::journal_pair();
     let mut others = Group::new(&test.broker.namesrv(), SHORT_LEASE);
     others.flags(A).clear();
-    // The target lists the pair, which does not list it in turn.
-    let pair = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
-    others.flags(A).push(format!("--peers={}", pair.join(",")));
     others.stores = 100;
     others.start(A);
     let target = others.members[A].endpoint.admin.clone();

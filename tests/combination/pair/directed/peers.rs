@@ -88,6 +88,9 @@ fn responses_name_a_frozen_peer() {
     const CLIENT_TIMEOUT: Duration = Duration::from_secs(25);
     check(Peers::Other, |pair| {
         let [id] = pair.hold(A);
+        // So that `a` knows `b` by the address in --peers.
+        let request = raw_http::encode("GET", "/api/v1/status", "", "");
+        raw_http::exchange(&pair.nodes[A].process.admin, &request, CLIENT_TIMEOUT).unwrap();
         pair.nodes[B].process.signal(Signal::STOP);
         let by_key = pair.path(By::Key, id);
         let requests =

@@ -1,0 +1,76 @@
+//! What a send needs to know while this proxy has no lease on its queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Journal;
+use super::outbox::Mode;
+use super::queue::Queue;
+use crate::clock::{EpochMs, since_boot};
+use crate::net::fence::Fence;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A send has arrived after all leases had run out. A standby may be confirming changes, and the
+/// log would not show their order with it.
+pub(crate) struct CutOff;
+
+impl Journal {
+    pub(crate) fn fence(&self) -> &Fence {
+        &self.context.fence
+    }
+
+    /// Waits up to `--journal-wait` for a lease, so that a send during a handback gets code 0.
+    /// After one such wait has failed, sends get code 11 at once until the queue is writable.
+    pub(crate) async fn await_lease(&self, broker: &str) -> Result<(), CutOff> {
+        let queue = self.queues.of_lane(broker);
+        if queue.outbox.lock().is_writable() {
+            return Ok(());
+        }
+        let is_cut_off = self.is_cut_off();
+        let deadline = since_boot() + self.context.settings.wait;
+        while queue.outbox.lock().expects_lease(deadline) {
+            sleep(POLL_INTERVAL).await;
+        }
+        let is_writable = queue.outbox.lock().is_writable();
+        if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
+    }
+
+    /// Whether this proxy has lost all its leases while a peer can serve its clients.
+    pub(crate) fn should_give_way(&self) -> bool {
+        self.context.parts.peers.serving_peer().is_some() && self.is_cut_off()
+    }
+
+    /// Whether a standby may be confirming changes without this proxy.
+    pub(crate) fn may_be_replaced(&self, broker: &str) -> bool {
+        let queue = self.queues.of_lane(broker);
+        let may_have_standby = match queue.mode() {
+            Mode::Journaled | Mode::Removing(_) => !queue.outbox.lock().is_writable(),
+            Mode::Local => queue.has_other_owner(),
+            Mode::Forced | Mode::Retired => false,
+        };
+        may_have_standby && self.context.host.has_peers
+    }
+
+    /// Whether this process has had leases on its own queues, and all of them have run out.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let queues = self.queues.of_journal(&self.context.settings.name);
+        let claimed = queues.iter().filter(|queue| queue.mode() == Mode::Journaled);
+        let lease_end_ms = claimed.filter_map(|queue| queue.outbox.lock().lease_end_ms()).max();
+        lease_end_ms.is_some_and(|end_ms| end_ms < self.context.wall_ms())
+            && queues.iter().all(|queue| !queue.outbox.lock().is_writable())
+    }
+
+    /// The journals of other proxies for which this process has recorded a change, and when it last
+    /// did so.
+    pub(crate) fn last_recorded_changes(&self) -> Vec<(String, EpochMs)> {
+        let now_ms = self.context.wall_ms();
+        let last_change = |queue: &Arc<Queue>| {
+            let age = since_boot().saturating_sub(queue.report.lock().last_change_at?);
+            Some((queue.journal.clone(), now_ms - i64::try_from(age.as_millis()).ok()?))
+        };
+        self.queues.all().iter().filter_map(last_change).collect()
+    }
+}

@@ -1,0 +1,262 @@
+//! Applies the cancels and reschedules that a standby has confirmed in place of this proxy.
+//!
+//! The standby records each change in the queue. It concerns this proxy only if that has
+//! unjournaled messages, which the standby could not find. Usually there are none, and nothing is
+//! read.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+
+use anyhow::Context;
+use futures_util::future::try_join_all;
+
+use super::read::QueueTail;
+use super::{Claim, Worker};
+use crate::clock::{EpochMs, since_boot};
+use crate::journal::host::Connection;
+use crate::journal::record::{Record, decode_all};
+use crate::journal::view::{LastEntry, QueueView};
+use crate::remoting::stored;
+use crate::store::{Completion, Found, Held, Identity, KeyChange, KeyRequest, PageOrder, TimerId};
+
+const SET_ASIDE_CAUSE: &str =
+    "a cancel or reschedule during a takeover may have missed these unjournaled messages";
+
+#[derive(Debug, Clone, Copy)]
+struct Unjournaled {
+    id: TimerId,
+    accepted_ms: EpochMs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Cancel,
+    Reschedule(EpochMs),
+    /// The log does not show whether the message precedes the change.
+    SetAside,
+}
+
+/// The progress of one queue's replay. It lasts until this proxy owns the queue again.
+pub(super) struct MissedChanges {
+    /// The changes up to this entry are applied. `None`: they are read from the base.
+    position: Option<LastEntry>,
+    /// By each [`KeyRequest::selector_hash`] that selects them.
+    messages: HashMap<u64, Vec<Unjournaled>>,
+    /// The log positions of the messages that the next pass adds.
+    unlisted: Range<u64>,
+    /// Whether all these messages were stored before the entries after `position`. That holds from
+    /// the second pass on.
+    is_ordered: bool,
+}
+
+impl MissedChanges {
+    /// For a directory without a claim, whose earlier processes have stored these messages.
+    pub(super) fn from_base(unlisted: Range<u64>) -> Self {
+        Self { position: None, messages: HashMap::new(), unlisted, is_ordered: false }
+    }
+
+    fn add(&mut self, Held { id, hold }: &Held) {
+        let tag = stored::tag(&hold.header);
+        for request in KeyRequest::selecting(&hold.lane.topic, &hold.unique_key, &hold.keys, tag) {
+            let message = Unjournaled { id: *id, accepted_ms: hold.accepted_ms };
+            self.messages.entry(request.selector_hash).or_default().push(message);
+        }
+    }
+
+    /// This proxy's lease ran until `lease_end_ms`. No takeover precedes that.
+    fn select(
+        &self,
+        change: KeyChange,
+        lease_end_ms: EpochMs,
+        actions: &mut BTreeMap<TimerId, Action>,
+    ) {
+        for message in self.messages.get(&change.request.selector_hash).into_iter().flatten() {
+            let action = match self.is_ordered || message.accepted_ms <= lease_end_ms {
+                true => change.new_due_ms.map_or(Action::Cancel, Action::Reschedule),
+                false => Action::SetAside,
+            };
+            let latest = actions.entry(message.id).or_insert(action);
+            if matches!(latest, Action::Reschedule(_)) {
+                *latest = action;
+            }
+        }
+    }
+}
+
+/// What one pass has read.
+#[derive(Default)]
+struct Pass {
+    actions: BTreeMap<TimerId, Action>,
+    last: Option<LastEntry>,
+    /// Entries are missing, or their writer records no changes.
+    is_incomplete: bool,
+}
+
+impl Worker {
+    /// Call it when the queue has another writer's entry after those of `claim`. The queue has no
+    /// message from the position `unjournaled_from` on.
+    pub(super) async fn begin_missed_changes(
+        &mut self,
+        claim: &Claim,
+        connection: &Connection,
+        unjournaled_from: u64,
+    ) -> anyhow::Result<()> {
+        if self.missed_changes.is_none() && self.queue.is_own() {
+            let own = self.view.last.as_ref().filter(|last| claim.is_own_entry(&last.header));
+            let own = own.unwrap_or(&claim.state.last).clone();
+            self.context.store().sync().await?;
+            // A process that never had the lease has accepted its messages after the changes.
+            let end = match own.header.process == self.context.process.id {
+                true => self.queue.outbox.lock().stored_end(),
+                false => self.recovered_end,
+            };
+            let missed = MissedChanges::from_base(unjournaled_from.min(end)..end);
+            self.missed_changes = Some(MissedChanges { position: Some(own), ..missed });
+        }
+        self.apply_missed_changes(connection).await
+    }
+
+    /// Reads to the end of the queue, and then lets the unjournaled messages be delivered for one
+    /// lease. After an error, the next call repeats the pass.
+    pub(super) async fn apply_missed_changes(
+        &mut self,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        let started = since_boot();
+        if let Some(mut missed) = self.missed_changes.take() {
+            let result = self.run_pass(&mut missed, connection).await;
+            self.missed_changes = Some(missed);
+            result.context("cannot apply the changes from a takeover")?;
+        }
+        self.queue.outbox.lock().deliver_unjournaled_until(started + self.context.settings.lease);
+        Ok(())
+    }
+
+    async fn run_pass(
+        &self,
+        missed: &mut MissedChanges,
+        connection: &Connection,
+    ) -> anyhow::Result<()> {
+        let stored_end = self.queue.outbox.lock().stored_end();
+        if !missed.messages.is_empty() || missed.unlisted.start < stored_end {
+            let tail = self.read_tail(connection).await?;
+            let mut position = tail.last.clone();
+            if tail.last.as_ref().is_some_and(|last| !self.is_writer(&last.header)) {
+                self.list_unjournaled(missed).await?;
+                if !missed.messages.is_empty() {
+                    let pass = self.read_missed(missed, connection, &tail).await?;
+                    position = pass.last.clone().filter(|_| !pass.is_incomplete).or(position);
+                    self.apply_pass(missed, pass).await?;
+                }
+            }
+            missed.position = position;
+        }
+        missed.unlisted = missed.unlisted.end..stored_end;
+        missed.is_ordered = true;
+        Ok(())
+    }
+
+    async fn list_unjournaled(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
+        let first_id = missed.unlisted.start;
+        while !missed.unlisted.is_empty() {
+            let order = PageOrder::Lsn(missed.unlisted.clone());
+            let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
+            for (_, held) in &page.messages {
+                // A message from another store has been changed there.
+                if held.id.0 >= first_id && !held.hold.has_origin() {
+                    missed.add(held);
+                }
+            }
+            missed.unlisted.start = page.next.map_or(missed.unlisted.end, |(_, lsn)| lsn.0 + 1);
+        }
+        Ok(())
+    }
+
+    async fn read_missed(
+        &self,
+        missed: &MissedChanges,
+        connection: &Connection,
+        tail: &QueueTail,
+    ) -> anyhow::Result<Pass> {
+        let mut view = match (&missed.position, &tail.last) {
+            (Some(last), _) => QueueView::at(last.offset + 1, Some(last.clone()), since_boot()),
+            (None, last) => {
+                let base = last.as_ref().map_or(tail.min, |last| last.header.base.offset);
+                let mut view = QueueView::at(base, None, since_boot());
+                view.first_sequence = last.as_ref().map(|last| last.header.base.sequence);
+                view
+            }
+        };
+        let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
+        let own = view.header().filter(|header| self.is_writer(header));
+        let mut lease_end_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
+        while let Some(page) = self.read_at(connection, view.next).await? {
+            for entry in page.entries {
+                let observed = view.observe(entry, since_boot());
+                let Some((observed, header)) = observed.zip(view.header()) else { continue };
+                if self.is_writer(header) {
+                    lease_end_ms = header.delivered_until_ms();
+                }
+                let lacks_changes = !header.records_changes && !self.is_writer(header);
+                let records = decode_all(observed.records);
+                pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
+                for (record, _) in records.into_iter().flatten() {
+                    if let Record::Change(change) = record {
+                        missed.select(change, lease_end_ms, &mut pass.actions);
+                    }
+                }
+                if header.is_last_part {
+                    pass.last.clone_from(&view.last);
+                }
+            }
+            if page.is_last {
+                return Ok(pass);
+            }
+        }
+        Ok(Pass { is_incomplete: true, ..pass })
+    }
+
+    async fn apply_pass(&self, missed: &MissedChanges, mut pass: Pass) -> anyhow::Result<()> {
+        if pass.is_incomplete && !missed.is_ordered {
+            for message in missed.messages.values().flatten() {
+                let action = pass.actions.entry(message.id).or_insert(Action::SetAside);
+                if *action != Action::Cancel {
+                    *action = Action::SetAside;
+                }
+            }
+        }
+        if pass.actions.is_empty() {
+            return Ok(());
+        }
+        let store = self.context.store();
+        let ids = Vec::from_iter(pass.actions.keys().copied());
+        let mut pending = Vec::new();
+        for found in store.find_by_ids(&ids).await? {
+            if let Some(action) = pass.actions.get(&found.held.id)
+                && !store.has_completed(&found).await
+            {
+                pending.push((found, *action));
+            }
+        }
+        let unclear = pending.iter().filter(|(_, action)| *action == Action::SetAside);
+        let unclear = unclear.map(|(found, _)| found.held.clone()).collect();
+        let unclear = self.read_bodies(unclear).await?;
+        self.context.set_aside(&self.queue, unclear, SET_ASIDE_CAUSE).await?;
+        let changes = pending.iter().map(|(found, action)| self.apply_action(found, *action));
+        try_join_all(changes).await?;
+        let messages = pending.len();
+        let broker = &self.queue.broker;
+        tracing::info!(broker, messages, "applied a standby's changes to unjournaled messages");
+        Ok(())
+    }
+
+    async fn apply_action(&self, found: &Found, action: Action) -> anyhow::Result<()> {
+        let store = self.context.store();
+        if let Action::Reschedule(due_ms) = action {
+            return store.reschedule_unjournaled(found.held.id, due_ms).await;
+        }
+        let identity = Identity::with_tag(&found.held, stored::tag);
+        let (_, record) = identity.completion(Completion::Cancelled, self.context.wall_ms());
+        Ok(store.discard(found, record).await.map(drop)?)
+    }
+}

@@ -1,0 +1,88 @@
+//! Repeats the requests that meet a queue between two owners.
+//!
+//! A planned stop or a handback leaves a queue without an owner for a fraction of a second. A crash
+//! looks the same at first, so only the requests at the beginning of such a state wait.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Peers;
+use crate::clock::since_boot;
+use crate::sync::Mutex;
+
+/// Leaves time for another attempt within the 3 s for which clients wait.
+const MAX_WAIT: Duration = Duration::from_millis(1_500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The latest state in which an owner was missing.
+#[derive(Default)]
+pub(super) struct Handover(Mutex<Option<Observed>>);
+
+/// Times are on the [`since_boot`] clock.
+struct Observed {
+    missing: Vec<String>,
+    first: Duration,
+    last: Duration,
+}
+
+impl Handover {
+    /// `missing` has the silent peers and the journals that are changing hands.
+    pub(super) fn observe(&self, missing: Vec<String>, now: Duration) {
+        if missing.is_empty() {
+            return;
+        }
+        match &mut *self.0.lock() {
+            Some(it) if it.missing == missing && now < it.last + MAX_WAIT => it.last = now,
+            state => *state = Some(Observed { missing, first: now, last: now }),
+        }
+    }
+
+    fn may_be_running(&self, now: Duration) -> bool {
+        self.0.lock().as_ref().is_some_and(|it| now < it.first + MAX_WAIT)
+    }
+}
+
+/// The attempts of one request.
+pub(crate) struct HandoverWait<'a> {
+    handover: &'a Handover,
+    deadline: Duration,
+}
+
+impl Peers {
+    /// Call it before the first attempt.
+    pub(crate) fn handover_wait(&self) -> HandoverWait<'_> {
+        HandoverWait { handover: &self.handover, deadline: since_boot() + MAX_WAIT }
+    }
+}
+
+impl HandoverWait<'_> {
+    /// Call it after an undecided attempt. Pauses and returns true if another one may succeed.
+    pub(crate) async fn should_repeat(&self) -> bool {
+        let now = since_boot();
+        let should_repeat = now < self.deadline && self.handover.may_be_running(now);
+        if should_repeat {
+            sleep(RETRY_INTERVAL).await;
+        }
+        should_repeat
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_state_makes_requests_wait() {
+        let handover = Handover::default();
+        let observe = |missing: &[&str], seconds| {
+            let now = Duration::from_secs(seconds);
+            handover.observe(missing.iter().map(|it| (*it).to_owned()).collect(), now);
+            handover.may_be_running(now)
+        };
+        assert!(!observe(&[], 10));
+        assert_eq!([10, 11, 12, 13].map(|at| observe(&["a"], at)), [true, true, false, false]);
+        assert!(observe(&["journal a"], 13));
+        assert!(observe(&["journal a"], 100));
+    }
+}

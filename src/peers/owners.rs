@@ -1,0 +1,134 @@
+//! Decides whose responses a request for messages needs: those of the owners of the journal queues,
+//! and those of the peers without a journal. Does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::addresses::parse_label;
+use super::members::Member;
+use crate::api::journal::JournalScope;
+
+/// What the responding proxies own.
+pub(crate) struct Owners<'a> {
+    pub(crate) scopes: &'a [JournalScope],
+    /// By store.
+    pub(crate) members: &'a BTreeMap<String, Member>,
+    /// This proxy is a standby, so the journals tell of every proxy that has messages.
+    pub(crate) is_in_group: bool,
+}
+
+impl Owners<'_> {
+    fn is_owned(&self, journal: &str) -> bool {
+        JournalScope::is_owned_among(self.scopes, journal)
+    }
+
+    fn has_responded(&self, name: &str) -> bool {
+        self.scopes.iter().any(|scope| scope.name == name)
+    }
+
+    fn members_called<'a>(&'a self, peer: &'a str) -> impl Iterator<Item = &'a Member> {
+        self.members.iter().filter(|(store, it)| it.is_called(store, peer)).map(|(_, it)| it)
+    }
+
+    /// Whether other proxies own all queues of the proxy with this name.
+    fn is_taken_over(&self, name: &str) -> bool {
+        JournalScope::is_owned_among(self.scopes.iter().filter(|it| it.name != name), name)
+    }
+
+    /// Whether other proxies respond in place of this peer. It may have stale copies.
+    pub(crate) fn is_replaced(&self, peer: &str) -> bool {
+        let is_replaced = |it: &Member| it.journal.iter().any(|name| self.is_taken_over(name));
+        self.members_called(peer).next().is_some() && self.members_called(peer).all(is_replaced)
+    }
+
+    /// Whether a request is incomplete without the response of this peer.
+    pub(crate) fn needs(&self, peer: &str) -> bool {
+        if self.members_called(peer).next().is_none() {
+            return !self.is_in_group || parse_label(peer).is_some();
+        }
+        let is_removed = |name: &String| self.scopes.iter().any(|it| it.removed.contains(name));
+        let has_no_messages = |name: &String| self.is_taken_over(name) || is_removed(name);
+        !self.members_called(peer).all(|member| member.journal.iter().any(has_no_messages))
+    }
+
+    /// What makes a request incomplete, if these peers have not responded.
+    pub(crate) fn missing(&self, mut unanswered: BTreeSet<String>) -> BTreeSet<String> {
+        unanswered.retain(|peer| self.needs(peer));
+        unanswered.extend(self.unrecovered());
+        if unanswered.is_empty() {
+            return self.silent().iter().map(|it| format!("proxy {it} (owns a journal)")).collect();
+        }
+        unanswered
+    }
+
+    /// The journals whose messages may be in no proxy's store at the moment.
+    pub(super) fn unrecovered(&self) -> impl Iterator<Item = String> {
+        let changing = self.scopes.iter().flat_map(|it| &it.changing);
+        changing.filter(|it| !self.is_owned(it)).map(|it| format!("journal {it} (being recovered)"))
+    }
+
+    /// The names of the owners that have not responded. Their addresses may be unknown.
+    fn silent(&self) -> BTreeSet<&String> {
+        let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
+        // A proxy that does not read a queue learns of its next owner late.
+        if followed.all(|journal| self.is_owned(journal) || self.has_responded(journal)) {
+            return BTreeSet::new();
+        }
+        let holders = self.scopes.iter().flat_map(|scope| &scope.holders);
+        holders.filter(|name| !self.has_responded(name)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: &str = "10.0.0.1:9878";
+    const UNKNOWN: &str = "10.0.0.9:9878";
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn scope(name: &str, owned: &[&str]) -> JournalScope {
+        JournalScope { name: name.to_owned(), owned: names(owned), ..JournalScope::default() }
+    }
+
+    fn members(journal: Option<&str>) -> BTreeMap<String, Member> {
+        let journal = journal.map(str::to_owned);
+        [("f1".to_owned(), Member { address: A.parse().unwrap(), name: A.into(), journal })].into()
+    }
+
+    #[test]
+    fn a_peer_is_needed_until_others_own_its_journal() {
+        let members = &members(Some("a"));
+        for (scopes, is_needed) in [
+            (vec![scope("b", &["b"])], true),
+            (vec![scope("b", &["b"]), scope("a", &["a"])], true),
+            (vec![scope("b", &["a", "b"]), scope("a", &["a"])], false),
+        ] {
+            let owners = Owners { scopes: &scopes, members, is_in_group: true };
+            assert_eq!(owners.needs(A), is_needed, "{scopes:?}");
+            assert_eq!(owners.is_replaced(A), !is_needed, "{scopes:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_group_does_without_an_unknown_address() {
+        let scopes = &[scope("b", &["a", "b"])];
+        for is_in_group in [false, true] {
+            let owners = Owners { scopes, members: &members(None), is_in_group };
+            assert_eq!(owners.needs(UNKNOWN), !is_in_group);
+            assert!(owners.needs(A), "it has no journal");
+            assert!(owners.needs(&super::super::addresses::label(UNKNOWN.parse().unwrap())));
+        }
+    }
+
+    #[test]
+    fn a_replaced_proxy_is_needed_for_a_queue_that_it_had_taken_over() {
+        let mut scopes = [scope("c", &["b", "c"])];
+        scopes[0].followed = names(&["a"]);
+        scopes[0].holders = names(&["b"]);
+        let owners = Owners { scopes: &scopes, members: &BTreeMap::new(), is_in_group: true };
+        assert_eq!(Vec::from_iter(owners.silent()), ["b"]);
+    }
+}

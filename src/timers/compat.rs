@@ -1,0 +1,65 @@
+//! A proxy of release bbe34d13 asks its peers for their cancels when it returns after a takeover.
+
+use std::cmp::Reverse;
+
+use super::{MAX_BULK_RECORDS, Timer, TimerError, TimerService};
+use crate::api::cancelled_keys::{CancelledKey, CancelledKeys, MAX_CANCELS_PER_KEY, MissedRequest};
+use crate::api::copies::SendIdentity;
+use crate::clock::EpochMs;
+use crate::remoting::message_id;
+use crate::store::LookupError;
+
+impl TimerService {
+    fn uptime_ms(&self) -> i64 {
+        i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) async fn cancelled_keys(
+        &self,
+        hashes: &[u64],
+        since_ms: EpochMs,
+    ) -> Result<CancelledKeys, TimerError> {
+        let postponed = self.postponed_with_keys(hashes).await?;
+        let hashes = hashes.iter().copied().collect();
+        let found = self.store.find_cancels_by_unique_key(hashes, since_ms).await?;
+        let mut all = Vec::new();
+        let mut missed_requests = Vec::new();
+        for record in found.records {
+            if let Some(made_ms) = record.key_request_ms() {
+                missed_requests.push(MissedRequest { selector_hash: record.key.hash, made_ms });
+                continue;
+            }
+            let Some(hash) = record.unique_key_hash else { continue };
+            let id = message_id::short(record.key.id.0);
+            all.push(CancelledKey { key_hash: hash.get(), id, due_ms: record.latest_due_ms });
+        }
+        all.sort_by_cached_key(|it| (it.key_hash, Reverse(it.due_ms), it.id.clone()));
+        all.dedup();
+        let by_key = all.chunk_by(|one, other| one.key_hash == other.key_hash);
+        let listed = by_key.flat_map(|cancels| cancels.iter().take(MAX_CANCELS_PER_KEY));
+        Ok(CancelledKeys {
+            cancels: listed.cloned().collect(),
+            postponed,
+            missed_requests,
+            lost_until_ms: found.lost_until_ms,
+            imported_from_ms: found.imported_from_ms,
+            age_ms: self.uptime_ms(),
+            was_upgraded: self.settings.attempts.upgraded_ms() >= Some(since_ms),
+        })
+    }
+
+    async fn postponed_with_keys(&self, hashes: &[u64]) -> Result<Vec<SendIdentity>, LookupError> {
+        let records =
+            match self.store.find_by_unique_key_hashes(hashes.into(), MAX_BULK_RECORDS).await {
+                // So many messages are not retries, and no reschedule has covered them as such.
+                Err(LookupError::TooMany) => Vec::new(),
+                records => records?,
+            };
+        let sends = records.into_iter().map(|record| Timer::from(record).send_identity());
+        let mut postponed: Vec<_> = sends.filter(SendIdentity::is_postponed).collect();
+        postponed.sort_by_key(|it| (it.key_hash, Reverse(it.due_ms)));
+        let by_key = postponed.chunk_by(|one, other| one.key_hash == other.key_hash);
+        let listed = by_key.flat_map(|sends| sends.iter().take(MAX_CANCELS_PER_KEY));
+        Ok(listed.map(|it| SendIdentity { unique_key: None, ..it.clone() }).collect())
+    }
+}

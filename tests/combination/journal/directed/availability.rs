@@ -1,0 +1,117 @@
+//! A group confirms requests without a proxy that owns nothing, and its clients find a healthy one.
+
+use std::io::Read;
+use std::net::TcpStream;
+
+use rustix::process::Signal;
+
+use super::Test;
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::client::broker_address;
+use crate::journal::producer::By;
+use crate::journal::{A, B, Member, SHORT_LEASE, Side, TOPIC, Timeouts};
+use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
+use crate::wire::response::OK;
+
+const C: Side = 2;
+
+impl Test {
+    fn await_status_of_unknown_key(&self, at: Side, status: u16) {
+        let cancel = || self.group.api(at, "DELETE", "timers?topic=Orders&key=unknown", "");
+        poll_until(TIMEOUT, || cancel().body, || (cancel().status == status).then_some(()));
+    }
+
+    fn route_at(&self, at: Side) -> Option<String> {
+        broker_address(&self.group.members[at].endpoint.namesrv, TOPIC)
+    }
+}
+
+#[test]
+fn a_standby_claims_at_once_after_a_graceful_stop() {
+    let mut test = Test::new(Setup::default());
+    for side in [A, B] {
+        test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+        // The takeover timeout exceeds that of the test.
+        test.group.flags(side).push("--journal-lease=60s".into());
+    }
+    test.group.start_pair();
+    let held = test.hold();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    assert_eq!(test.producer.cancel(B, By::Id, held), "never");
+}
+
+#[test]
+fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
+    let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
+    test.group.start_pair();
+    let held = [(); 2].map(|()| test.hold());
+    test.group.process(A).signal(Signal::STOP);
+    test.group.await_owner(B, A);
+    test.await_status_of_unknown_key(B, 404);
+
+    assert_eq!(test.group.api(B, "DELETE", "peers?address=a", "").status, 200);
+    assert_eq!(test.producer.cancel(B, By::Id, held[0]), "never");
+    test.await_status_of_unknown_key(B, 404);
+
+    test.group.lose(A);
+    test.group.stop(B);
+    test.group.flags(B).retain(|it| !it.starts_with("--peers") && !it.starts_with("--standby-for"));
+    test.group.start(B);
+    assert_eq!(test.producer.cancel(B, By::Id, held[1]), "never");
+    test.await_status_of_unknown_key(B, 404);
+}
+
+#[test]
+fn a_third_proxy_needs_no_restart_of_the_others() {
+    let mut test = Test::new(Setup::default());
+    test.group.members.push(Member::new(C, &test.broker.namesrv(), SHORT_LEASE));
+    test.group.set_timeouts(Timeouts::Long);
+    test.producer = test.group.producer();
+    let [a, b, c] = [A, B, C].map(|side| test.group.members[side].endpoint.admin.clone());
+    // Only `a` knows of `c`, and before it has ever run.
+    for (side, peers, names) in
+        [(A, format!("{b},{c}"), "a,b,c"), (B, a.clone(), "a,b"), (C, format!("{a},{b}"), "a,b,c")]
+    {
+        test.group
+            .flags(side)
+            .extend([format!("--peers={peers}"), format!("--standby-for={names}")]);
+    }
+    [A, B].into_iter().for_each(|side| test.group.start(side));
+    test.group.await_pair();
+    let held = test.hold();
+    assert_eq!(test.producer.cancel(A, By::Id, held), "never");
+
+    test.group.start(C);
+    test.group.await_owner(C, C);
+    let at_c = test.send(C, OK);
+    assert_eq!(test.producer.cancel(B, By::Id, at_c), "never");
+}
+
+#[test]
+fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
+    let mut test = Test::new(Setup::default());
+    test.group.members[A].settings.min_free = "1TiB".into();
+    test.group.start_pair();
+    let mut connection = TcpStream::connect(&test.group.members[A].endpoint.namesrv).unwrap();
+    // An idle connection would last for two minutes.
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let read = connection.read(&mut [0]).map_err(|err| err.kind());
+    assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
+    assert!(test.route_at(A).is_some(), "a client without another address still gets routes");
+}
+
+#[test]
+fn routes_name_a_peer_while_it_serves() {
+    let mut test = Test::new(Setup::default());
+    test.group.flags(A).push("--route-to-peer".into());
+    test.group.start_pair();
+    let of_b = test.route_at(B);
+    assert!(of_b.is_some());
+    poll_until(TIMEOUT, || "the route to b".into(), || (test.route_at(A) == of_b).then_some(()));
+    test.group.crash(B);
+    poll_until(TIMEOUT, || "the route to a".into(), || (test.route_at(A) != of_b).then_some(()));
+    test.hold();
+}

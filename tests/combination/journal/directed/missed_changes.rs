@@ -1,0 +1,152 @@
+//! A standby's cancels and reschedules reach the unjournaled messages of the proxy that it replaces.
+
+use std::thread::scope;
+
+use super::Test;
+use super::bad_input::set_aside;
+use crate::child_guard::{now_ms, poll_until};
+use crate::cluster::from_env;
+use crate::journal::producer::Index;
+use crate::journal::{A, B, DEFAULT_LEASE, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::scenario::{Fault, HOUR, Kind, Setup};
+use crate::wire::Packet;
+use crate::wire::request::SEND;
+use crate::wire::response::{BUSY, OK};
+
+const UNREPLICATED: i32 = 11;
+
+impl Test {
+    /// Its lease outlasts the sends of [`Self::crash_with_unjournaled`].
+    fn pair_with_default_lease(binary_of_b: Option<&str>) -> Self {
+        let mut test = Self::new(Setup::default());
+        for side in [A, B] {
+            test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+        }
+        test.group.lease = DEFAULT_LEASE;
+        if let Some(variable) = binary_of_b {
+            test.group.members[B].settings.binary = from_env(variable);
+        }
+        test.group.start_pair();
+        test
+    }
+
+    /// A message that is no copy of `other`, but has its keys.
+    fn with_same_keys(&self, other: Index, unique_key: &str, tag: &str) -> Packet {
+        self.first_attempt(other, |record| {
+            record.set("UNIQ_KEY", unique_key);
+            record.set("TAGS", tag);
+            record.body = unique_key.as_bytes().to_vec().into();
+            record.born_ms = now_ms();
+        })
+    }
+
+    fn own_key(&self, index: Index) -> &str {
+        self.producer.messages[index].record.get("KEYS").split_once(' ').unwrap().1
+    }
+
+    fn await_complete_change(&self, method: &str, index: Index, query: &str, body: &str) {
+        let path = format!("timers?topic={TOPIC}&key={}{query}", self.own_key(index));
+        let change = || self.group.api(B, method, &path, body).json();
+        let is_complete = || (change()["complete"] == true).then_some(());
+        poll_until(TIMEOUT, || format!("a complete change, not {}", change()), is_complete);
+    }
+
+    /// `a` accepts the requests during its lease without journaling them, and is taken over.
+    fn crash_with_unjournaled(&mut self, requests: Vec<Packet>) {
+        assert_eq!(self.group.api(B, "GET", "status", "").status, 200);
+        let clients: Vec<_> = requests.iter().map(|_| self.connect_to_a()).collect();
+        self.broker.inject(&[SEND], Fault::Reject(BUSY));
+        scope(|scope| {
+            for (mut client, request) in clients.into_iter().zip(requests) {
+                scope.spawn(move || {
+                    assert_eq!(client.call(request, TIMEOUT).unwrap().code, UNREPLICATED);
+                });
+            }
+        });
+        self.group.crash(A);
+        self.broker.heal();
+        self.group.await_owner(B, A);
+    }
+
+    /// The state of the message with this unique key at `a`, once that has its queue back.
+    fn after_return(&self, unique_key: &str) -> serde_json::Value {
+        self.group.await_pair();
+        let find = || self.group.api(A, "GET", &format!("timers/{unique_key}"), "");
+        let found = || Some(find()).filter(|it| it.status == 200);
+        poll_until(TIMEOUT, || find().body, found).json()["messages"][0].take()
+    }
+}
+
+#[test]
+fn every_change_reaches_a_proxy_that_was_down() {
+    let mut test = Test::pair_with_default_lease(None);
+    let [cancelled, moved, listed, by_id] = [(); 4].map(|()| test.send(B, OK));
+    let retried_key = test.producer.messages[by_id].record.key().to_owned();
+    let unjournaled = [
+        (cancelled, "same-tag", "tag", "cancelled"),
+        (cancelled, "other-tag", "remind", "pending"),
+        (moved, "rescheduled-key", "tag", "pending"),
+        (listed, "listed-key", "tag", "cancelled"),
+        (by_id, "unnamed-key", "tag", "pending"),
+        (by_id, &retried_key, "tag", "cancelled"),
+    ];
+    let requests = unjournaled.map(|(other, name, tag, _)| test.with_same_keys(other, name, tag));
+    test.crash_with_unjournaled(requests.into());
+
+    test.await_complete_change("DELETE", cancelled, "&tag=tag", "");
+    test.await_complete_change("PATCH", moved, "&expect=1", r#"{"due": "10h"}"#);
+    test.await_complete_cancel(by_id);
+    let path = format!("timers/cancel?topic={TOPIC}");
+    let cancel = || test.group.api(B, "POST", &path, test.own_key(listed)).body;
+    poll_until(TIMEOUT, cancel, || cancel().starts_with("never").then_some(()));
+
+    test.group.start(A);
+    for (_, name, _, state) in unjournaled {
+        assert_eq!(test.after_return(name)["state"], state, "{name}");
+    }
+    let due_ms = test.after_return("rescheduled-key")["dueMs"].as_i64().unwrap();
+    assert!(due_ms > now_ms() + 9 * HOUR);
+    assert!(!test.has_set_aside(A));
+}
+
+#[test]
+fn a_change_that_finds_nothing_is_recorded_and_survives_the_loss_of_its_disk() {
+    let mut test = Test::pair_with_default_lease(None);
+    let kept = test.hold();
+    let requests = ["cancelled", "kept"].map(|name| test.with_same_keys(kept, name, "tag"));
+    test.crash_with_unjournaled(requests.into());
+    let cancel = || test.group.api(B, "DELETE", "timers/cancelled", "");
+    poll_until(TIMEOUT, || cancel().body, || (cancel().status == 404).then_some(()));
+    test.group.lose(B);
+    test.group.start(B);
+    test.group.start(A);
+    assert_eq!(test.after_return("cancelled")["state"], "cancelled");
+    assert_eq!(test.after_return("kept")["state"], "pending");
+}
+
+#[test]
+fn unjournaled_messages_are_set_aside_if_the_standby_records_no_changes() {
+    let mut test =
+        Test::pair_with_default_lease(Some("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6"));
+    let journaled = test.hold();
+    test.crash_with_unjournaled(vec![test.with_same_keys(journaled, "unjournaled", "tag")]);
+    test.group.start(A);
+    test.group.await_pair();
+    let saved = set_aside(&test, A);
+    assert!(saved.contains("unjournaled"), "{saved}");
+    assert_eq!(test.state(A, journaled), "pending");
+}
+
+#[test]
+fn a_proxy_without_its_queue_delivers_its_new_messages() {
+    let mut test = Test::pair();
+    test.return_without_handback();
+    let unjournaled = test.producer.send(A, Kind::Single, 3_000);
+    assert_eq!(test.producer.messages[unjournaled].response.code, UNREPLICATED);
+    poll_until(
+        TIMEOUT,
+        || "a delivery".into(),
+        || (test.deliveries(unjournaled) > 0).then_some(()),
+    );
+}
