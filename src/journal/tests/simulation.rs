@@ -9,6 +9,7 @@ mod broker;
 mod directed;
 mod faults;
 mod files;
+mod group;
 mod ledger;
 mod lookups;
 mod process;
@@ -21,6 +22,8 @@ use self::ledger::{Outcome, Violation};
 use self::world::Defect;
 
 const SEEDS: u64 = 9;
+/// One for each event.
+const GROUP_SEEDS: u64 = 13;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 
@@ -48,6 +51,36 @@ fn random_faults_keep_the_guarantees() {
         assert!(mean(|it| it.acknowledged) >= 40);
         assert!(mean(|it| it.cancelled) >= 5);
         assert!(mean(|it| it.lookups_during_loads) >= 1);
+    }
+}
+
+#[test]
+fn a_group_stays_safe_and_available_through_each_event() {
+    let seeds = std::env::var("JOURNAL_SEEDS").map_or(GROUP_SEEDS, |it| it.parse().unwrap());
+    let first_seed = test_support::seed::seed();
+    let mut failed = Vec::new();
+    for seed in (0..seeds).map(|index| first_seed.wrapping_add(index)) {
+        let event = group::Event::of_seed(seed);
+        let outcome = group::run(seed, event, None);
+        if outcome.violation.is_some() || outcome.changes < 20 {
+            println!("seed {seed}, {event:?}: {outcome:?}");
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "{} of {seeds} seeds failed: {failed:?}", failed.len());
+}
+
+#[test]
+fn a_freeze_needs_the_record_the_fence_and_the_replay() {
+    for defect in [Defect::NoRecord, Defect::NoFence, Defect::NoReplay] {
+        let run = |seed| group::run(seed, group::Event::Freeze, Some(defect)).violation;
+        let is_detected = (0..MAX_DEFECT_SEEDS).filter_map(run).any(|violation| {
+            matches!(
+                violation,
+                Violation::CancelledButDelivered { .. } | Violation::ChangedLaterMessage { .. }
+            )
+        });
+        assert!(is_detected, "{defect:?} was not detected");
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) struct Broker {
     pub(super) busy_until: Duration,
     /// It rejects this many of the next appends.
     pub(super) busy_appends: u32,
+    /// The code of the appends that wait for the slave, and until when it applies.
+    pub(super) unreplicated: (i32, Duration),
     /// Appends whose senders have given up, with their topics and arrival times.
     late: Vec<(String, Bytes, Duration)>,
     pub(super) written_bytes: usize,
@@ -228,14 +230,16 @@ impl BrokerQueue for BrokerConnection {
                     broker.busy_appends = broker.busy_appends.saturating_sub(1);
                     bail!("the broker responds with code 2: busy");
                 }
-                Ok(self.store(broker, body.clone(), wait))
+                let (code, until) = broker.unreplicated;
+                let code = if wait && now < until { code } else { 0 };
+                Ok((code, self.store(broker, body.clone(), wait && code == 0)))
             };
-            let offset = self.call(Some(&body), store).await?;
+            let (code, offset) = self.call(Some(&body), store).await?;
             let digest = &mut self.shared.ledger.lock().outcome.digest;
             *digest = xxh3_64_with_seed(&body, *digest);
             let expected = body.get(6..14).map(|it| u64::from_be_bytes(it.try_into().unwrap()));
             let lies = self.shared.defect == Some(Defect::ExpectedOffset);
-            Ok((0, expected.filter(|it| lies && *it != ANY_OFFSET).unwrap_or(offset)))
+            Ok((code, expected.filter(|it| lies && *it != ANY_OFFSET).unwrap_or(offset)))
         })
     }
 

@@ -165,7 +165,7 @@ fn a_lookup_loads_its_message_first_and_only_once() {
     let allows_it = |world: &World| {
         world.process(B).enter(|_| {
             queue.outbox.lock().limit_due_times(i64::MAX);
-            queue.outbox.lock().update_unchecked(|_| ());
+            queue.outbox.lock().deliver_unjournaled_until(Duration::ZERO);
             (permit.allows(held.hold.due_ms - 1), permit.allows(held.hold.due_ms))
         })
     };

@@ -28,6 +28,19 @@ pub(super) enum Violation {
     DeliveredAgain {
         message: usize,
     },
+    /// A change has reached a message that was sent after it was confirmed.
+    ChangedLaterMessage {
+        message: usize,
+    },
+    /// A request has taken longer than the contract allows, or has failed during a planned change.
+    Unavailable {
+        key: String,
+        since: std::time::Duration,
+    },
+    /// A single fault has left work for an operator.
+    SetAside {
+        message: usize,
+    },
     /// The faults have ended, but a queue has not returned to normal.
     Stuck {
         cause: String,
@@ -44,6 +57,8 @@ pub(super) struct Outcome {
     pub(super) takeovers: u64,
     pub(super) acknowledged: u64,
     pub(super) cancelled: u64,
+    /// The confirmed changes by key.
+    pub(super) changes: u64,
     pub(super) deliveries: u64,
     pub(super) set_aside: u64,
     pub(super) lookups_during_loads: u64,
@@ -55,6 +70,11 @@ pub(super) struct Outcome {
 pub(super) struct Message {
     pub(super) journal: String,
     pub(super) broker: String,
+    pub(super) key: String,
+    /// A change of its key was confirmed after it was sent.
+    pub(super) is_covered: bool,
+    /// It was stored, without code 0, by a proxy that knew that it was replaced.
+    pub(super) may_escape: bool,
     /// The guarantees apply from then on.
     is_acknowledged: bool,
     /// Its directory was copied and started before then, and each copy delivers it. Or an operator
@@ -139,7 +159,9 @@ impl Ledger {
         let message = &mut self.messages[index];
         message.deliveries += 1;
         self.outcome.deliveries += 1;
-        if !message.is_acknowledged || message.is_in_two_directories {
+        if message.is_covered && !message.may_escape {
+            self.report(Violation::CancelledButDelivered { message: index });
+        } else if !message.is_acknowledged || message.is_in_two_directories {
             // Each copy of a directory delivers its unjournaled messages.
         } else if message.is_cancelled {
             self.report(Violation::CancelledButDelivered { message: index });

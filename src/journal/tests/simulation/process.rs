@@ -61,7 +61,7 @@ impl Process {
         let settings = JournalSettings {
             is_enabled: true,
             name: name.to_owned(),
-            standby_for: JOURNALS.map(str::to_owned).into(),
+            standby_for: shared.names.iter().map(|name| (*name).to_owned()).collect(),
             lease: LEASE,
             wait: LEASE / 2,
             rate: shared.rate,
@@ -144,6 +144,10 @@ impl Process {
         }));
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        self.shutdown.is_some()
+    }
+
     pub(super) fn has_exited(&self) -> bool {
         self.shutdown.as_ref().is_some_and(JoinHandle::is_finished)
     }
@@ -159,16 +163,15 @@ fn host(store: &MemoryStore) -> Host {
         store: Box::new(store.clone()),
         files: Box::new(store.disk.clone()),
         brokers: Box::new(Network { shared: Arc::clone(&shared), machine: store.disk.machine }),
-        peer_cancels: None,
-        first_log_end: None,
-        first_start_ms: 0,
+        has_peers: true,
+        first_log_end: Some(0),
         has_been_ready: store.disk.directory.lock().has_been_ready,
         deferral: shared.deferral,
         new_rng: Box::new(move || StdRng::seed_from_u64(shared.state.lock().rng.random())),
     }
 }
 
-/// There are no peers and no name servers.
+/// There are no name servers. The requests between peers are simulated by `group`.
 fn parts(disk: &MemoryDisk, stopping: Stopping) -> JournalParts {
     let clock: Arc<dyn Clock> = Arc::clone(&disk.shared.clock) as _;
     let saved = disk.directory.lock().overrides.clone();

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::files::{Directory, MemoryDisk};
 use super::ledger::index_of;
+use super::world::Defect;
 use crate::clock::EpochMs;
 use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::store::{
@@ -280,7 +281,9 @@ impl JournalStore for MemoryStore {
     }
 
     fn discard(&self, found: &Found, record: HistoryRecord) -> StoreFuture<'_, Changed> {
-        if !self.withdraw(found) {
+        let is_ignored =
+            self.disk.shared.defect == Some(Defect::NoReplay) && record.completion().is_cancel();
+        if is_ignored || !self.withdraw(found) {
             return Box::pin(ready(Ok(Changed::TooLate)));
         }
         let completed = self.complete(&found.held, record.completion());
@@ -308,6 +311,21 @@ impl JournalStore for MemoryStore {
             }
         }
         self.write(|_| Ok(withdrawn))
+    }
+
+    fn reschedule_unjournaled(
+        &self,
+        id: TimerId,
+        due_ms: EpochMs,
+    ) -> BoxFuture<'_, anyhow::Result<()>> {
+        let found = self.read(|it| it.messages.get(&id).cloned()).filter(|it| self.withdraw(it));
+        Box::pin(async move {
+            if let Some(Found { mut held, .. }) = found {
+                held.hold.due_ms = due_ms;
+                self.reschedule(held).await;
+            }
+            Ok(())
+        })
     }
 
     fn insert_history(&self, _: &HistoryRecord) {}

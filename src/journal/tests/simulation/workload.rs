@@ -7,10 +7,14 @@ use tokio::sync::oneshot;
 use super::ledger::index_of;
 use super::store::MemoryStore;
 use super::world::Shared;
+use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
 use crate::journal::service::Journal;
 use crate::journal::tests::hold;
 use crate::store::{Completion, Found, Held, Hold, Identity, LaneKey, Outcome, Replicated};
+use crate::sync::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 #[derive(Clone)]
 pub(super) struct Application {
@@ -19,12 +23,17 @@ pub(super) struct Application {
     shared: Arc<Shared>,
     /// An earlier process may have delivered the messages that were due by then.
     started_ms: EpochMs,
+    /// When a cancel last named each key.
+    pub(super) changed_at: Arc<Mutex<BTreeMap<String, Duration>>>,
+    /// Those of the last round.
+    pub(super) peer_scopes: Arc<Mutex<Vec<JournalScope>>>,
 }
 
 impl Application {
     pub(super) fn new(journal: Arc<Journal>, store: MemoryStore) -> Self {
         let shared = Arc::clone(&store.disk.shared);
-        Self { journal, store, started_ms: shared.wall_ms(), shared }
+        let (changed_at, peer_scopes) = Default::default();
+        Self { journal, store, started_ms: shared.wall_ms(), shared, changed_at, peer_scopes }
     }
 
     /// Returns the message's index in the ledger.

@@ -38,6 +38,11 @@ pub(super) enum Defect {
     CopiesKeepMessages,
     CopiesDropMessages,
     CopiesLackLookupKeys,
+    /// A standby records no changes.
+    NoRecord,
+    NoFence,
+    /// A proxy that returns ignores the recorded changes.
+    NoReplay,
 }
 
 /// What the processes share with the simulation.
@@ -50,6 +55,8 @@ pub(super) struct Shared {
     pub(super) rate: u64,
     pub(super) deferral: Deferral,
     pub(super) defect: Option<Defect>,
+    /// The proxies that stand by for each other, by machine.
+    pub(super) names: &'static [&'static str],
 }
 
 pub(super) struct State {
@@ -102,6 +109,7 @@ impl Shared {
             rate: 20_000,
             deferral: Deferral { lookahead: LEASE, limit: Duration::ZERO },
             defect: None,
+            names: &JOURNALS,
         }
     }
 
@@ -127,7 +135,7 @@ impl State {
 }
 
 impl World {
-    /// Starts `a` and `b`, and waits until each owns its queue.
+    /// Starts the group, and waits until each owns its queue.
     pub(super) fn start(shared: Shared) -> Self {
         let trace = std::env::var_os("JOURNAL_TRACE").map(|_| {
             let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG);
@@ -150,8 +158,9 @@ impl World {
         for machine in 0..MACHINES {
             world.replace_directory(machine, None);
         }
-        world.start_process(0);
-        world.start_process(1);
+        for machine in 0..world.shared.names.len() {
+            world.start_process(machine);
+        }
         world.settle();
         world
     }
@@ -263,15 +272,16 @@ impl World {
     /// Why the running proxies would not report a healthy pair.
     pub(super) fn problem(&self) -> Option<String> {
         let now = self.now();
-        for (machine, name) in JOURNALS.into_iter().enumerate() {
+        let names = self.shared.names;
+        for (machine, name) in names.iter().copied().enumerate() {
             let process = self.machines[machine].process.as_ref();
             let Some(process) = process.filter(|it| it.is_serving(now)) else {
                 return Some(format!("{name} is not running"));
             };
             let mut rows = process.enter(|app| app.journal.describe());
             // The pair may have adopted the journal of the spare machine.
-            rows.retain(|row| JOURNALS.contains(&row.journal.as_str()));
-            if rows.len() < JOURNALS.len() * self.shared.state.lock().brokers.len() {
+            rows.retain(|row| names.contains(&row.journal.as_str()));
+            if rows.len() < names.len() * self.shared.state.lock().brokers.len() {
                 return Some(format!("{name} is starting"));
             }
             for row in rows {
@@ -322,6 +332,17 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Runs until no store has a message.
+    pub(super) fn empty_stores(&mut self) {
+        self.wait_for(|world| {
+            let first_of = |it: &Machine| {
+                let message = index_of(&it.directory.lock().messages.values().next()?.held.hold);
+                Some(Violation::Stuck { cause: format!("{} keeps message {message}", it.name) })
+            };
+            world.machines.iter().find_map(first_of)
+        });
     }
 
     /// Runs until every acknowledged message has been delivered or cancelled.

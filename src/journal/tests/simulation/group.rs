@@ -1,0 +1,300 @@
+//! A group of two or three proxies under one event, with applications that retry their requests.
+//! It checks the availability that the contract promises, as well as its safety.
+
+mod network;
+mod requests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use tokio::sync::oneshot;
+
+use self::network::Network;
+use self::requests::{Change, SendRequest};
+use super::ledger::{Outcome, Violation};
+use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
+use crate::api::journal::Replication;
+use crate::journal::view::takeover_timeout;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const KEYS: usize = 8;
+/// As in production, clients give up before a takeover.
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long a proxy repeats a request during a handover.
+const HANDOVER_LIMIT: Duration = Duration::from_millis(1_500);
+/// What the contract allows beyond the takeover timeout.
+const RECOVERY_MARGIN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Event {
+    Restart,
+    RestartOnEmptyDisk,
+    Crash,
+    LostDisk,
+    Freeze,
+    /// The machine drops all packets.
+    Isolation,
+    CutOffFromBrokers,
+    FullDisk,
+    /// The first broker responds with this code.
+    Unreplicated(i32),
+    BrokerRestart,
+}
+
+const EVENTS: [Event; 13] = [
+    Event::Restart,
+    Event::RestartOnEmptyDisk,
+    Event::Crash,
+    Event::LostDisk,
+    Event::Freeze,
+    Event::Freeze,
+    Event::Isolation,
+    Event::CutOffFromBrokers,
+    Event::FullDisk,
+    Event::Unreplicated(10),
+    Event::Unreplicated(11),
+    Event::Unreplicated(12),
+    Event::BrokerRestart,
+];
+
+impl Event {
+    pub(super) fn of_seed(seed: u64) -> Self {
+        EVENTS[usize::try_from(seed % EVENTS.len() as u64).unwrap()]
+    }
+
+    fn is_planned(self) -> bool {
+        matches!(self, Self::Restart | Self::RestartOnEmptyDisk)
+    }
+
+    fn is_at_broker(self) -> bool {
+        matches!(self, Self::Unreplicated(_) | Self::BrokerRestart)
+    }
+}
+
+enum Task {
+    Send,
+    Change(Change),
+}
+
+/// Sends a message, cancels it by key, and sends the next. With a name, each message
+/// replaces the earlier ones instead. Each request is repeated until it is confirmed.
+struct Client {
+    key: String,
+    broker: &'static str,
+    is_named: bool,
+    task: Task,
+    /// When the first attempt of the task is made.
+    since: Duration,
+    /// The response to the current attempt, its machine and its deadline.
+    attempt: Option<(oneshot::Receiver<bool>, usize, Duration)>,
+    /// The machine of the last failed attempt.
+    avoided: Option<usize>,
+    last_message: usize,
+}
+
+struct Run {
+    world: World,
+    network: Network,
+    rng: StdRng,
+    event: Event,
+    clients: Vec<Client>,
+    /// When the event ends.
+    until: Duration,
+}
+
+pub(super) fn run(seed: u64, event: Event, defect: Option<Defect>) -> Outcome {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let names = &NAMES[..rng.random_range(2..=3)];
+    let shared = Shared { names, defect, ..Shared::new(rng.random(), Replication::Sync) };
+    shared.state.lock().brokers.entry(BROKERS[1].to_owned()).or_default();
+    let world = World::start(shared);
+    let client = |number: usize| Client {
+        key: format!("key-{number}"),
+        broker: BROKERS[number % 2],
+        is_named: number < 2,
+        task: Task::Send,
+        since: world.now(),
+        attempt: None,
+        avoided: None,
+        last_message: 0,
+    };
+    let clients = (0..KEYS).map(client).collect();
+    let network = Network::new(Arc::clone(&world.shared));
+    let mut run = Run { world, network, rng, event, clients, until: Duration::ZERO };
+    run.run_event();
+    run.finish()
+}
+
+impl Run {
+    fn run_event(&mut self) {
+        let warm_up = TICK * self.rng.random_range(20..40);
+        self.run_for(warm_up);
+        let machine = self.rng.random_range(0..self.world.shared.names.len());
+        let duration = TICK * self.rng.random_range(1..300);
+        self.until = self.world.now() + duration;
+        tracing::info!(event = ?self.event, machine, ?duration, "injecting");
+        self.inject(machine);
+        self.run_for(duration);
+        if self.event.is_planned() {
+            while self.world.machines[machine].process.is_some() && !self.world.has_failed() {
+                self.run_for(TICK);
+            }
+        }
+        if self.event == Event::RestartOnEmptyDisk {
+            self.world.replace_directory(machine, None);
+        }
+        if self.world.machines[machine].process.is_none() {
+            self.world.start_process(machine);
+        }
+        self.run_for(LEASE);
+    }
+
+    fn inject(&mut self, machine: usize) {
+        let until = self.until;
+        let shared = Arc::clone(&self.world.shared);
+        if matches!(self.event, Event::Crash | Event::Freeze) {
+            // The last appends do not leave the machine, so some stored messages are unjournaled.
+            let stall = TICK * self.rng.random_range(0..4);
+            shared.state.lock().cut_until[machine] = self.world.now() + stall;
+            self.run_for(stall);
+        }
+        let process = self.world.machines[machine].process.as_mut().unwrap();
+        match self.event {
+            Event::Restart | Event::RestartOnEmptyDisk => {
+                // The lame duck period.
+                self.network.is_leaving[machine] = true;
+                self.run_for(10 * TICK);
+                self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
+                self.network.is_leaving[machine] = false;
+            }
+            Event::Crash => self.world.kill(machine),
+            Event::LostDisk => self.world.replace_directory(machine, None),
+            Event::Freeze => process.frozen_until = until,
+            Event::Isolation => {
+                let token = process.enter(|app| app.journal.fence().token());
+                self.network.isolate(machine, until, token);
+                shared.state.lock().cut_until[machine] = until;
+            }
+            Event::CutOffFromBrokers => shared.state.lock().cut_until[machine] = until,
+            Event::FullDisk => shared.state.lock().full_until[machine] = until,
+            Event::Unreplicated(code) => {
+                shared.state.lock().broker(BROKERS[0]).unreplicated = (code, until);
+            }
+            Event::BrokerRestart => shared.state.lock().broker(BROKERS[0]).restart(until),
+        }
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.world.now() + duration;
+        while self.world.now() < end && !self.world.has_failed() {
+            let mut clients = std::mem::take(&mut self.clients);
+            clients.iter_mut().for_each(|client| self.step(client));
+            self.clients = clients;
+            self.network.deliver(&self.world);
+            self.world.tick();
+        }
+    }
+
+    fn step(&mut self, client: &mut Client) {
+        let now = self.world.now();
+        if now > self.deadline_of(client) {
+            self.report_unavailable(client);
+        }
+        let Some((response, machine, deadline)) = &mut client.attempt else {
+            return self.begin_attempt(client);
+        };
+        match response.try_recv() {
+            Ok(true) => self.complete(client),
+            Err(oneshot::error::TryRecvError::Empty) if now < *deadline => return,
+            _ if self.event.is_planned() && matches!(client.task, Task::Send) => {
+                self.report_unavailable(client);
+            }
+            _ => client.avoided = Some(*machine),
+        }
+        client.attempt = None;
+    }
+
+    fn deadline_of(&self, client: &Client) -> Duration {
+        let recovery = takeover_timeout(LEASE) + RECOVERY_MARGIN;
+        match self.event {
+            event if event.is_at_broker() && client.broker == BROKERS[0] => {
+                client.since.max(self.until) + recovery
+            }
+            event if event.is_at_broker() || event.is_planned() => client.since + HANDOVER_LIMIT,
+            _ => client.since + recovery,
+        }
+    }
+
+    fn report_unavailable(&self, client: &Client) {
+        let violation = Violation::Unavailable { key: client.key.clone(), since: client.since };
+        self.world.shared.ledger.lock().report(violation);
+    }
+
+    fn begin_attempt(&mut self, client: &mut Client) {
+        let now = self.world.now();
+        let mut machines = self.network.machines_for_clients(&self.world);
+        if machines.len() > 1 {
+            machines.retain(|machine| Some(*machine) != client.avoided);
+        }
+        let Some(&machine) = machines.choose(&mut self.rng).filter(|_| now >= client.since) else {
+            return;
+        };
+        let response = match &client.task {
+            Task::Send => {
+                let delay_ms = self.rng.random_range(500..4_000);
+                let due_ms = self.world.shared.wall_ms() + delay_ms;
+                let mut ledger = self.world.shared.ledger.lock();
+                let index = ledger.add(NAMES[machine], client.broker, due_ms);
+                ledger.messages[index].key.clone_from(&client.key);
+                drop(ledger);
+                client.last_message = index;
+                let is_named = client.is_named;
+                self.network.send(machine, SendRequest { index, due_ms, is_named, sent_at: now })
+            }
+            Task::Change(change) => self.network.change(machine, change.clone()),
+        };
+        client.attempt = Some((response, machine, now + CLIENT_TIMEOUT));
+    }
+
+    fn complete(&mut self, client: &mut Client) {
+        client.avoided = None;
+        client.since = self.world.now() + TICK * self.rng.random_range(0..6);
+        client.task = match &client.task {
+            Task::Send => {
+                let below = if client.is_named { client.last_message } else { usize::MAX };
+                Task::Change(Change::new(&client.key, client.broker, below))
+            }
+            Task::Change(change) => {
+                change.confirm(&mut self.world.shared.ledger.lock());
+                // The next cancel of the same key would hide a message that has escaped this one.
+                if !client.is_named && self.rng.random() {
+                    client.key = format!("key-after-{}", client.last_message);
+                }
+                Task::Send
+            }
+        };
+    }
+
+    /// The group must become healthy and deliver the rest, without an operator.
+    fn finish(mut self) -> Outcome {
+        let deadline = self.world.now() + 30 * LEASE;
+        while self.world.problem().is_some() && self.world.now() < deadline {
+            self.run_for(10 * TICK);
+            if self.world.has_failed() {
+                return self.world.outcome();
+            }
+        }
+        self.world.settle();
+        self.world.run_for(10 * TICK);
+        self.world.empty_stores();
+        self.world.drain();
+        let mut ledger = self.world.shared.ledger.lock();
+        if let Some(message) = ledger.messages.iter().position(|it| it.is_set_aside) {
+            ledger.report(Violation::SetAside { message });
+        }
+        ledger.outcome.clone()
+    }
+}

@@ -1,0 +1,108 @@
+//! The connections of clients and peers. A request to a frozen or isolated proxy waits in its socket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use super::requests::{Change, Proxy, SendRequest};
+use crate::journal::tests::simulation::workload::Application;
+use crate::journal::tests::simulation::world::{Defect, MACHINES, Shared, World};
+use crate::net::fence::FenceToken;
+use crate::sync::Mutex;
+
+type Handler = Box<dyn FnOnce(Proxy) -> BoxFuture<'static, ()> + Send>;
+
+struct Request {
+    /// `None` for a client.
+    from: Option<usize>,
+    to: usize,
+    handler: Handler,
+    /// That of its connection.
+    token: Option<FenceToken>,
+}
+
+/// Clones share the requests that are on their way.
+#[derive(Clone, Default)]
+pub(super) struct Sockets(Arc<Mutex<Vec<Request>>>);
+
+impl Sockets {
+    /// The receiver fails if the connection is refused or closed.
+    pub(super) fn call<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        (from, to): (Option<usize>, usize),
+        handle: impl FnOnce(Proxy) -> F + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, response) = oneshot::channel();
+        let handler: Handler =
+            Box::new(|proxy| Box::pin(async { drop(sender.send(handle(proxy).await)) }));
+        self.0.lock().push(Request { from, to, handler, token: None });
+        response
+    }
+}
+
+pub(super) struct Network {
+    shared: Arc<Shared>,
+    sockets: Sockets,
+    /// Until when, and the token of the connections from before. No new one is established.
+    isolated: [Option<(Duration, FenceToken)>; MACHINES],
+    pub(super) is_leaving: [bool; MACHINES],
+}
+
+impl Network {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        let (sockets, isolated, is_leaving) = Default::default();
+        Self { shared, sockets, isolated, is_leaving }
+    }
+
+    pub(super) fn isolate(&mut self, machine: usize, until: Duration, token: FenceToken) {
+        self.isolated[machine] = Some((until, token));
+    }
+
+    pub(super) fn send(&self, machine: usize, send: SendRequest) -> oneshot::Receiver<bool> {
+        self.sockets.call((None, machine), |proxy| proxy.send(send))
+    }
+
+    pub(super) fn change(&self, machine: usize, change: Change) -> oneshot::Receiver<bool> {
+        self.sockets.call((None, machine), |proxy| proxy.coordinate(change))
+    }
+
+    /// Clients avoid a proxy that is starting or stopping, but cannot tell that one has failed.
+    pub(super) fn machines_for_clients(&self, world: &World) -> Vec<usize> {
+        let is_used = |machine: &usize| {
+            let process = world.machines[*machine].process.as_ref();
+            let is_ready = |app: &Application| !app.journal.is_starting();
+            !self.is_leaving[*machine]
+                && process.is_some_and(|it| !it.is_stopping() && it.enter(is_ready))
+        };
+        (0..self.shared.names.len()).filter(is_used).collect()
+    }
+
+    pub(super) fn deliver(&self, world: &World) {
+        let isolation = |machine: usize| {
+            self.isolated[machine].as_ref().filter(|(until, _)| world.now() < *until)
+        };
+        let requests = std::mem::take(&mut *self.sockets.0.lock());
+        for mut request in requests {
+            let process = world.machines[request.to].process.as_ref();
+            let Some(process) = process.filter(|it| !it.is_stopping()) else { continue };
+            let connect = || process.enter(|app| app.journal.fence().token());
+            let token = request.token.take().unwrap_or_else(connect);
+            if request.from.and_then(isolation).is_some() {
+                continue;
+            } else if let Some((_, token)) = isolation(request.to) {
+                self.sockets.0.lock().push(Request { token: Some(token.clone()), ..request });
+                continue;
+            }
+            process.enter(|app| {
+                let proxy = Proxy { app: app.clone(), sockets: self.sockets.clone() };
+                let work = (request.handler)(proxy);
+                match self.shared.defect {
+                    Some(Defect::NoFence) => tokio::spawn(work),
+                    _ => tokio::spawn(async move { token.guard(work).await.unwrap_or(()) }),
+                }
+            });
+        }
+    }
+}
