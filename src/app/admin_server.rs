@@ -90,22 +90,24 @@ impl App {
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
             self.tasks.spawn(Arc::clone(&names).catch_up(guard.clone()).map(Ok));
-            let introduction = Introduction {
-                store: peers.store.clone(),
-                process: peers.process.clone(),
-                admin: self.admin.to_string(),
-                host: settings.config.advertise.clone(),
-            };
-            self.tasks.spawn(
-                Arc::clone(&peers)
-                    .synchronize(Arc::clone(&shared.overrides), introduction, guard.clone())
-                    .map(Ok),
-            );
+            self.spawn_peer_synchronization(context, guard.clone());
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files(context, &settings.config.data_dir);
         Ok(AdminServices { timers, names, importer, evacuation, saved_files, status, peers, audit })
+    }
+
+    fn spawn_peer_synchronization(&mut self, context: &AppContext, guard: StartupGuard) {
+        let peers = Arc::clone(&context.services.peers);
+        let introduction = Introduction {
+            store: peers.store.clone(),
+            process: peers.process.clone(),
+            admin: self.admin.to_string(),
+            host: context.settings.config.advertise.clone(),
+        };
+        let overrides = Arc::clone(&context.services.overrides);
+        self.tasks.spawn(peers.synchronize(overrides, introduction, guard).map(Ok));
     }
 
     fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
