@@ -78,7 +78,7 @@ install_files() {
     # In the repository's layout, so that their links work.
     install -D -m 0644 -t "$docs" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
     install -D -m 0644 -t "$docs/docs" "$ROOT"/docs/*.png
-    for dir in docs/{guide,reference,design} deploy/{container,kubernetes,monitoring,systemd}; do
+    for dir in docs/{guide,reference,design} deploy/{container,haproxy,kubernetes,monitoring,systemd}; do
         install -D -m 0644 -t "$docs/$dir" "$ROOT/$dir"/*
     done
     # Minimal systems do not install share/doc.

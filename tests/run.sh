@@ -44,7 +44,7 @@ For each change:
 Before a release:
   interop      12 min  Every client can send with a delay to every line of 4.x, and survives a failover.
   conformance  30 min  The same cases pass on every broker release in every mode. Has its own --help.
-  operations*  30 min  A pair keeps its promises during routine operations under load. Takes a test filter.
+  operations*  60 min  A group keeps its promises during routine operations. Needs root. Takes a test filter.
   alerts*      20 min  Each fault raises its alert in a real Prometheus. Takes a test filter.
   soak        110 min  The crash, load and random tests pass with many more seeds. Has its own --help.
   fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
@@ -94,6 +94,18 @@ run_interop() {
         cases::other_clients:: recipes_work_with_spring every_version cases::failover
 }
 
+prepare_operations() {
+    local dir
+    hash ip haproxy 2>/dev/null || apt_install iproute2 haproxy
+    claim_target
+    export_release ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13 bbe34d13
+    [[ -z ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || return 0
+    scratch_dir dir
+    unclaimed cargo build --locked --release
+    export ROCKETMQ_TIMER_PROXY_TEST_BINARY=$dir/rocketmq-timer-proxy
+    take_binary "$ROCKETMQ_TIMER_PROXY_TEST_BINARY"
+}
+
 main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
@@ -123,6 +135,7 @@ main() {
         openapi) export_jars openapi; cargo_test --test interop -- --ignored generated_client ;;
         alerts) cargo_test --test combination -- --include-ignored --test-threads "${jobs:-8}" "alerts::${2:-}" ;;
         operations)
+            prepare_operations
             cargo_test --test combination -- --ignored --nocapture --test-threads "${jobs:-2}" \
                 "journal::operations::${2:-}"
             ;;

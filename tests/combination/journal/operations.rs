@@ -10,6 +10,7 @@
 //! compares `status` with the ledger, and the audit checks the deliveries of all events so far.
 
 mod accounts;
+mod applications;
 mod brokers;
 mod claims;
 mod consumer;

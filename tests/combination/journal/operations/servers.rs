@@ -48,6 +48,13 @@ impl Node {
     pub(super) fn address(&self) -> String {
         self.ports.address()
     }
+
+    /// By its port, because `brokerIP1` may be set.
+    fn is_in(&self, broker: &RoutedBroker) -> bool {
+        let address = self.address();
+        let port = &address[address.rfind(':').unwrap()..];
+        broker.members.iter().any(|member| member.ends_with(port))
+    }
 }
 
 /// The fields drop in this order.
@@ -161,8 +168,7 @@ impl Servers {
         let node = &self.nodes[id];
         // Each broker has a topic with its own name.
         let listed = || brokers(&self.namesrv(), &node.name).remove(&node.name);
-        let is_ready =
-            |it: &RoutedBroker| it.master.is_some() && it.members.contains(&node.address());
+        let is_ready = |it: &RoutedBroker| it.master.is_some() && node.is_in(it);
         let describe = || format!("{} to register: {}", node.name, self.logs());
         poll_until(STARTUP_TIMEOUT, describe, || listed().filter(is_ready));
     }
@@ -173,7 +179,7 @@ impl Servers {
         node.process.as_ref().expect("the broker is running").signal("TERM");
         let is_listed = || {
             let listed = brokers(&self.namesrv(), &node.name);
-            listed.values().any(|it| it.members.contains(&node.address()))
+            listed.values().any(|it| node.is_in(it))
         };
         // The store removes this file after its last flush.
         let has_stopped = || !node.store.join("abort").exists() && !is_listed();

@@ -1,0 +1,168 @@
+//! What applications see during each event. Each test prints its rows of the table in
+//! `docs/reference/availability.md`, and fails if a row breaks the promises there.
+//!
+//! `ROCKETMQ_TIMER_PROXY_TEST_BINARY` is an optimized build, because a debug build is too slow for a
+//! handover under this load. `ROCKETMQ_TIMER_PROXY_TEST_LOGS` names a directory that keeps the proxies' logs.
+
+mod deployment;
+mod network;
+mod requests;
+
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+use self::deployment::{DISK_MIB, Deployment};
+use super::C;
+use crate::cluster::from_env;
+use crate::journal::{A, B, Side};
+
+/// The limits for the failures of an event, in seconds.
+const NONE: i64 = 0;
+/// A route refresh, the detection of the fault, and a client's timeout.
+const ROUTE_REFRESH: i64 = 45;
+const UNHEALTHY_PROXY: i64 = 40;
+const SINGLE_ADDRESS: i64 = 12;
+/// A proxy that is down for good.
+const WITHOUT_PEER: &[&str] = &["peer-unreachable", "journal-taken-over"];
+
+/// The duration of an event.
+fn last(seconds: u64) {
+    sleep(Duration::from_secs(seconds));
+}
+
+impl Deployment {
+    fn with_listed_proxies(title: &'static str, members: &[Side]) -> Self {
+        let mut this = Self::new(title, members);
+        this.start_all(&this.hosts(members));
+        this
+    }
+
+    fn hosts(&self, sides: &[Side]) -> Vec<String> {
+        sides.iter().map(|side| self.network.proxy(*side)).collect()
+    }
+
+    fn restart(&mut self, side: Side) {
+        self.stop(side);
+        self.start(side);
+        self.await_ready(side);
+    }
+
+    /// The process is killed too, as after a power failure.
+    fn silence(&mut self, side: Side) {
+        self.network.set_connected(side, false);
+        self.kill(side);
+    }
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_under_faults_of_a_proxy() {
+    let mut site = Deployment::with_listed_proxies("2", &[A, B]);
+    site.event("none", NONE, |_| last(10));
+    site.event("a proxy freezes for 30 s", ROUTE_REFRESH, |site| {
+        site.proxy(A).signal("STOP");
+        last(30);
+        site.proxy(A).signal("CONT");
+    });
+    site.event("a proxy loses its way to the brokers for 50 s", UNHEALTHY_PROXY, |site| {
+        site.network.set_reaches_brokers(A, false);
+        last(50);
+        site.network.set_reaches_brokers(A, true);
+    });
+    site.event("a proxy is below `--min-free` for 50 s", UNHEALTHY_PROXY, |site| {
+        site.resize_disk(B, 400);
+        last(50);
+        site.resize_disk(B, DISK_MIB);
+    });
+    // Until their next refresh, the clients of `a` have routes that name `a` itself.
+    last(35);
+    site.event_leaving("a machine drops all packets", ROUTE_REFRESH, WITHOUT_PEER, |site| {
+        site.silence(A);
+        last(50);
+    });
+    site.event_leaving("`peers --remove` of that proxy", NONE, WITHOUT_PEER, |site| {
+        assert_eq!(site.api(B, "DELETE", "/api/v1/peers?address=a")["removed"], "a");
+        last(3);
+    });
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_is_upgraded_and_grows() {
+    let mut site = Deployment::new("2", &[A, B]);
+    let current = std::mem::replace(
+        &mut site.binary,
+        from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13"),
+    );
+    let flags = std::mem::take(&mut site.flags);
+    site.start_all(&site.hosts(&[A, B]));
+    // That release does not take over at once after a graceful stop.
+    site.event("rolling upgrade from bbe34d13", SINGLE_ADDRESS, |site| {
+        (site.binary, site.flags) = (current, flags);
+        [B, A].into_iter().for_each(|side| site.restart(side));
+    });
+    site.event("a third proxy is added, and the others are restarted in turn", NONE, |site| {
+        site.members.push(C);
+        site.restart(A);
+        site.start(C);
+        site.await_ready(C);
+        site.restart(B);
+    });
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn three_proxies() {
+    let mut site = Deployment::with_listed_proxies("3", &[A, B, C]);
+    site.event("a proxy crashes, and starts on an empty disk after 20 s", ROUTE_REFRESH, |site| {
+        site.kill(B);
+        fs::remove_dir_all(site.disk(B).join("data")).unwrap();
+        last(20);
+        site.start(B);
+    });
+    site.event("the name server restarts", NONE, |site| {
+        site.servers.kill_namesrv();
+        site.servers.start_namesrv();
+        [0, 1].into_iter().for_each(|node| site.servers.await_registration(node));
+    });
+    site.event("one of two brokers restarts", ROUTE_REFRESH, |site| {
+        site.servers.stop(1);
+        site.servers.start(&[1]);
+    });
+    site.event_leaving("a machine drops all packets", ROUTE_REFRESH, WITHOUT_PEER, |site| {
+        site.silence(C);
+        last(50);
+    });
+    site.event_leaving("another proxy is restarted meanwhile", NONE, WITHOUT_PEER, |site| {
+        site.restart(A);
+    });
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_behind_one_address() {
+    let mut site = Deployment::new("2 behind haproxy", &[A, B]);
+    let address = site.network.single_address();
+    site.flags = vec![
+        format!("--advertise={address}"),
+        "--broker-map=broker-a:0=21002,broker-b:0=21006".to_owned(),
+        "--lame-duck=5s".to_owned(),
+    ];
+    site.start_load_balancer();
+    site.start_all(&[address]);
+    site.event("rolling restart", NONE, |site| [A, B].into_iter().for_each(|it| site.restart(it)));
+    site.event("a proxy freezes for 20 s", SINGLE_ADDRESS, |site| {
+        site.proxy(A).signal("STOP");
+        last(20);
+        site.proxy(A).signal("CONT");
+    });
+    site.event_leaving("a machine drops all packets", SINGLE_ADDRESS, WITHOUT_PEER, |site| {
+        site.silence(B);
+        last(20);
+    });
+    site.finish();
+}

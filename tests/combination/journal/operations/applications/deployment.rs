@@ -1,0 +1,332 @@
+//! Proxies with the walkthrough's settings, two stock brokers, and stock Java applications.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tempfile::TempDir;
+use test_support::tmpfs::Tmpfs;
+
+use super::network::Network;
+use super::requests::{self, Failures, Request};
+use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
+use crate::cluster::{from_env, scratch_dir};
+use crate::journal::operations::claims::rows;
+use crate::journal::operations::servers::{RELEASE_4, Servers};
+use crate::journal::operations::{BROKER_A, BROKER_B};
+use crate::journal::{NAMES, Side, TOPIC};
+use crate::raw_http::{self, Response};
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub(super) const DISK_MIB: usize = 4_096;
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The Netty of 4.7.1 needs it.
+const OPEN_BUFFERS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED";
+/// The version of each client's library, and of the classes that run on it.
+const CLIENTS: [(&str, &str); 3] = [("4_7_1", "4_3_0"), ("4_9_7", "4_9_7"), ("5_3_3", "5_3_3")];
+/// They say nothing about the event: the brokers have no slave, and a failed send is remembered.
+const HARMLESS_CONDITIONS: [&str; 2] = ["journal-not-replicated", "sends-rejected"];
+
+/// The fields drop in this order.
+pub(super) struct Deployment {
+    title: &'static str,
+    applications: Vec<ChildGuard>,
+    proxies: BTreeMap<Side, ChildGuard>,
+    load_balancer: Option<ChildGuard>,
+    /// They apply from each proxy's next start on.
+    pub(super) members: Vec<Side>,
+    pub(super) flags: Vec<String>,
+    pub(super) binary: PathBuf,
+    pub(super) servers: Servers,
+    pub(super) network: Network,
+    _disks: Vec<Tmpfs>,
+    dir: TempDir,
+    violations: Vec<String>,
+}
+
+impl Deployment {
+    pub(super) fn new(title: &'static str, members: &[Side]) -> Self {
+        let network = Network::new();
+        let mut servers = Servers::new(RELEASE_4);
+        let address = format!("brokerIP1={}", network.brokers());
+        let nodes = [BROKER_A, BROKER_B].map(|name| servers.add(name, &address));
+        servers.start(&nodes);
+        let dir = tempfile::Builder::new().prefix("applications").tempdir().unwrap();
+        fs::write(dir.path().join("tokens"), format!("operators full {TOKEN}\n")).unwrap();
+        let mount = |name: &&str| {
+            fs::create_dir(dir.path().join(name)).unwrap();
+            Tmpfs::mount(&dir.path().join(name), DISK_MIB)
+        };
+        Self {
+            title,
+            applications: Vec::new(),
+            proxies: BTreeMap::new(),
+            load_balancer: None,
+            members: members.to_vec(),
+            flags: vec!["--route-to-peer".to_owned()],
+            binary: crate::variable("BINARY").unwrap_or(crate::BINARY.into()),
+            servers,
+            network,
+            _disks: NAMES.iter().map(mount).collect(),
+            dir,
+            violations: Vec::new(),
+        }
+    }
+
+    pub(super) fn disk(&self, side: Side) -> PathBuf {
+        self.dir.path().join(NAMES[side])
+    }
+
+    pub(super) fn resize_disk(&self, side: Side, mib: usize) {
+        let options = format!("remount,size={mib}m");
+        let status = Command::new("mount").args(["-o", &options]).arg(self.disk(side)).status();
+        assert!(status.unwrap().success());
+    }
+
+    pub(super) fn proxy(&self, side: Side) -> &ChildGuard {
+        &self.proxies[&side]
+    }
+
+    fn namesrv(&self) -> String {
+        self.servers.namesrv().replace("127.0.0.1", &self.network.brokers())
+    }
+
+    pub(super) fn start(&mut self, side: Side) {
+        let member = |side: &Side| format!("{}={}", NAMES[*side], self.network.proxy(*side));
+        let group: Vec<_> = self.members.iter().map(member).collect();
+        let command = format!(
+            "env -i /usr/sbin/ip netns exec {} {} serve --namesrv={} --group={} --name={} \
+             --admin-token-file={} --data-dir={}/data --min-free=300MiB",
+            self.network.namespace(side),
+            self.binary.display(),
+            self.namesrv(),
+            group.join(","),
+            NAMES[side],
+            self.dir.path().join("tokens").display(),
+            self.disk(side).display(),
+        );
+        let command: Vec<_> =
+            command.split(' ').map(str::to_owned).chain(self.flags.clone()).collect();
+        self.proxies
+            .insert(side, ChildGuard::spawn(&command, &[], scratch_dir("applications-proxy")));
+    }
+
+    pub(super) fn kill(&mut self, side: Side) {
+        self.keep_log(side);
+        self.proxies.remove(&side);
+    }
+
+    /// A graceful stop.
+    pub(super) fn stop(&mut self, side: Side) {
+        self.proxy(side).signal("TERM");
+        let lock = fs::File::open(self.disk(side).join("data/LOCK")).unwrap();
+        poll_until(TIMEOUT, || self.proxy(side).output_tail(), || lock.try_lock().ok());
+        // It still moves its files and tells its peers.
+        sleep(Duration::from_secs(1));
+        self.kill(side);
+    }
+
+    fn keep_log(&self, side: Side) {
+        if let Some(dir) = crate::variable::<PathBuf>("LOGS") {
+            let name = format!("{}-{}-{}.log", self.title.replace(' ', "-"), NAMES[side], now_ms());
+            fs::copy(self.proxy(side).dir().join("output.log"), dir.join(name)).unwrap();
+        }
+    }
+
+    pub(super) fn api(&self, at: Side, method: &str, path: &str) -> Value {
+        let headers = format!("Authorization: Bearer {TOKEN}\r\n");
+        let request = raw_http::encode(method, path, &headers, "");
+        let address = format!("{}:9878", self.network.proxy(at));
+        let text = raw_http::exchange(&address, &request, Duration::from_secs(5));
+        text.as_deref().and_then(Response::parse).unwrap_or_default().json()
+    }
+
+    pub(super) fn await_ready(&self, side: Side) {
+        let is_ready = || (self.api(side, "GET", "/ready")["ready"] == true).then_some(());
+        poll_until(TIMEOUT, || self.proxy(side).output_tail(), is_ready);
+    }
+
+    /// Runs the shipped configuration.
+    pub(super) fn start_load_balancer(&mut self) {
+        let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/haproxy/haproxy.cfg");
+        let config = self.dir.path().join("haproxy.cfg");
+        let text = fs::read_to_string(shipped).unwrap();
+        fs::write(&config, text.replace("10.0.0.", self.network.host(0).trim_end_matches('0')))
+            .unwrap();
+        let command =
+            ["/usr/sbin/haproxy", "-db", "-f", config.to_str().unwrap()].map(String::from);
+        let process = ChildGuard::spawn(&command, &[], scratch_dir("applications-haproxy"));
+        let address = format!("{}:9877", self.network.single_address());
+        poll_until(TIMEOUT, || process.output_tail(), || TcpStream::connect(&address).ok());
+        self.load_balancer = Some(process);
+    }
+
+    /// Starts the proxies, and applications that list these hosts.
+    pub(super) fn start_all(&mut self, hosts: &[String]) {
+        self.members.clone().into_iter().for_each(|side| self.start(side));
+        self.members.iter().for_each(|side| self.await_ready(*side));
+        assert_eq!(self.await_clean_status(&[]), None);
+        let list = |port, separator| {
+            hosts.iter().map(|host| format!("{host}:{port}")).collect::<Vec<_>>().join(separator)
+        };
+        for client in CLIENTS {
+            self.start_application(
+                client,
+                &[client.0, TOPIC, &list(9877, ";"), &list(9878, ","), TOKEN],
+            );
+        }
+        self.start_application(CLIENTS[1], &["direct", TOPIC, &self.namesrv()]);
+    }
+
+    fn start_application(&mut self, (jars, classes): (&str, &str), arguments: &[&str]) {
+        let jars = from_env(&format!("ROCKETMQ_TIMER_PROXY_TEST_JARS_{jars}"));
+        let classes = from_env(&format!("ROCKETMQ_TIMER_PROXY_TEST_CLASSES_{classes}"));
+        let dir = scratch_dir("applications-client");
+        let home = format!("-Duser.home={}", dir.display());
+        let class_path = format!("{}:{}/*", classes.display(), jars.display());
+        let java =
+            ["java", "-Xmx96m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", OPEN_BUFFERS, &home];
+        let command =
+            [&java[..], &["-cp", &class_path, "operations.Application"], arguments].concat();
+        let command: Vec<_> = command.into_iter().map(str::to_owned).collect();
+        let process = ChildGuard::spawn(&command, &[], dir);
+        let confirmed =
+            || requests::read(&process, &(0..i64::MAX)).iter().filter(|it| it.is_confirmed).count();
+        poll_until(TIMEOUT, || process.output_tail(), || (confirmed() >= 10).then_some(()));
+        self.applications.push(process);
+    }
+
+    /// Returns a condition that remains.
+    fn await_clean_status(&self, expected: &[&str]) -> Option<String> {
+        let deadline = Instant::now() + Duration::from_secs(45);
+        loop {
+            let condition_at = |side: &Side| {
+                let status = self.api(*side, "GET", "/api/v1/status");
+                let is_expected = |it: &&Value| {
+                    HARMLESS_CONDITIONS.iter().chain(expected).any(|code| it["code"] == *code)
+                };
+                let condition = rows(&status["conditions"]).find(|it| !is_expected(it));
+                condition
+                    .map(Value::to_string)
+                    .or(status["pending"].is_null().then(|| status.to_string()))
+            };
+            match self.proxies.keys().find_map(condition_at) {
+                Some(_) if Instant::now() < deadline => sleep(Duration::from_secs(1)),
+                remaining => return remaining,
+            }
+        }
+    }
+
+    /// Prints one row of the table. No thread's failures may span more than `limit_s`.
+    pub(super) fn event(&mut self, name: &str, limit_s: i64, action: impl FnOnce(&mut Self)) {
+        self.event_leaving(name, limit_s, &[], action);
+    }
+
+    /// `conditions` may remain in the status.
+    pub(super) fn event_leaving(
+        &mut self,
+        name: &str,
+        limit_s: i64,
+        conditions: &[&str],
+        action: impl FnOnce(&mut Self),
+    ) {
+        let start_ms = now_ms();
+        action(self);
+        let remaining = self.await_clean_status(conditions);
+        let period = start_ms..self.await_confirmations();
+        let requests: Vec<_> =
+            self.applications.iter().map(|it| requests::read(it, &period)).collect();
+        let [sends, named, cancels, direct] =
+            [&["plain", "delayed"][..], &["named"], &["cancel"], &["direct"]]
+                .map(|it| Failures::of(&requests, it));
+        let duplicates = self.audit(name, &requests);
+        let [named_ms, cancel_ms] = ["named", "cancel"]
+            .map(|kind| requests::median_ms(&requests, kind, period.end - 3_000));
+        let status = if remaining.is_none() { "yes" } else { "no" };
+        eprintln!(
+            "| {} | {name} | {sends} | {named} | {cancels} | {direct} | {duplicates} | {status} | \
+             {named_ms}, {cancel_ms} |",
+            self.title
+        );
+        self.violations.extend(remaining.map(|condition| format!("{name}: {condition} remains")));
+        if [sends, named, cancels].iter().any(|it| it.failed > 0 && it.window_ms >= limit_s * 1_000)
+        {
+            self.report_failures(name, &requests);
+        }
+    }
+
+    /// Returns a time at which all requests had been confirmed for 3 s, or gives up.
+    fn await_confirmations(&self) -> i64 {
+        for _ in 0..20 {
+            let start_ms = now_ms();
+            sleep(Duration::from_secs(3));
+            let recent =
+                self.applications.iter().map(|it| requests::read(it, &(start_ms..i64::MAX)));
+            let are_confirmed =
+                |all: Vec<Request>| !all.is_empty() && all.iter().all(|it| it.is_confirmed);
+            if recent.into_iter().all(are_confirmed) {
+                break;
+            }
+        }
+        now_ms()
+    }
+
+    fn report_failures(&mut self, event: &str, requests: &[Vec<Request>]) {
+        for (application, requests) in self.applications.iter().zip(requests) {
+            let failed = || requests.iter().filter(|it| !it.is_confirmed);
+            for request in failed().take(2).chain(failed().skip(2).last()) {
+                let error = requests::error_of(application, &request.key);
+                self.violations.push(format!("{event}: at {}: {error}", request.end_ms));
+            }
+        }
+    }
+
+    /// How often each key has arrived.
+    fn deliveries(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for record in self.servers.delivered() {
+            *counts.entry(record.get("KEYS").to_owned()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Checks that the confirmed sends arrive. Returns the duplicates of the proxies' clients.
+    fn audit(&mut self, event: &str, requests: &[Vec<Request>]) -> usize {
+        let sends =
+            || requests.iter().flatten().filter(|it| ["plain", "delayed"].contains(&&*it.kind));
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            let deliveries = self.deliveries();
+            let missing = sends().find(|it| it.is_confirmed && !deliveries.contains_key(&it.key));
+            if missing.is_none() || Instant::now() > deadline {
+                self.violations.extend(missing.map(|it| format!("{event}: {} is lost", it.key)));
+                return sends()
+                    .filter_map(|it| deliveries.get(&it.key))
+                    .map(|count| count - 1)
+                    .sum();
+            }
+            sleep(Duration::from_millis(500));
+        }
+    }
+
+    /// Checks that no cancelled or named message has arrived, and reports all violations.
+    pub(super) fn finish(mut self) {
+        let deliveries = self.deliveries();
+        for request in self.applications.iter().flat_map(|it| requests::read(it, &(0..i64::MAX))) {
+            let is_withheld =
+                request.kind == "named" || (request.kind == "cancel" && request.is_confirmed);
+            if is_withheld && deliveries.contains_key(&request.key) {
+                self.violations.push(format!("{} has arrived", request.key));
+            }
+        }
+        self.proxies.keys().for_each(|side| self.keep_log(*side));
+        let logs: Vec<_> =
+            self.proxies.values().map(|it| tail(&it.dir().join("output.log"), 2_000)).collect();
+        assert!(self.violations.is_empty(), "{:#?}\n{}", self.violations, logs.join("\n===\n"));
+    }
+}
