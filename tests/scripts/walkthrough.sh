@@ -153,6 +153,8 @@ run_page() {
     on $A "$NAME send --topic Orders --keys kept --delay 1d"
     run_step 7
     expect '^a .* b +owner'
+    # At least 30 of the producer's 40 sends succeed in a row.
+    expect '^ +[34][0-9] ok$'
     run_step 8
     for host in $A $B; do
         try "$host" "dpkg-query --show $NAME" 0 '\+next$'
