@@ -86,7 +86,9 @@ pub(super) fn with_derived(mut values: FlagValues) -> Result<FlagValues, Invalid
     }
     // With another host's --name, binding its address fails before the journal is touched.
     let ip = own.host.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let peers = members.iter().filter(|it| it.name != own.name).map(Member::admin);
+    // Without any --peers, a group of one would ignore the introduction of a second proxy.
+    let is_listed = |member: &&Member| member.name != own.name || members.len() == 1;
+    let peers = members.iter().filter(is_listed).map(Member::admin);
     let has_journal = values.get("journal").is_none_or(|journal| journal != "false");
     for (flag, value) in [
         ("listen", SocketAddr::new(ip, address(DEFAULT_LISTEN)?.port()).to_string()),

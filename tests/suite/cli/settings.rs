@@ -60,6 +60,7 @@ fn a_group_sets_only_the_flags_that_are_not_given() {
         ("--name=a", "listen=127.0.0.7:9877 admin=127.0.0.7:9878 peers=localhost:7000,[::1]:9878"),
         ("--name=b", "advertise=localhost admin=0.0.0.0:7000 journal=true standby-for=a,b,c"),
         ("--name=c --admin=[::]:81", "peers=127.0.0.7:81,localhost:7000 lame-duck=40s"),
+        ("--name=a --group=a=127.0.0.7", "peers=127.0.0.7:9878 standby-for=a"),
         ("--name=a --journal=false --lame-duck=1s", "journal=false standby-for= lame-duck=1s"),
     ] {
         let log = host.expect(&format!("{SERVE} {args}"), 1, "effective").replace('"', "");
@@ -71,7 +72,6 @@ fn a_group_sets_only_the_flags_that_are_not_given() {
     for (args, cause) in [
         ("--name=d", "one of a,b,c"),
         ("--grace=x --name=a", "'x' for '--grace"),
-        ("--name=a --group=a=x", "2 to 16 proxies"),
         ("--name=a --group=a=x,b=X", "repeats a name or an address"),
         ("--name=a --group=a=x,y", "expected NAME=HOST"),
     ] {
