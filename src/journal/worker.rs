@@ -385,7 +385,7 @@ impl Worker {
 
     fn forget_queue(&mut self, mode: Mode) {
         self.view = QueueView::at(0, None, since_boot());
-        if mode == Mode::Retired {
+        if mode == Mode::Retired && self.queue.is_own() {
             self.context.fence.clear_deadline();
         }
         self.queue.outbox.lock().set_mode(mode);

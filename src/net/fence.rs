@@ -41,7 +41,10 @@ impl Fence {
     /// A deadline that has passed raises the fence first.
     pub(crate) fn extend(&self, deadline: Duration) {
         self.check();
-        self.deadline_us.fetch_max(micros(deadline), Ordering::AcqRel);
+        // A response from before a freeze must not raise the fence a second time.
+        if deadline > since_boot() {
+            self.deadline_us.fetch_max(micros(deadline), Ordering::AcqRel);
+        }
     }
 
     pub(crate) fn clear_deadline(&self) {
@@ -113,6 +116,18 @@ mod tests {
 
     const HOUR: Duration = Duration::from_hours(1);
 
+    fn pass_deadline(fence: &Fence) {
+        fence.deadline_us.store(1, Ordering::Release);
+    }
+
+    #[test]
+    fn a_late_response_does_not_raise_the_fence() {
+        let fence = Fence::default();
+        let token = fence.token();
+        fence.extend(since_boot());
+        assert!(!token.is_fenced());
+    }
+
     #[tokio::test]
     async fn a_passed_deadline_ends_only_the_earlier_work() {
         let fence = Fence::default();
@@ -120,8 +135,7 @@ mod tests {
         let earlier = fence.token();
         assert_eq!(earlier.guard(ready(1)).await, Some(1));
 
-        fence.clear_deadline();
-        fence.extend(since_boot());
+        pass_deadline(&fence);
         // The extension comes too late.
         fence.extend(since_boot() + HOUR);
         assert_eq!(earlier.guard(ready(2)).await, None);
@@ -133,7 +147,7 @@ mod tests {
         let fence = Fence::default();
         let token = fence.token();
         let raise = async {
-            fence.extend(since_boot());
+            pass_deadline(&fence);
             fence.check();
         };
         let (result, ()) = tokio::join!(biased; token.guard(pending::<()>()), raise);
