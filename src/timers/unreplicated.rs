@@ -9,6 +9,7 @@ use super::results::add_unconfirmed;
 use super::timer::{Timer, TimerState};
 use super::{MAX_BULK_RECORDS, TimerService};
 use crate::api::changes::{Outcome, Results};
+use crate::clock::EpochMs;
 use crate::store::{HistoryQuery, LaneKey, LookupError, UnreplicatedCancels};
 use crate::util::slowdown::RequestTimeout;
 
@@ -76,8 +77,12 @@ impl TimerService {
     ) -> Option<String> {
         let all = self.store.unreplicated_cancels();
         let first = all.iter().min_by_key(|it| it.from_ms)?;
-        let lacks_history =
-            |it: &&UnreplicatedCancels| !it.is_forced && !self.store.has_history_since(it.from_ms);
+        let lacks_history = |it: &&UnreplicatedCancels| {
+            // A new owner has loaded the tombstones of the former ones into its history.
+            let from_ms =
+                if it.from_ms == EpochMs::MIN { self.clock.wall_ms() } else { it.from_ms };
+            !it.is_forced && !self.store.has_history_since(from_ms)
+        };
         if let Some(cancels) = all.iter().find(lacks_history) {
             return Some(explain(cancels));
         }
