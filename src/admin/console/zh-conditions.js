@@ -145,7 +145,8 @@ export const zhConditions = {
   },
   "peer-unreachable": {
     title: "对等代理 {peer} 未返回有效响应",
-    remedy: "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请使用 `peers --remove`。",
+    remedy:
+      "请启动它，并检查它的 --admin 地址和令牌。如果它已永久下线，请把它从 --peers 或 --group 中去掉，并使用 `peers --remove`。",
   },
   "peer-settings": {
     title: "取消和命名发送可能无法到达对等代理 {peer}",

@@ -48,7 +48,7 @@ pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Json<Peer
     Ok(Json(PeerList { peers, local: api.status.status().await.ok().map(Into::into) }))
 }
 
-pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemoved> {
+pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved> {
     let RemovePeerQuery { address, process } = call.query()?;
     // A proxy that leaves by itself may have passed its messages on.
     let is_by_operator = process.is_none();
@@ -79,7 +79,7 @@ pub(crate) async fn remove(State(api): Api, mut call: ApiCall) -> Reply<PeerRemo
         };
         is_removed.then_some(PeerRemoved { removed: address }).ok_or_else(unknown)
     };
-    call.run_on_all(local).await
+    call.run_on_owners(local).await
 }
 
 /// The route needs a full token, so this proxy's token goes only to a caller that has one.

@@ -266,7 +266,7 @@ condition_codes! {
         severity: Ticket,
         title: "Peer {peer} gives no valid response",
         remedy: "Start it, and check its --admin address and its tokens. If it is gone for good, \
-             use `peers --remove`.",
+             take it out of --peers or --group, and use `peers --remove`.",
     }
     PeerSettings = "peer-settings" {
         severity: Page,

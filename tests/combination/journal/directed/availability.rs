@@ -52,7 +52,8 @@ fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
     test.group.await_owner(B, A);
     test.await_status_of_unknown_key(B, 404);
 
-    assert_eq!(test.group.api(B, "DELETE", "peers?address=a", "").status, 200);
+    let removal = test.group.api(B, "DELETE", "peers?address=a", "");
+    assert_eq!((removal.status, removal.json()["unanswered"].as_array()), (200, None));
     assert_eq!(test.producer.cancel(B, By::Id, held[0]), "never");
     test.await_status_of_unknown_key(B, 404);
 
@@ -61,6 +62,32 @@ fn a_survivor_gives_final_results_before_and_after_its_peer_is_removed() {
     test.group.flags(B).retain(|it| !it.starts_with("--peers") && !it.starts_with("--standby-for"));
     test.group.start(B);
     assert_eq!(test.producer.cancel(B, By::Id, held[1]), "never");
+    test.await_status_of_unknown_key(B, 404);
+}
+
+#[test]
+fn a_lone_proxy_accepts_the_introduction_of_a_second() {
+    let mut test = Test::new(Setup::default());
+    // As a group of one sets it for `a`.
+    let peers = format!("--peers={}", test.group.members[A].endpoint.admin);
+    test.group.flags(A).extend([peers.clone(), "--standby-for=a".into()]);
+    test.group.flags(B).extend([peers, "--standby-for=a,b".into()]);
+    test.group.start(A);
+    test.group.await_owner(A, A);
+    test.await_status_of_unknown_key(A, 404);
+    test.group.start(B);
+    test.group.await_owner(B, B);
+    let at_b = test.send(B, OK);
+    assert_eq!(test.producer.cancel(A, By::Id, at_b), "never");
+}
+
+#[test]
+fn a_takeover_without_a_slave_leaves_other_keys_decided() {
+    let mut test = Test::pair();
+    test.hold();
+    test.broker.configure(|it| it.stored_code = 11);
+    test.group.stop(A);
+    test.group.await_owner(B, A);
     test.await_status_of_unknown_key(B, 404);
 }
 
