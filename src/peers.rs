@@ -186,7 +186,9 @@ impl Peers {
     /// `None` without a journal.
     pub(crate) fn scope_snapshot(&self, extent: Extent) -> Option<ScopeSnapshot> {
         let (scope, _) = self.journal.get()?;
-        scope(extent)
+        let mut snapshot: ScopeSnapshot = scope(extent)?;
+        compat::add_represented(&mut snapshot.scope, &self.members);
+        Some(snapshot)
     }
 
     /// For a standby without peers: why a message that it does not find may still be pending.

@@ -156,6 +156,9 @@ pub(crate) struct JournalScope {
     /// The proxies that have shut down empty, or that an operator has removed or retired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) removed: BTreeSet<String>,
+    /// The addresses of the proxies that it has replaced. Only release bbe34d13 reads this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) represented: BTreeSet<String>,
     /// It applies the changes that it has missed. Only release bbe34d13 reads this.
     #[serde(default)]
     pub(crate) checks_requests: bool,

@@ -1,5 +1,5 @@
-//! Recognizes peers of release 89519ed. They have no store id, so a transferred message names its
-//! new owner only by address.
+//! Works with peers of earlier releases. Those of 89519ed have no store id, so a transferred message
+//! names its new owner only by address.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -8,8 +8,19 @@ use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
+use super::PeerMembers;
 use super::resolver::DNS_TIMEOUT;
 use crate::api::changes::HasResults;
+use crate::api::journal::JournalScope;
+
+/// Release bbe34d13 waits for an address that it has never reached, unless an owner lists it.
+pub(super) fn add_represented(scope: &mut JournalScope, members: &PeerMembers) {
+    let is_replaced = |name: &String| *name != scope.name && scope.owned.contains(name);
+    if scope.owned.iter().any(is_replaced) {
+        let replaced = members.all().into_values().filter(|it| it.journal.iter().any(is_replaced));
+        scope.represented = replaced.map(|member| member.address.to_string()).collect();
+    }
+}
 
 /// Those that have responded to one request.
 #[derive(Clone, Default)]
