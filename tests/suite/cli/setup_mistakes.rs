@@ -58,7 +58,7 @@ fn severity_of(status: &str, code: &str) -> String {
 }
 
 #[test]
-fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
+fn a_load_balanced_peer_address_is_a_page_and_confirms_no_cancel() {
     const CAUSE: &str = "as behind a load balancer";
     let hosts = [Host::new(), Host::new()];
     let balancer = LoadBalancer::start(&hosts[0]);
@@ -72,29 +72,34 @@ fn no_cancel_is_confirmed_through_a_load_balanced_peer_address() {
     let second = hosts[1].start();
     balancer.add(&second.admin);
     hosts[1].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
-    for _ in 0..3 {
-        let path = "/api/v1/timers?topic=Orders&key=order-7";
-        let response = blocking_request(&first.admin, "DELETE", path, "");
-        assert!(response.body.contains("may be load-balanced"), "{response:?}");
-        assert_ne!(response.json()["complete"], true);
-    }
+    let cancel =
+        || blocking_request(&first.admin, "DELETE", "/api/v1/timers?topic=Orders&key=order-7", "");
+    // An introduction may have led to the other proxy before the address is recognized.
+    let response = cancel().json();
+    assert!(response["complete"] != true || response["messages"][0]["outcome"] == "never");
     for host in &hosts {
         let status = await_status(host, |status| status.contains(CAUSE));
         assert_eq!(severity_of(&status, "peer-settings"), "page");
         host.expect("check", 1, CAUSE);
     }
+    let response = cancel();
+    assert!(response.body.contains("may be load-balanced"), "{response:?}");
+    assert_ne!(response.json()["complete"], true);
 }
 
 #[test]
-fn a_proxy_that_calls_but_is_not_reached_is_a_page() {
+fn a_proxy_that_is_not_listed_introduces_itself() {
     let hosts = [Host::new(), Host::new(), Host::new()];
     let listed = hosts[0].start();
     hosts[1].set("PEERS", &listed.admin);
     let called = hosts[1].start();
     hosts[2].set("PEERS", &called.admin);
     let _unlisted = hosts[2].start();
-    let status = await_status(&hosts[1], |status| status.contains("no address in --peers leads"));
-    assert_eq!(severity_of(&status, "peer-settings"), "page");
+    hosts[2].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
+    await_status(&hosts[1], |status| {
+        serde_json::from_str::<serde_json::Value>(status).is_ok_and(|it| it["pending"] == 1)
+    });
+    hosts[1].expect("cancel --topic Orders order-7", 0, "never");
 }
 
 #[test]

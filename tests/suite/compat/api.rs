@@ -48,7 +48,9 @@ impl Checker {
     fn check(&mut self, step: &str, request: &str, response: &Response) {
         let facts = shape::of_response(response);
         if let Some(recorded) = self.recorded.get(step) {
-            let lost: Vec<_> = recorded.difference(&facts).collect();
+            // The worker may begin a forced takeover before the response is built.
+            let is_racy = |fact: &&String| step == "take over" && fact.contains(".unrecovered ");
+            let lost: Vec<_> = recorded.difference(&facts).filter(|it| !is_racy(it)).collect();
             let Response { status, body, .. } = response;
             assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
         }

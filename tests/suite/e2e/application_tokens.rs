@@ -208,8 +208,8 @@ async fn a_standby_applies_the_topics_and_shows_keys_after_a_takeover() {
 
     let cancelled = standby.shop.wait_for("DELETE /api/v1/timers/A", r#""complete":true"#).await;
     assert_eq!(outcomes(&cancelled.json()), ["never"]);
-    // As for any unknown id, the silent proxy may have it.
-    assert_eq!(standby.shop.call(&format!("DELETE /api/v1/timers/{other}")).await.status, 503);
+    // As for any unknown id.
+    assert_eq!(standby.shop.call(&format!("DELETE /api/v1/timers/{other}")).await.status, 404);
     assert_eq!(standby.pending("Rides").await.len(), 1);
     for request in ["GET /api/v1/timers", "GET /api/v1/parked"] {
         assert_eq!(standby.operator.ok(request).await.json()["unanswered"], Value::Null);

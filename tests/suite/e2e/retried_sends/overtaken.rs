@@ -1,6 +1,10 @@
 //! A first attempt that arrives after its retry was changed is rejected, also without a journal.
 
+use std::time::Instant;
+
 use super::*;
+use crate::e2e::harness::until;
+use crate::support::client::RawClient;
 
 const BUSY: i32 = 2;
 
@@ -25,9 +29,19 @@ impl Proxies {
         with_timeout("a recall", async { while self.recall(sent).await.0 == BUSY {} }).await;
     }
 
-    async fn code_of(&self, send: Command) -> i32 {
-        self.last().client().await.call(send, 1).await.header.code
+    /// A connection that is old enough for an attempt that precedes the next change.
+    async fn stalled_connection(&self) -> RawClient {
+        const HEARTBEAT: i32 = 34;
+        let mut client = self.last().client().await;
+        client.call(Command::request(HEARTBEAT, &[], bytes::Bytes::new()), 1).await;
+        let accepted = Instant::now();
+        until("an old connection", || accepted.elapsed().as_millis() > 150).await;
+        client
     }
+}
+
+async fn code_of(client: &mut RawClient, send: Command) -> i32 {
+    client.call(send, 1).await.header.code
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,6 +50,7 @@ async fn every_kind_of_change_covers_an_attempt_that_is_on_its_way() {
         for kind in ["id", "unique key", "key", "list", "recall", "reschedule"] {
             let proxies = Proxies::start(count).await;
             let retry = proxies.hold(0, in_an_hour("A1", START)).await;
+            let stalled = &mut proxies.stalled_connection().await;
             match kind {
                 "id" => drop(proxies.cancel(&id_of(&retry)).await),
                 "unique key" => drop(proxies.cancel("A1").await),
@@ -44,7 +59,7 @@ async fn every_kind_of_change_covers_an_attempt_that_is_on_its_way() {
                 "recall" => proxies.recall_until_decided(&retry).await,
                 _ => drop(proxies.change("PATCH", "/A1", r#"{"due":"2h"}"#).await),
             }
-            let code = proxies.code_of(in_an_hour("A1", START - TIMEOUT)).await;
+            let code = code_of(stalled, in_an_hour("A1", START - TIMEOUT)).await;
             assert_eq!(code, BUSY, "by {kind}, with {count} proxies");
             proxies.pending(&[i64::from(kind == "reschedule"), 0]).await;
             proxies.stop().await;
@@ -57,10 +72,11 @@ async fn an_attempt_that_has_become_due_on_its_way_is_not_relayed() {
     let proxies = Proxies::start(1).await;
     let delay = format!("__STARTDELIVERTIME\u{1}{}", START + 5_000);
     proxies.hold(0, attempt("A1", START, &delay)).await;
+    let stalled = &mut proxies.stalled_connection().await;
     assert_eq!(outcomes(&proxies.cancel("A1").await), ["never"]);
     proxies.clock.advance(10_000);
-    assert_eq!(proxies.code_of(attempt("A1", START - TIMEOUT, &delay)).await, BUSY);
-    assert_eq!(proxies.code_of(attempt("A2", START - TIMEOUT, &delay)).await, 0);
+    assert_eq!(code_of(stalled, attempt("A1", START - TIMEOUT, &delay)).await, BUSY);
+    assert_eq!(code_of(stalled, attempt("A2", START - TIMEOUT, &delay)).await, 0);
     proxies.stop().await;
 }
 
@@ -92,8 +108,13 @@ async fn an_attempt_with_another_unique_key_is_found_by_its_key() {
             send
         };
         proxies.hold(0, send("A2", START, "close")).await;
+        let stalled = &mut proxies.stalled_connection().await;
         proxies.change("DELETE", "?topic=Orders&key=order", "").await;
-        assert_eq!(proxies.code_of(send("A1", START - TIMEOUT, "close")).await, BUSY, "{language}");
+        assert_eq!(
+            code_of(stalled, send("A1", START - TIMEOUT, "close")).await,
+            BUSY,
+            "{language}"
+        );
         proxies.hold(1, send("A3", START - TIMEOUT, "remind")).await;
         proxies.pending(&[0, 1]).await;
         proxies.stop().await;
