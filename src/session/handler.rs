@@ -181,7 +181,7 @@ impl RequestContext {
         let broker = &self.port.broker.name;
         if journal.await_lease(broker).await.is_err() && journal.should_give_way() {
             let remark =
-                format!("this proxy cannot write its journal, but a peer can{NOTHING_STORED}");
+                format!("this proxy cannot write its journal; try another one{NOTHING_STORED}");
             return Err(Rejection::unavailable(remark));
         }
         // This client takes code 11 for a failure, and each retry would be held as a new message.

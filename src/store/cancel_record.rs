@@ -286,7 +286,7 @@ impl CancelRecord {
     }
 
     /// For a named message that [`Self::may_arrive`]: a copy by which the cancels of its name know
-    /// that. No other record of such a message has a hash, because no retry check needs it.
+    /// that. No other record of such a message has a hash.
     pub(super) fn for_unanswered_name(self, name_hash: u64, completed_ms: EpochMs) -> Self {
         let record = Self { unique_key_hash: NonZeroU64::new(name_hash), ..self };
         record.kept_longer(completed_ms, UNANSWERED_RETENTION_MS)
