@@ -73,7 +73,7 @@ pub(super) struct Message {
     pub(super) key: String,
     /// A change of its key was confirmed after it was sent.
     pub(super) is_covered: bool,
-    /// It was stored, without code 0, by a proxy that knew that it was replaced.
+    /// It got no code 0, and the contract lets it take effect after a change.
     pub(super) may_escape: bool,
     /// The guarantees apply from then on.
     is_acknowledged: bool,

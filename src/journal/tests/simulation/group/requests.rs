@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::CLIENT_TIMEOUT;
 use super::network::Sockets;
 use crate::api::journal::JournalScope;
 use crate::clock::EpochMs;
@@ -94,7 +95,9 @@ impl Proxy {
         }
         // A change reaches such a message only from the next read of the queue on.
         let is_following = journal.queues.of_lane(&broker).mode() != Mode::Journaled;
-        self.shared().ledger.lock().messages[index].may_escape = is_following;
+        // The check of late sends knows no names, and a send without a response may take effect.
+        let is_abandoned = is_named && self.shared().state.lock().now >= sent_at + CLIENT_TIMEOUT;
+        self.shared().ledger.lock().messages[index].may_escape = is_following || is_abandoned;
         let (sender, outcome) = oneshot::channel();
         let callback = journal.confirm_hold(&broker, Box::new(|it| drop(sender.send(it))));
         let template = hold(index as u64);
