@@ -232,7 +232,10 @@ impl Run {
             2 if self.backups[original].is_some() => {
                 self.world.replace_directory(original, self.backups[original].clone());
             }
-            2 => self.backups[original] = self.copy_of(original),
+            2 => {
+                self.backups[original] = self.copy_of(original);
+                self.world.shared.ledger.lock().start_copy_of(JOURNALS[original]);
+            }
             _ => {
                 self.world.replace_directory(machine, None);
                 self.start_at[machine] = until;
