@@ -1,6 +1,6 @@
 //! A first attempt that arrives after its retry was changed is rejected, also without a journal.
 
-use std::time::Instant;
+use tokio::time::Instant;
 
 use super::*;
 use crate::e2e::harness::until;
