@@ -79,7 +79,7 @@ pub(crate) struct Peers {
     failures: Mutex<BTreeMap<String, String>>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
-    /// With whether this proxy is a standby for others.
+    /// Gives the journal scope. The flag says whether this proxy has `--standby-for`.
     journal: OnceLock<(ScopeSource, bool)>,
     /// The journal scopes of the peers in the last round.
     last_scopes: ArcSwap<Vec<JournalScope>>,

@@ -41,7 +41,7 @@ pub(super) struct RoutePolicy {
     pub(super) allows_applications: bool,
     /// For callers other than applications.
     pub(super) audit_kind: AuditKind,
-    /// Its changes end at the fence, because they could reach later messages.
+    /// A running request is dropped when the fence is raised, because it could reach later messages.
     pub(super) is_fenced: bool,
 }
 

@@ -152,7 +152,8 @@ impl AdminListener {
     }
 }
 
-/// On an established connection, hyper notices that before it starts a request.
+/// Whether the caller has closed the connection. Only a new connection needs this check: on an
+/// established one, hyper notices the close before it starts a request.
 fn has_hung_up(socket: &TcpStream) -> bool {
     let mut sockets = [PollFd::new(socket, PollFlags::RDHUP)];
     poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)

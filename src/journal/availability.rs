@@ -14,7 +14,7 @@ use crate::net::fence::Fence;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A send has arrived after all leases had run out. A standby may be confirming changes, and the
-/// log would not show their order with it.
+/// journal would not show their order with it.
 pub(crate) struct CutOff;
 
 impl Journal {
@@ -39,7 +39,7 @@ impl Journal {
     }
 
     /// Whether this proxy has lost all its leases while a peer can serve its clients.
-    pub(crate) fn should_give_way(&self) -> bool {
+    pub(crate) fn is_cut_off_while_peer_serves(&self) -> bool {
         self.context.parts.peers.serving_peer().is_some() && self.is_cut_off()
     }
 

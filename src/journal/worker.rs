@@ -274,8 +274,8 @@ impl Worker {
         }
     }
 
-    /// Call it after an exchange with an own queue that began at `contact`. The margin is that of
-    /// the takeover timeout, halved.
+    /// Call it after an exchange with an own queue that began at `contact`. The deadline is
+    /// halfway between the end of a lease and the takeover timeout of 1.6 leases.
     fn extend_fence(&self, contact: Duration) {
         if self.queue.is_own() && self.context.host.has_peers {
             self.context.fence.extend(contact + self.context.settings.lease * 13 / 10);

@@ -47,7 +47,8 @@ use crate::util::log_limit::LogLimiter;
 
 /// The same idle timeout as a stock name server's.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// During shutdown, or when a peer serves better: the idle time after which a client is disconnected, and the maximum wait.
+/// During shutdown, or while only a peer can serve sends: the idle time after which a client is
+/// disconnected, and the maximum wait.
 const SHUTDOWN_DISCONNECT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// As above, when the proxy cannot serve routes. Shorter, because each failed query fails a send.
 const FAILOVER_DISCONNECT: (Duration, Duration) =

@@ -160,17 +160,22 @@ impl FanOut {
 
     /// The candidates whose response the last round did not need, and that would only delay this
     /// one. The synchronization finds out when they return.
-    fn needless(&self, peers: &Peers, own: &JournalScope, candidates: &[Candidate]) -> Vec<String> {
+    fn peers_to_skip(
+        &self,
+        peers: &Peers,
+        own: &JournalScope,
+        candidates: &[Candidate],
+    ) -> Vec<String> {
         let remote = peers.last_scopes.load();
         let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
         let members = peers.members.all();
         let owners = Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() };
-        let is_needless = |address: &SocketAddr| match peers.suspects.contains(address) {
+        let is_skipped = |address: &SocketAddr| match peers.suspects.contains(address) {
             true => !owners.needs(&address.to_string()),
             false => self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string()),
         };
         let addresses = candidates.iter().map(|peer| peer.client.address);
-        addresses.filter(is_needless).map(|address| address.to_string()).collect()
+        addresses.filter(is_skipped).map(|address| address.to_string()).collect()
     }
 
     /// Executes a cancel or reschedule. A message in transit can be missed by both its owners, so
@@ -288,7 +293,7 @@ impl FanOut {
         let Some(peers) = self.peers.clone() else { return Vec::new() };
         let (mut candidates, resolution) = peers.candidates().await;
         if let Some(own) = own_scope {
-            self.unanswered.extend(self.needless(&peers, &own.scope, &candidates));
+            self.unanswered.extend(self.peers_to_skip(&peers, &own.scope, &candidates));
         }
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
         self.unanswered.extend(resolution.unresolved.iter().cloned());

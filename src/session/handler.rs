@@ -179,7 +179,7 @@ impl RequestContext {
     async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
         let Some(journal) = &self.shared.journal else { return Ok(()) };
         let broker = &self.port.broker.name;
-        if journal.await_lease(broker).await.is_err() && journal.should_give_way() {
+        if journal.await_lease(broker).await.is_err() && journal.is_cut_off_while_peer_serves() {
             let remark =
                 format!("this proxy cannot write its journal; try another one{NOTHING_STORED}");
             return Err(Rejection::unavailable(remark));

@@ -99,7 +99,8 @@ fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
     Err(Problem::of("due", format!("is {delay} ahead, but --max-delay allows only {max}")))
 }
 
-/// A second attempt would report a message as delivered that the first has made due.
+/// Whether the change is not repeated during a handover. A reschedule to a near time is not, even if
+/// it is incomplete: the second attempt would find its message delivered.
 fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> bool {
     let is_due_soon = matches!(operation, Operation::Reschedule(due_ms)
         if due_ms < api.status.overrides.now_ms() + REPEAT_PERIOD_MS);

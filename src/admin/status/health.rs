@@ -104,7 +104,9 @@ impl StatusService {
         if self.journal.as_ref().is_some_and(|journal| journal.is_starting()) {
             missing.push("journal");
         }
-        if self.lacks_broker(&missing) || self.journal.iter().any(|it| it.should_give_way()) {
+        if self.lacks_broker(&missing)
+            || self.journal.iter().any(|it| it.is_cut_off_while_peer_serves())
+        {
             missing.push("broker");
         }
         ready(&missing, conditions)

@@ -32,7 +32,7 @@ struct Unjournaled {
 enum Action {
     Cancel,
     Reschedule(EpochMs),
-    /// The log does not show whether the message precedes the change.
+    /// The journal does not show whether the message precedes the change.
     SetAside,
 }
 

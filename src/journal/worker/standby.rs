@@ -174,7 +174,8 @@ impl Worker {
         !release.is_loaded && self.is_writer(release) && release.process != self.context.process.id
     }
 
-    /// Whether another proxy has written the release at a stop, and has left all its messages.
+    /// Whether the release comes from the graceful stop of another proxy, whose messages are all in
+    /// the queue.
     fn has_stopped(&self, release: &EntryHeader) -> bool {
         !self.is_writer(release)
             && !self.is_handback_requested(release)
