@@ -83,16 +83,9 @@ impl MaybeTlsStream {
         }
     }
 
-    /// Waits until data or EOF can be read.
+    /// See [`ReadSide::readable`].
     pub(crate) async fn readable(&mut self) {
-        match self {
-            // The next read reports any error.
-            Self::Plain(socket) => drop(socket.readable().await),
-            Self::Tls(encrypted) => {
-                let PeekableTlsStream { stream, ahead } = &mut **encrypted;
-                poll_fn(|cx| poll_read_ahead(stream, ahead, cx)).await;
-            }
-        }
+        self.split().0.readable().await;
     }
 
     /// Waits for data (`true`) or EOF (`false`), without consuming it.
@@ -144,10 +137,13 @@ pub(crate) enum ReadSide<'a> {
 }
 
 impl ReadSide<'_> {
-    /// Waits until data or EOF can be read.
+    /// Waits until data or EOF can be read. The next read reports any error.
+    ///
+    /// Unlike [`TcpStream::readable`], it yields when the task has used up its cooperative budget.
+    /// No read succeeds then, so a loop of both would never end.
     pub(crate) async fn readable(&mut self) {
         match self {
-            Self::Plain(half) => drop(half.readable().await),
+            Self::Plain(half) => drop(poll_fn(|cx| half.as_ref().poll_read_ready(cx)).await),
             Self::Tls(half, ahead) => poll_fn(|cx| poll_read_ahead(half, ahead, cx)).await,
         }
     }
@@ -246,5 +242,28 @@ fn poll_read_once<R: AsyncRead + Unpin>(
         Ok(()) => Poll::Ready(Ok(into.filled().len() - before)),
         Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
         Err(err) => Poll::Ready(Err(err)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::net::TcpListener;
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn is_not_readable_while_no_read_can_succeed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut remote = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut local = MaybeTlsStream::from(listener.accept().await.unwrap().0);
+        remote.write_all(b"data").await.unwrap();
+        local.readable().await;
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        assert!(local.read_now(&mut bytes::BytesMut::new()).await.is_none());
+        assert_eq!(local.readable().now_or_never(), None);
     }
 }
