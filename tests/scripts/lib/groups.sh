@@ -4,6 +4,8 @@
 
 readonly GROUP_LOGS=$CACHE/logs/tests
 readonly PROGRESS_SECONDS=15
+# A group that prints nothing for this long has a test that hangs.
+readonly MAX_SILENT_MINUTES=10
 # The process id of each running group, by name.
 declare -A RUNNING_GROUPS=()
 STARTED_GROUPS=()
@@ -64,7 +66,19 @@ await_groups() {
         if ((SECONDS >= next && ${#RUNNING_GROUPS[@]} > 0)); then
             next=$((SECONDS + PROGRESS_SECONDS))
             print_progress "${!RUNNING_GROUPS[@]}"
+            stop_silent_groups
         fi
+    done
+}
+
+stop_silent_groups() {
+    local name
+    for name in "${!RUNNING_GROUPS[@]}"; do
+        [[ -n $(find "$GROUP_LOGS/$name.log" -mmin "+$MAX_SILENT_MINUTES") ]] || continue
+        say "Stopping $name, which has been silent for $MAX_SILENT_MINUTES min. These tests have not ended:"
+        awk '/has been running for over/ { running[$2] } /^test .* \.\.\. / { delete running[$2] }
+            END { for (test in running) print "    " test }' "$GROUP_LOGS/$name.log"
+        kill -KILL -- "-${RUNNING_GROUPS[$name]}" 2>/dev/null || true
     done
 }
 
