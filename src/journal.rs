@@ -29,6 +29,7 @@ mod header;
 mod host;
 mod keys;
 mod known_orphans;
+mod last_holds;
 mod loader;
 mod location;
 mod name_search;

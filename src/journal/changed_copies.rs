@@ -51,7 +51,7 @@ fn key_of(record: &Record) -> Option<MessageKey> {
     match record {
         Record::Hold(key, _) => Some(*key),
         Record::Tombstone(key, tombstone) if !is_repeated_cancel(tombstone) => Some(*key),
-        Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) => None,
+        _ => None,
     }
 }
 
@@ -82,7 +82,7 @@ impl ChangedCopies {
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
         let is_rewrite = |(record, _): &(Record, Bytes)| match record {
             Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
-            Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) => false,
+            _ => false,
         };
         // It would follow the messages with the same due time that a pass has not reached.
         ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");
@@ -244,7 +244,7 @@ impl ChangedCopies {
                     }
                 }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
-                Record::Tombstone(..) | Record::Change(_) => {}
+                Record::Tombstone(..) | Record::Change(_) | Record::LastHolds(_) => {}
             }
         }
         if records.is_empty() {

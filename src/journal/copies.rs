@@ -27,6 +27,7 @@ use tokio::task::spawn_blocking;
 pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use self::index_entry::IndexEntry;
 use super::host::{Table, TableBatch};
+use super::last_holds::OwnerPosition;
 use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
@@ -68,6 +69,8 @@ pub(super) struct Copies {
     tombstones: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
     highest_ids: Mutex<BTreeMap<u64, u64>>,
+    /// That of the checkpoint.
+    position: Mutex<Option<OwnerPosition>>,
 }
 
 impl Copies {
@@ -78,6 +81,7 @@ impl Copies {
             messages: AtomicU64::default(),
             tombstones: AtomicU64::default(),
             highest_ids: Mutex::default(),
+            position: Mutex::default(),
         }
     }
 
@@ -134,7 +138,7 @@ impl Copies {
                 }
                 Record::Hold(key, hold) => (*key, Some(IndexEntry::of(hold))),
                 Record::Tombstone(key, _) => (*key, None),
-                Record::Change(_) | Record::Overrides(_) => continue,
+                Record::Change(_) | Record::Overrides(_) | Record::LastHolds(_) => continue,
             };
             let is_new = self.is_new(key.id.0);
             let previous = match written.remove(&key) {
@@ -163,8 +167,11 @@ impl Copies {
                 }
             }
         }
+        let position =
+            update.as_ref().and_then(|it| OwnerPosition::if_backfilled(&it.position.last.header));
         self.put_checkpoint(&mut *batch, update, count)?;
         batch.commit()?;
+        *self.position.lock() = position;
         self.messages.store(count, Ordering::Relaxed);
         Ok(())
     }

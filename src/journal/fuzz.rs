@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use super::entry::{ANY_OFFSET, Entry, EntryCodec, PREFIX_LEN, TAG_LEN};
 use super::header::{EntryHeader, EntryKind};
 use super::keys::Keyring;
-use super::record::{Record, decode_all, put_hold, put_overrides, put_tombstone};
+use super::record::{Record, decode_all, put_hold, put_last_holds, put_overrides, put_tombstone};
 use super::view::QueueView;
 use crate::store::{Hold, MessageKey, TimerId};
 
@@ -79,6 +79,7 @@ pub(super) fn encode_records(records: &[Record]) -> Bytes {
             Record::Hold(key, hold) => put_hold(&mut out, *key, hold),
             Record::Tombstone(key, record) => put_tombstone(&mut out, *key, record),
             Record::Change(change) => super::record::put_change(&mut out, *change),
+            Record::LastHolds(last_holds) => put_last_holds(&mut out, last_holds),
             Record::Overrides(overrides) => put_overrides(&mut out, overrides),
         }
     }

@@ -162,6 +162,11 @@ impl Outbox {
         self.changes.is_empty()
     }
 
+    /// The messages whose changes are not in the queue yet.
+    pub(super) fn changed_ids(&self) -> Vec<TimerId> {
+        self.changes.iter().flat_map(|change| &change.keys).map(|key| key.id).collect()
+    }
+
     /// How long the oldest change has been waiting.
     pub(super) fn lag(&self) -> Duration {
         self.changes.front().map_or(Duration::ZERO, |it| since_boot().saturating_sub(it.since))

@@ -12,9 +12,10 @@ use tokio::sync::{Notify, oneshot};
 
 use super::broker_facts::BrokerFacts;
 use super::connection::topic_of;
-use super::copies::Copies;
+use super::copies::{Copies, SavedCopies};
 use super::former_names::FormerNames;
 use super::header::EntryHeader;
+use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
 use crate::api::journal::{Replication, Role};
@@ -22,8 +23,8 @@ use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
-    StoredRecord, UnreplicatedCancels,
+    HistoryRecord, LaneKey, LookupCheck, LookupNames, MessageKey, PageCheck, ReplicatedCallback,
+    Replicator, StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -45,6 +46,10 @@ pub(super) struct Queue {
     pub(super) copies: ArcSwapOption<Copies>,
     /// Those from before the queue lost entries, while the worker keeps them.
     pub(super) old_copies: Mutex<Weak<Copies>>,
+    /// Those of an earlier process, until the queue can be read.
+    pub(super) saved_copies: Mutex<Option<SavedCopies>>,
+    /// What the owner before this proxy has listed of the journal's other queues.
+    pub(super) last_holds: Mutex<Vec<Arc<LastHolds>>>,
     /// Operators' requests to the worker.
     pub(super) wants_retire: AtomicBool,
     pub(super) wants_compaction: AtomicBool,
@@ -113,6 +118,8 @@ pub(super) struct Report {
     pub(super) replay_bytes: u64,
     /// When the last entry that this proxy knows was written.
     pub(super) last_entry_ms: Option<EpochMs>,
+    /// As of that entry.
+    pub(super) position: Option<OwnerPosition>,
     /// A standby has read every entry that was stored before this time.
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
@@ -152,6 +159,7 @@ impl Report {
     pub(super) fn follow(&mut self, header: &EntryHeader) {
         self.replay_bytes = header.replay_bytes();
         self.last_entry_ms = Some(header.wall_ms);
+        self.position = Some(OwnerPosition::of(header));
         self.lacks_backfill = !header.coverage.is_backfilled();
         self.awaits_backfill_of.take_if(|name| !self.lacks_backfill && *name == header.writer);
         if self.owner.as_ref() != Some(&header.writer) {
@@ -181,6 +189,11 @@ impl Queue {
 
     fn may_lose_entries(&self) -> bool {
         self.report.lock().facts.is_none_or(|facts| facts.replication == Replication::None)
+    }
+
+    pub(super) fn latest_copies(&self) -> Option<Arc<Copies>> {
+        let saved = || Some(Arc::clone(&self.saved_copies.lock().as_ref()?.copies));
+        self.copies.load_full().or_else(saved)
     }
 
     pub(super) fn mode(&self) -> Mode {
@@ -288,6 +301,8 @@ impl Queues {
             report: Mutex::default(),
             copies: ArcSwapOption::empty(),
             old_copies: Mutex::default(),
+            saved_copies: Mutex::default(),
+            last_holds: Mutex::default(),
             wants_retire: false.into(),
             wants_compaction: false.into(),
             skips_unreadable: false.into(),
@@ -415,6 +430,10 @@ impl Replicator for Queues {
 
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
         self.loads.load_matches(names)
+    }
+
+    fn check_reachable(&self, names: &dyn Fn() -> LookupNames) -> Option<LookupCheck> {
+        self.search_unreachable(names)
     }
 
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>> {

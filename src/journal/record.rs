@@ -9,6 +9,7 @@
 //!              │ i32 queue │ u64 offset + 1 │ u32 rejections │ topic │ client │ broker │ key hashes
 //!              │ labels, if known; earlier releases ignore them
 //! 3 overrides: JSON, as in steering.json
+//!              or {"lastHolds": ...}, which earlier releases read as empty overrides
 //! ```
 //!
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
@@ -23,6 +24,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::last_holds::LastHolds;
 use crate::dispatch::overrides::Overrides;
 use crate::store::{
     CancelRecord, Completed, Completion, EncodedLabels, HistoryDetails, HistoryRecord, Hold,
@@ -33,6 +35,7 @@ use crate::store::{KeyChange, KeyRequest};
 const HOLD: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const OVERRIDES: u8 = 3;
+const LAST_HOLDS_PREFIX: &[u8] = br#"{"lastHolds":"#;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
@@ -41,6 +44,7 @@ pub(super) enum Record {
     Tombstone(MessageKey, HistoryRecord),
     Change(KeyChange),
     Overrides(Overrides),
+    LastHolds(LastHolds),
 }
 
 impl Record {
@@ -114,6 +118,14 @@ pub(super) fn put_overrides(out: &mut Vec<u8>, overrides: &Overrides) {
     put_record(out, OVERRIDES, |out| drop(serde_json::to_writer(out, overrides)));
 }
 
+pub(super) fn put_last_holds(out: &mut Vec<u8>, last_holds: &LastHolds) {
+    put_record(out, OVERRIDES, |out| {
+        out.put_slice(LAST_HOLDS_PREFIX);
+        drop(serde_json::to_writer(&mut *out, last_holds));
+        out.put_u8(b'}');
+    });
+}
+
 fn put_record(out: &mut Vec<u8>, kind: u8, put_data: impl FnOnce(&mut Vec<u8>)) {
     out.put_u8(kind);
     out.put_u32(0);
@@ -147,7 +159,12 @@ pub(super) fn take_record(rest: &mut Bytes) -> Option<Record> {
     match kind {
         HOLD => take_hold(&mut data),
         TOMBSTONE => take_tombstone(&mut data),
-        OVERRIDES => serde_json::from_slice(&data).ok().map(Record::Overrides),
+        OVERRIDES => match data.strip_prefix(LAST_HOLDS_PREFIX) {
+            Some(json) => {
+                serde_json::from_slice(json.strip_suffix(b"}")?).ok().map(Record::LastHolds)
+            }
+            None => serde_json::from_slice(&data).ok().map(Record::Overrides),
+        },
         _ => None,
     }
 }

@@ -16,7 +16,7 @@ use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueState {
     Owned,
-    /// The store has its messages, but its broker cannot be written.
+    /// A lookup finds its messages, but its broker cannot be written.
     Stored,
     /// Like `Stored`, but the queue has not been read since the start.
     Unread,
@@ -90,6 +90,8 @@ impl Journal {
             scope.unread.insert(scope.name.clone());
         }
         self.add_holders(&queues, &mut scope);
+        let mut unreachable =
+            if extent == Extent::Names { self.queues.unreachable() } else { Vec::new() };
         for queue in queues {
             let journal = queue.journal.clone();
             let lease_period = queue.outbox.lock().lease_period();
@@ -97,7 +99,15 @@ impl Journal {
             // The dispatcher cannot tell that an unloaded message is late.
             let is_paused = queue.report.lock().load_problem.is_some();
             let load = load.filter(|_| !(is_paused && extent == Extent::Overview));
-            let state = self.state_of(&queue, load.is_some(), is_directory_current);
+            let mut state = self.state_of(&queue, load.is_some(), is_directory_current);
+            if let Some(it) = unreachable.extract_if(.., |it| Arc::ptr_eq(&it.queue, &queue)).next()
+            {
+                checks.push((journal.clone(), Box::new(move || it.has_changed())));
+                state = QueueState::Stored;
+            } else if state == QueueState::Unread && extent == Extent::Names && queue.is_own() {
+                // Only this proxy adds messages to it.
+                state = QueueState::Stored;
+            }
             scope.load = scope.load.max(self.load_state(&queue));
             if state == QueueState::Owned {
                 if let Some(load) = load {
@@ -137,7 +147,7 @@ impl Journal {
         let report = queue.report.lock();
         let has_all = !has_copies && !report.is_load_interrupted;
         // One broker that is down must not make every request incomplete.
-        let is_down = report.problem.is_some() && !report.has_obstacle;
+        let is_down = (report.problem.is_some() || report.facts.is_none()) && !report.has_obstacle;
         match (report.role, mode) {
             (Role::Owner, _) => QueueState::Owned,
             (Role::Loading, _) if is_searchable => QueueState::Owned,

@@ -25,6 +25,8 @@ use crate::util::slowdown::RequestTimeout;
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Requests wait 1.5 s for the release, which follows the list.
+const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(1);
 /// How long a check-back waits for the copies to be current.
 const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// An import may be many megabytes.
@@ -303,8 +305,11 @@ impl Journal {
 
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
     pub(crate) async fn stop(&self) {
+        if timeout(LIST_TIMEOUT.get(), self.publish_last_holds()).await.is_err() {
+            tracing::warn!("cannot list the last messages of an unreachable broker in time");
+        }
         // Before the workers drop them.
-        let oldest = |it: &Arc<Queue>| it.old_copies.lock().upgrade().or(it.copies.load_full());
+        let oldest = |it: &Arc<Queue>| it.old_copies.lock().upgrade().or(it.latest_copies());
         let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);
         self.wake_all();

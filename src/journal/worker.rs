@@ -44,6 +44,7 @@ use super::context::JournalContext;
 use super::entry::EntryCodec;
 use super::header::{Base, EntryHeader};
 use super::host::Connection;
+use super::last_holds::OwnerPosition;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, Urgency};
 use super::queue::{Location, Queue, Queues, Report};
@@ -106,6 +107,7 @@ struct Standby {
     reclaim: Option<copy_space::Reclaim>,
     /// A probe or a claim has failed, and nothing has been appended since.
     has_failed_append: bool,
+    has_been_offline: bool,
 }
 
 /// The store may have messages that are in the queue. On each connection the worker resumes the
@@ -238,6 +240,7 @@ impl Worker {
             for process in &mut claim.state.processes {
                 process.log_end.get_or_insert(log_end);
             }
+            self.report(|it| it.position = Some(OwnerPosition::of(&claim.state.last.header)));
             // An error recurs, and is reported, before the first append.
             self.save_if_possible(claim).await;
             self.resume_cancels(claim).await;
@@ -389,6 +392,7 @@ impl Worker {
             self.context.fence.clear_deadline();
         }
         self.queue.outbox.lock().set_mode(mode);
+        self.queue.saved_copies.lock().take();
         self.report(|it| it.is_load_interrupted = false);
     }
 

@@ -173,7 +173,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         let wanted = || LookupNames::new(ids.iter().flatten().copied(), names.iter().copied());
-        self.load_matches(wanted).await;
+        self.begin_lookup(wanted).await?;
         self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await
     }
 
@@ -195,7 +195,7 @@ impl Store {
         hashes: Vec<u64>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.load_matches(|| LookupNames { ids: Vec::new(), hashes: hashes.clone() }).await;
+        self.begin_lookup(|| LookupNames { ids: Vec::new(), hashes: hashes.clone() }).await?;
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 

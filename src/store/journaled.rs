@@ -39,11 +39,23 @@ impl Store {
         self.shared.replicator.as_ref().map(|it| it.unreplicated_cancels()).unwrap_or_default()
     }
 
-    /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
+    /// See [`super::Replicator::load_matches`].
     pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
         let replicator = self.shared.replicator.as_ref();
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
             load.await;
+        }
+    }
+
+    /// Each lookup for a user's request starts with it.
+    pub(super) async fn begin_lookup(
+        &self,
+        names: impl Fn() -> LookupNames,
+    ) -> Result<(), LookupError> {
+        self.load_matches(&names).await;
+        match self.shared.replicator.as_ref().and_then(|it| it.check_reachable(&names)) {
+            Some(check) => check.await,
+            None => Ok(()),
         }
     }
 

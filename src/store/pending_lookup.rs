@@ -74,7 +74,7 @@ impl Store {
         query: &KeyQuery,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.load_matches(|| query.names()).await;
+        self.begin_lookup(|| query.names()).await?;
         self.shared.finder.lookup(query, limit).await
     }
 
@@ -86,7 +86,7 @@ impl Store {
         limit: usize,
         patience: Duration,
     ) -> Result<Candidates, LookupError> {
-        self.load_matches(|| query.names()).await;
+        self.begin_lookup(|| query.names()).await?;
         let candidates = self.search_key(query, limit, patience).await?;
         if candidates == Candidates::default() {
             // The key index does not have their messages, which may still be delivered.
@@ -104,7 +104,7 @@ impl Store {
         patience: Duration,
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
-        self.load_matches(|| query.names()).await;
+        self.begin_lookup(|| query.names()).await?;
         Ok(self.search_key(query, limit, patience).await?.open)
     }
 

@@ -58,6 +58,8 @@ pub(crate) enum LookupError {
         "a message that may match is withdrawn, but its journal has not confirmed the cancel yet"
     )]
     Unconfirmed,
+    #[error("{0} may have a match, but its proxy has stopped and its broker is down")]
+    Unreachable(String),
 }
 
 impl From<NotReady> for LookupError {

@@ -57,6 +57,7 @@ pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
 
 /// Resolves once the changes that were stored before its first poll are replicated.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
+pub(crate) type LookupCheck = BoxFuture<'static, Result<(), super::LookupError>>;
 
 /// Call it after a listing, with the last due time of the page if that is full. If the page has
 /// passed a message that was not loaded, the request becomes incomplete.
@@ -100,6 +101,10 @@ pub(crate) trait Replicator: Send + Sync {
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
+
+    /// Fails if a message with one of these names may be in a queue that no running proxy has.
+    /// `None` if this proxy responds for no such queue.
+    fn check_reachable(&self, names: &dyn Fn() -> LookupNames) -> Option<LookupCheck>;
 
     /// Like [`Self::load_matches`], for the first `limit` messages that `filter` selects.
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>>;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Copies;
 use crate::dispatch::overrides::Overrides;
 use crate::journal::host::{Table, TableBatch};
+use crate::journal::last_holds::OwnerPosition;
 use crate::journal::view::LastEntry;
 use crate::sync::Mutex;
 
@@ -35,7 +36,7 @@ pub(in crate::journal) struct ReplayUpdate {
 
 /// The copies of an earlier process.
 pub(in crate::journal) struct SavedCopies {
-    pub(in crate::journal) copies: Copies,
+    pub(in crate::journal) copies: Arc<Copies>,
     pub(in crate::journal) position: ReplayPosition,
     pub(in crate::journal) overrides: Overrides,
 }
@@ -62,13 +63,19 @@ impl Copies {
             Some(encoded) => serde_json::from_slice(&encoded)?,
             None => Overrides::default(),
         };
-        let copies = Self {
+        let copies = Arc::new(Self {
             table,
             messages: checkpoint.messages.into(),
             tombstones: checkpoint.tombstones.into(),
             highest_ids: Mutex::new(checkpoint.highest_ids),
-        };
+            position: Mutex::new(OwnerPosition::if_backfilled(&checkpoint.position.last.header)),
+        });
         Ok(Some(SavedCopies { copies, position: checkpoint.position, overrides }))
+    }
+
+    /// `None` if the copies may lack earlier messages.
+    pub(in crate::journal) fn position(&self) -> Option<OwnerPosition> {
+        *self.position.lock()
     }
 
     pub(in crate::journal) fn flush(&self) -> anyhow::Result<()> {

@@ -67,6 +67,7 @@ impl Worker {
         if !is_complete && !starts_anew {
             self.record_loss().await?;
         }
+        self.keep_last_holds(standby, previous.as_ref());
         // Expired entries need only a compaction pass, which keeps the rest protected.
         let mut claim = self.begin_ownership(entry, has_gap).await?;
         self.record_open_backfill(previous.as_ref());
@@ -138,6 +139,14 @@ impl Worker {
             it.caught_up_at = None;
         });
         Ok(claim)
+    }
+
+    /// Only a process that is stopping lists its last holds, so they are current if it wrote last.
+    fn keep_last_holds(&self, standby: &mut Standby, previous: Option<&EntryHeader>) {
+        let lists = standby.replay.as_mut().map(|it| std::mem::take(&mut it.last_holds));
+        let mut lists = Vec::from_iter(lists.unwrap_or_default().into_values());
+        lists.retain(|list| previous.is_some_and(|header| header.process == list.process));
+        *self.queue.last_holds.lock() = lists;
     }
 
     /// Only the proxy that the journal is named for has messages from before it.

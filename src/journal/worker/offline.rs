@@ -7,6 +7,7 @@ use super::{Claim, Phase, Standby, Worker};
 use crate::api::journal::Role;
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Listing;
+use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
 use crate::store::BrokerTotals;
@@ -95,11 +96,21 @@ impl Worker {
     async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
         if self.is_dropped() {
             self.set_dropped_copies_aside(standby).await?;
+        } else if !self.queue.is_own() && !std::mem::replace(&mut standby.has_been_offline, true) {
+            self.open_saved_copies(standby).await;
         }
         if self.queue.wants_retire.load(Ordering::Acquire) {
             self.forget_queue(Mode::Retired);
         }
         Ok(())
+    }
+
+    /// Lookups search them if the queue's owner stops. The next connection reports any error.
+    async fn open_saved_copies(&self, standby: &Standby) {
+        if standby.replay.is_none() && standby.old_copies.is_none() {
+            let saved = self.open_copies(OnOpenError::Keep).await;
+            *self.queue.saved_copies.lock() = saved.ok().flatten();
+        }
     }
 
     /// Records that another queue has shown the directory to be an older copy. That queue is then

@@ -105,7 +105,7 @@ impl Worker {
             && let Some(saved) = self.open_copies(OnOpenError::Keep).await?
         {
             let header = saved.position.last.header;
-            let copies = Arc::new(saved.copies);
+            let copies = saved.copies;
             *self.queue.old_copies.lock() = Arc::downgrade(&copies);
             standby.old_copies = Some(OldCopies { copies, header, truncated_at: None });
         }

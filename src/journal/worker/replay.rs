@@ -1,9 +1,11 @@
 //! Applies a queue's entries to a standby's copies, from its base or from a saved position.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
 use super::read::INDEX_LAG;
@@ -14,6 +16,7 @@ use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::{Connection, OnOpenError};
+use crate::journal::last_holds::LastHolds;
 use crate::journal::owner_state::file_stem;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::QueueView;
@@ -22,6 +25,8 @@ use crate::journal::view::QueueView;
 pub(super) struct Replay {
     pub(super) copies: Arc<Copies>,
     pub(super) overrides: Overrides,
+    /// The latest list for each broker.
+    pub(super) last_holds: BTreeMap<String, Arc<LastHolds>>,
     generation: Option<u64>,
     /// The offset of the base when the replay started.
     base_offset: Option<u64>,
@@ -44,6 +49,24 @@ impl Replay {
 
     pub(super) fn has_unreadable_gap(&self) -> bool {
         matches!(self.gap, Some((_, Some(_))))
+    }
+
+    /// Takes what the copies do not store. Returns whether there were overrides.
+    fn keep_other_records(&mut self, records: &[(Record, Bytes)]) -> bool {
+        let mut has_overrides = false;
+        for (record, _) in records {
+            match record {
+                Record::Overrides(overrides) => {
+                    self.overrides.merge(overrides);
+                    has_overrides = true;
+                }
+                Record::LastHolds(list) => {
+                    self.last_holds.insert(list.broker.clone(), Arc::new(list.clone()));
+                }
+                Record::Hold(..) | Record::Tombstone(..) | Record::Change(_) => {}
+            }
+        }
+        has_overrides
     }
 
     /// Whether starting again at this entry's base gives a better result.
@@ -92,6 +115,7 @@ impl Worker {
     ) -> anyhow::Result<bool> {
         // After a crash their last entry may be old, and then a snapshot of the broker has it too.
         if self.location.is_some() {
+            self.queue.saved_copies.lock().take();
             return Ok(false);
         }
         let tail = self.read_tail(connection).await?;
@@ -115,11 +139,11 @@ impl Worker {
         let ReplayPosition { last, base_offset } = position;
         let has_later_base = tail.is_complete()
             && tail.last.as_ref().is_some_and(|it| it.header.base.offset > last.offset);
-        let copies = Arc::new(copies);
         self.queue.copies.store(Some(Arc::clone(&copies)));
         standby.replay = Some(Replay {
             copies,
             overrides,
+            last_holds: BTreeMap::new(),
             generation: Some(last.header.generation),
             base_offset,
             first_new_offset: last.offset + 1,
@@ -137,6 +161,9 @@ impl Worker {
         &self,
         on_error: OnOpenError,
     ) -> anyhow::Result<Option<SavedCopies>> {
+        if let Some(saved) = self.queue.saved_copies.lock().take() {
+            return Ok(Some(saved));
+        }
         let saved = match self.context.host.files.open_table(self.table_name(), on_error).await? {
             Some(table) if table.may_block() => spawn_blocking(|| Copies::reopen(table)).await??,
             Some(table) => Copies::reopen(table)?,
@@ -183,6 +210,7 @@ impl Worker {
         standby.replay = Some(Replay {
             copies,
             overrides: Overrides::default(),
+            last_holds: BTreeMap::new(),
             generation: header.map(|header| header.generation),
             base_offset: header.map(|header| header.base.offset),
             first_new_offset: tail.max,
@@ -258,13 +286,7 @@ impl Worker {
         if page.is_last {
             replay.is_refilling = self.view.header().is_some_and(|it| it.is_refilling);
         }
-        let mut has_overrides = false;
-        for (record, _) in &records {
-            if let Record::Overrides(overrides) = record {
-                replay.overrides.merge(overrides);
-                has_overrides = true;
-            }
-        }
+        let has_overrides = replay.keep_other_records(&records);
         let copies = Arc::clone(&replay.copies);
         let update = last_applied.filter(|_| replay.is_complete()).map(|last| ReplayUpdate {
             position: ReplayPosition { last, base_offset: replay.base_offset },

@@ -50,6 +50,10 @@ impl Replicator for BlockedJournal {
         Vec::new()
     }
 
+    fn check_reachable(&self, _: &dyn Fn() -> LookupNames) -> Option<LookupCheck> {
+        None
+    }
+
     fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
         None
     }

@@ -17,6 +17,7 @@ use crate::journal::entry::ANY_OFFSET;
 use crate::journal::host::{
     BrokerFuture, BrokerQueue, Connection, Connector, Pulled, QueueAddress,
 };
+use crate::upstream::UpstreamError;
 
 /// Small, so that some messages need several parts.
 const PART_BYTES: usize = 1_200;
@@ -188,7 +189,9 @@ impl BrokerConnection {
             let mut state = self.shared.state.lock();
             let now = state.now;
             let broker = state.broker(&self.broker);
-            ensure!(!broker.is_down(now) && broker.restarts == self.restarts, "connection closed");
+            let closed =
+                || UpstreamError::Closed { address: self.broker.clone(), why: "reset".into() };
+            ensure!(!broker.is_down(now) && broker.restarts == self.restarts, closed());
             handle(broker)
         };
         travel(self.latency()).await?;

@@ -42,9 +42,11 @@ pub(super) enum Event {
     /// The first broker responds with this code.
     Unreplicated(i32),
     BrokerRestart,
+    /// The first broker is down while one proxy after the other restarts.
+    RestartsDuringOutage,
 }
 
-const EVENTS: [Event; 13] = [
+const EVENTS: [Event; 14] = [
     Event::Restart,
     Event::RestartOnEmptyDisk,
     Event::Crash,
@@ -58,6 +60,7 @@ const EVENTS: [Event; 13] = [
     Event::Unreplicated(11),
     Event::Unreplicated(12),
     Event::BrokerRestart,
+    Event::RestartsDuringOutage,
 ];
 
 impl Event {
@@ -70,7 +73,7 @@ impl Event {
     }
 
     fn is_at_broker(self) -> bool {
-        matches!(self, Self::Unreplicated(_) | Self::BrokerRestart)
+        matches!(self, Self::Unreplicated(_) | Self::BrokerRestart | Self::RestartsDuringOutage)
     }
 }
 
@@ -133,15 +136,16 @@ impl Run {
         let warm_up = TICK * self.rng.random_range(20..40);
         self.run_for(warm_up);
         let machine = self.rng.random_range(0..self.world.shared.names.len());
+        if self.event == Event::RestartsDuringOutage {
+            return self.restart_during_outage(machine);
+        }
         let duration = TICK * self.rng.random_range(1..300);
         self.until = self.world.now() + duration;
         tracing::info!(event = ?self.event, machine, ?duration, "injecting");
         self.inject(machine);
         self.run_for(duration);
         if self.event.is_planned() {
-            while self.world.machines[machine].process.is_some() && !self.world.has_failed() {
-                self.run_for(TICK);
-            }
+            self.await_exit(machine);
         }
         if self.event == Event::RestartOnEmptyDisk {
             self.world.replace_directory(machine, None);
@@ -150,6 +154,40 @@ impl Run {
             self.world.start_process(machine);
         }
         self.run_for(LEASE);
+    }
+
+    fn restart_during_outage(&mut self, first: usize) {
+        self.until = self.world.now() + 24 * LEASE;
+        self.inject(first);
+        for step in 0..3 {
+            let machine = (first + step) % self.world.shared.names.len();
+            let pause = TICK * self.rng.random_range(25..100);
+            self.run_for(pause);
+            tracing::info!(machine, "restarting");
+            self.begin_shutdown(machine);
+            self.await_exit(machine);
+            let downtime = TICK * self.rng.random_range(1..150);
+            self.run_for(downtime);
+            if self.world.has_failed() {
+                return;
+            }
+            self.world.start_process(machine);
+        }
+        self.run_for(self.until.saturating_sub(self.world.now()) + LEASE);
+    }
+
+    /// Starts with the lame duck period.
+    fn begin_shutdown(&mut self, machine: usize) {
+        self.network.is_leaving[machine] = true;
+        self.run_for(10 * TICK);
+        self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
+        self.network.is_leaving[machine] = false;
+    }
+
+    fn await_exit(&mut self, machine: usize) {
+        while self.world.machines[machine].process.is_some() && !self.world.has_failed() {
+            self.run_for(TICK);
+        }
     }
 
     fn inject(&mut self, machine: usize) {
@@ -163,13 +201,7 @@ impl Run {
         }
         let process = self.world.machines[machine].process.as_mut().unwrap();
         match self.event {
-            Event::Restart | Event::RestartOnEmptyDisk => {
-                // The lame duck period.
-                self.network.is_leaving[machine] = true;
-                self.run_for(10 * TICK);
-                self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
-                self.network.is_leaving[machine] = false;
-            }
+            Event::Restart | Event::RestartOnEmptyDisk => self.begin_shutdown(machine),
             Event::Crash => self.world.kill(machine),
             Event::LostDisk => self.world.replace_directory(machine, None),
             Event::Freeze => process.frozen_until = until,
@@ -183,7 +215,9 @@ impl Run {
             Event::Unreplicated(code) => {
                 shared.state.lock().broker(BROKERS[0]).unreplicated = (code, until);
             }
-            Event::BrokerRestart => shared.state.lock().broker(BROKERS[0]).restart(until),
+            Event::BrokerRestart | Event::RestartsDuringOutage => {
+                shared.state.lock().broker(BROKERS[0]).restart(until);
+            }
         }
     }
 
@@ -235,6 +269,11 @@ impl Run {
 
     fn begin_attempt(&mut self, client: &mut Client) {
         let now = self.world.now();
+        let is_down = self.event == Event::RestartsDuringOutage && now < self.until;
+        if is_down && client.broker == BROKERS[0] && !self.rng.random_ratio(1, 100) {
+            // Each attempt leaves a message, and the simulated store lists them slowly.
+            return;
+        }
         let mut machines = self.network.machines_for_clients(&self.world);
         if machines.len() > 1 {
             machines.retain(|machine| Some(*machine) != client.avoided);

@@ -7,7 +7,7 @@ use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
 use crate::model::Model;
 use crate::scenario::{Fault, Setup};
-use crate::wire::request::CONFIG;
+use crate::wire::request::{CONFIG, PULL, SEND};
 use crate::wire::response::BUSY;
 
 fn broken_broker() -> Model {
@@ -77,11 +77,47 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
     other.inject(&[CONFIG], Fault::Reject(BUSY));
     test.group.start(A);
     assert_eq!(test.producer.cancel(A, By::RecallHandle, held), "never");
+    assert_eq!(test.group.api(A, "DELETE", "timers/unknown", "").status, 404);
+}
 
-    // The directory may still be an older copy.
-    let unknown = test.group.api(A, "DELETE", "timers/unknown", "");
-    assert!(unknown.status == 503 && unknown.body.contains("unreachable"), "{unknown:?}");
-    assert_eq!(test.group.api(A, "POST", "timers/cancel", "unknown").body, "undecided unknown\n");
+#[test]
+fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
+    let mut test = Test::new(Setup::default());
+    test.group.has_small_segments = false;
+    let other = Model::start(Setup::default());
+    test.broker.add_broker(&other);
+    test.group.start_pair();
+    test.await_messages(A, "broker-b", 0);
+    // The large messages keep the first one out of the list of last holds.
+    let copied = test.hold();
+    test.producer.body = Some(vec![7; 3_000_000]);
+    let _large = [(); 3].map(|()| test.hold());
+    test.producer.body = None;
+    test.await_queue(B, "broker-a", |it| it["copies"] == 4);
+    test.broker.inject(&[PULL], Fault::Reject(BUSY));
+    test.await_problem(B, "broker-a", "injected fault");
+    let [unread, cancelled] = [(); 2].map(|()| test.hold());
+    test.broker.inject(&[CONFIG, SEND], Fault::Reject(BUSY));
+    assert_eq!(test.producer.try_cancel(A, By::Id, cancelled), "undecided");
+
+    for stopped in [A, B, A] {
+        let running = A + B - stopped;
+        test.group.stop(stopped);
+        test.await_not_found(running);
+        for held in [copied, unread, cancelled].into_iter().filter(|_| stopped == A) {
+            for by in [By::Id, By::UniqueKey] {
+                assert_eq!(test.producer.try_cancel(running, by, held), "undecided");
+            }
+        }
+        test.group.start(stopped);
+        test.await_problem(stopped, "broker-a", "injected fault");
+        test.await_messages(A, "broker-b", 0);
+        test.await_not_found(stopped);
+    }
+    test.broker.heal();
+    for held in [copied, unread] {
+        assert_eq!(test.producer.cancel(B, By::Id, held), "never");
+    }
 }
 
 #[test]

@@ -59,7 +59,7 @@ impl Test {
     }
 
     #[track_caller]
-    fn await_not_found(&self, at: Side) {
+    pub(super) fn await_not_found(&self, at: Side) {
         let is_not_found = || (self.cancel_unknown(at) == 404).then_some(());
         poll_until(TIMEOUT, || format!("status 404; {}", self.status(at)), is_not_found);
     }

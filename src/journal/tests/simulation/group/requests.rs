@@ -161,6 +161,11 @@ impl Proxy {
         if let Some(load) = journal.queues.load_matches(&names) {
             load.await;
         }
+        if let Some(check) = journal.queues.check_reachable(&names)
+            && check.await.is_err()
+        {
+            return (snapshot.finish(), false);
+        }
         let request = KeyRequest::new(Some(&hold(0).lane.topic), change.key.as_bytes(), None);
         let record =
             || journal.queues.record_changes(&|| vec![KeyChange { request, new_due_ms: None }]);
