@@ -266,6 +266,15 @@ impl Copies {
         })
     }
 
+    pub(super) fn keys_if_few(&self, limit: u64) -> anyhow::Result<Option<Vec<MessageKey>>> {
+        if self.len() > limit {
+            return Ok(None);
+        }
+        let mut keys = Vec::new();
+        self.for_each(|(_, key), _| keys.push(key))?;
+        Ok(Some(keys))
+    }
+
     /// Adds the message key at the end of each table key that starts with `prefix`.
     fn collect_keys(
         &self,

@@ -111,8 +111,11 @@ pub(super) trait JournalStore: Send + Sync {
     fn flush_history(&self) -> BoxFuture<'_, ()>;
 
     fn add_cancels(&self, records: Vec<CancelRecord>) -> StoreFuture<'_, ()>;
-    /// Searches all cancel records.
-    fn find_cancels(&self, select: CancelFilter) -> LookupFuture<'_, Vec<CancelRecord>>;
+    fn select_cancels(
+        &self,
+        keys: Option<Vec<MessageKey>>,
+        select: CancelFilter,
+    ) -> LookupFuture<'_, Vec<CancelRecord>>;
     fn list_cancels<'a>(
         &'a self,
         lane_broker: &'a str,

@@ -35,6 +35,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a deferred load looks at the clock.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// With more copies, reading all cancel records is faster than searching for each.
+const MAX_SEARCHED_CANCELS: u64 = 100_000;
+
 /// The copies that this store has cancelled, for example while the journal was not writable.
 type CancelledCopies = HashMap<MessageKey, Vec<CancelRecord>>;
 
@@ -312,7 +315,8 @@ impl Loader {
         let is_copied = move |record: &CancelRecord| {
             record.as_requested_cancel().is_some() && copies.contains(record.key).unwrap_or(true)
         };
-        let mut records = self.context.store().find_cancels(Box::new(is_copied)).await?;
+        let keys = self.copies().run(|copies| copies.keys_if_few(MAX_SEARCHED_CANCELS)).await?;
+        let mut records = self.context.store().select_cancels(keys, Box::new(is_copied)).await?;
         // The latest cancel of a message has the most origins, and its result follows it.
         records.sort_unstable_by_key(|record| (record.origins, !record.is_unconfirmed()));
         let mut cancelled = CancelledCopies::new();

@@ -122,8 +122,12 @@ impl JournalStore for StoreAdapter {
         self.0.add_cancels(records).boxed()
     }
 
-    fn find_cancels(&self, select: CancelFilter) -> LookupFuture<'_, Vec<CancelRecord>> {
-        Box::pin(async move { Ok(self.0.scan_cancels(ALL_TIMES, select).await?.0) })
+    fn select_cancels(
+        &self,
+        keys: Option<Vec<MessageKey>>,
+        select: CancelFilter,
+    ) -> LookupFuture<'_, Vec<CancelRecord>> {
+        self.0.select_cancels(keys, select).boxed()
     }
 
     fn list_cancels<'a>(

@@ -88,7 +88,45 @@ pub(crate) struct CancelRecord {
     pub(crate) ended_as: Option<EndedAs>,
 }
 
+/// A set of records that the key index finds without reading the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CancelSearch {
+    /// Those of one message or transaction.
+    Key(MessageKey),
+    /// The unconfirmed cancels, and the records that settle them.
+    Unconfirmed,
+    /// See [`CancelRecord::may_arrive`].
+    MayArrive,
+    /// Those that say which records may be missing.
+    Gaps,
+}
+
+impl CancelSearch {
+    pub(super) fn hash(self) -> u64 {
+        match self {
+            Self::Key(key) => xxh3_64_with_seed(&key.id.0.to_le_bytes(), key.hash),
+            Self::Unconfirmed => 1,
+            Self::MayArrive => 2,
+            Self::Gaps => 3,
+        }
+    }
+}
+
 impl CancelRecord {
+    /// The searches that find this record.
+    pub(super) fn searches(&self) -> impl Iterator<Item = CancelSearch> {
+        let is_gap = matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
+            || self.is_lost_transactions();
+        let is_unconfirmed = self.is_unconfirmed() || self.cause == CancelCause::Settled;
+        let searches = [
+            (self.key != NO_KEY).then_some(CancelSearch::Key(self.key)),
+            is_unconfirmed.then_some(CancelSearch::Unconfirmed),
+            self.may_arrive().then_some(CancelSearch::MayArrive),
+            is_gap.then_some(CancelSearch::Gaps),
+        ];
+        searches.into_iter().flatten()
+    }
+
     /// The records for a message that is withdrawn from `place`. There are two if its first id was
     /// not unique, because older exports have only that id.
     pub(super) fn all_of(

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::cancel_record::{
-    CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, UNANSWERED_RETENTION_MS,
+    CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch, UNANSWERED_RETENTION_MS,
 };
 use super::completion::Completion;
 use super::error::HoldError;
@@ -16,6 +16,7 @@ use super::key_hash::key_hash;
 use super::marks::Origin;
 use super::message::{Lsn, TimerId};
 use super::message_key::MessageKey;
+use super::query::key_index::MIN_INDEXED_BYTES;
 use super::query::{Finder, Found, LookupError, lookup_io_error};
 use super::queues::to_writer::QueuedCancel;
 use crate::clock::EpochMs;
@@ -25,6 +26,8 @@ const CLOCK_MARGIN_MS: i64 = 3_600_000;
 
 /// After the proxy's clock has been corrected, how far a producer's may be ahead of it.
 const PRODUCER_CLOCK_MARGIN_MS: i64 = 60_000;
+
+pub(super) const ALL_TIMES: Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
 
 /// The result of a search by key.
 #[derive(Debug, Default)]
@@ -71,26 +74,23 @@ impl Store {
             (is_cancel || record.cause == CancelCause::KeyRequest)
                 && record.unique_key_hash.is_some_and(|hash| hashes.contains(&hash.get()))
         };
-        let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
+        let (records, horizon) = self.scan_cancels(None, ALL_TIMES, is_wanted).await?;
         let cancels = &self.shared.finder.key_index.latest()?.cancels;
         let is_unexpired = cancels.is_unexpired_since(since_ms);
         let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
         Ok(UniqueKeyCancels { records, lost_until_ms, imported_from_ms: horizon.imported_ms })
     }
 
-    /// Finds the records of these messages. Reads all cancel files.
+    /// Finds the records of these messages.
     pub(crate) async fn find_cancels(
         &self,
         keys: HashSet<MessageKey>,
     ) -> Result<CancelMatches, LookupError> {
-        // Nearly all records are ruled out without hashing.
-        let first = keys.iter().map(|key| key.id).min().unwrap_or(TimerId::LIMIT);
-        let last = keys.iter().map(|key| key.id).max().unwrap_or(TimerId(0));
+        let searches = keys.iter().copied().map(CancelSearch::Key).collect();
         let is_wanted = move |record: &CancelRecord| {
-            record.cause == CancelCause::Unrecorded
-                || ((first..=last).contains(&record.key.id) && keys.contains(&record.key))
+            record.cause == CancelCause::Unrecorded || keys.contains(&record.key)
         };
-        let (records, horizon) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
+        let (records, horizon) = self.scan_cancels(Some(searches), ALL_TIMES, is_wanted).await?;
         let mut matches = CancelMatches { horizon, ..CancelMatches::default() };
         for record in records.into_iter().chain(self.own_unrecorded()?) {
             match record.cause {
@@ -108,8 +108,7 @@ impl Store {
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
     }
 
-    /// Finds how these records were withdrawn, by their position. Reads the cancel files of their
-    /// due times.
+    /// Finds how these records were withdrawn, by their position.
     pub(crate) async fn find_cancelled(
         &self,
         records: &[&Found],
@@ -125,7 +124,9 @@ impl Store {
             let has_result = matches!(it.cause, CancelCause::Completed(_));
             (has_result || it.is_unconfirmed()) && due_times.contains_key(&it.place.1)
         };
-        let (mut records, _) = self.scan_cancels(due_ms, is_wanted).await?;
+        let key_of = |it: &&Found| CancelSearch::Key(MessageKey::of(it.held.id, &it.held.hold));
+        let searches = records.iter().map(key_of).collect();
+        let (mut records, _) = self.scan_cancels(Some(searches), due_ms, is_wanted).await?;
         // A result replaces the unconfirmed cancel.
         records.sort_by_key(|record| !record.is_unconfirmed());
         Ok(records.iter().map(|record| (record.place.1, record.cause)).collect())
@@ -135,7 +136,9 @@ impl Store {
     pub(crate) async fn load_unanswered_names(&self) -> Result<(), LookupError> {
         let now_ms = self.shared.history.now_ms();
         let attempts_end_ms = now_ms.saturating_add(UNANSWERED_RETENTION_MS);
-        let scan = |due_ms| self.scan_cancels(due_ms, CancelRecord::may_arrive);
+        let scan = |due_ms| {
+            self.scan_cancels(Some(vec![CancelSearch::MayArrive]), due_ms, CancelRecord::may_arrive)
+        };
         let (attempts, near) = scan(now_ms..attempts_end_ms).await?;
         let (later, far) = scan(attempts_end_ms..EpochMs::MAX).await?;
         let names = &self.shared.queue.unanswered_names;
@@ -163,8 +166,7 @@ impl Store {
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
-    /// the cancel files that would say so are missing or corrupt. Usually reads only the files of
-    /// the next two hours.
+    /// the cancel files that would say so are missing or corrupt.
     pub(crate) async fn has_withdrawn_transaction(
         &self,
         topic: &[u8],
@@ -180,11 +182,13 @@ impl Store {
         for window_ms in CHECK_BACK_WINDOWS_MS {
             let keys: Vec<_> =
                 marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
+            let searches = keys.iter().copied().map(CancelSearch::Key).collect();
             let is_wanted = move |it: &CancelRecord| {
                 it.is_transaction() && (keys.contains(&it.key) || it.is_lost_transactions())
             };
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
-            let (records, horizon) = self.scan_cancels(EpochMs::MIN..until_ms, is_wanted).await?;
+            let (records, horizon) =
+                self.scan_cancels(Some(searches), EpochMs::MIN..until_ms, is_wanted).await?;
             if !records.iter().all(CancelRecord::is_lost_transactions) {
                 return Ok(Some(true));
             }
@@ -215,7 +219,7 @@ impl Store {
             record.is_passed_on() && has_broker.as_ref().is_none_or(|test| test(record))
         };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
-        let (mut records, horizon) = self.scan_cancels(due_ms, select).await?;
+        let (mut records, horizon) = self.scan_cancels(None, due_ms, select).await?;
         records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
@@ -230,13 +234,32 @@ impl Store {
         Ok((records, next_ms))
     }
 
-    /// The selected records whose latest due time is in this range.
-    pub(crate) async fn scan_cancels(
+    /// The selected records. With `keys`, only those of these messages need to be found.
+    pub(crate) async fn select_cancels(
         &self,
+        keys: Option<Vec<MessageKey>>,
+        select: impl Fn(&CancelRecord) -> bool + Send + 'static,
+    ) -> Result<Vec<CancelRecord>, LookupError> {
+        let searches = keys.map(|keys| keys.into_iter().map(CancelSearch::Key).collect());
+        Ok(self.scan_cancels(searches, ALL_TIMES, select).await?.0)
+    }
+
+    /// The selected records whose latest due time is in this range. `searches` must find all of
+    /// them. Without any, the files of the range are read whole.
+    pub(super) async fn scan_cancels(
+        &self,
+        mut searches: Option<Vec<CancelSearch>>,
         due_ms: Range<EpochMs>,
         select: impl Fn(&CancelRecord) -> bool + Send + 'static,
     ) -> Result<(Vec<CancelRecord>, CancelHorizon), LookupError> {
         let far = self.shared.far.upgrade().ok_or(LookupError::Busy)?;
+        if let Some(searches) = &mut searches {
+            searches.push(CancelSearch::Gaps);
+            if self.cancel_bytes() >= MIN_INDEXED_BYTES {
+                // After a start, the index opens sooner than the files are read.
+                let _is_ready = self.shared.finder.key_index.wait_caught_up().await;
+            }
+        }
         let scan = move |finder: &Finder| {
             // In this order, because a record is in the checkpoint before it leaves memory.
             let recent = far.cancels.all();
@@ -248,10 +271,12 @@ impl Store {
                     records.push(*record);
                 }
             };
+            let blocks =
+                searches.map(|it| finder.key_index.locate_cancels(&it)).unwrap_or_default();
             let files = finder.files();
             let horizon = checkpoint
                 .cancels
-                .scan(&files.far_dir, &files.format, &recent, due_ms.clone(), &mut collect)
+                .scan(&files.far_dir, &files.format, &recent, due_ms.clone(), &blocks, &mut collect)
                 .map_err(|err| lookup_io_error(&err))?;
             Ok((records, horizon))
         };

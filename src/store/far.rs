@@ -55,7 +55,9 @@ use std::time::Duration;
 use super::corruption::{ACTION_SKIPPED, Corruption};
 use super::counts::PendingCounts;
 use super::far::backlog::DiskBacklog;
-pub(super) use super::far::cancel_files::{CancelHorizon, DAMAGED_CANCEL_FILE, cancel_file_path};
+pub(super) use super::far::cancel_files::{
+    CancelBlocks, CancelFile, CancelHorizon, DAMAGED_CANCEL_FILE, cancel_file_path,
+};
 use super::far::catalog::Catalog;
 pub(super) use super::far::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::far::checkpoint_delta::CheckpointDelta;

@@ -146,7 +146,7 @@ impl HiddenCancels<'_> {
 
     fn has_intact_cancel_files(&self) -> Result<bool, OpenError> {
         for file in &self.checkpoint.cancels.files {
-            let read = file.read(self.far_dir, &self.format, &mut |_| {});
+            let read = file.is_intact(self.far_dir, &self.format);
             if !read.map_err(OpenError::io("cannot read", self.far_dir))? {
                 return Ok(false);
             }

@@ -28,7 +28,8 @@ pub(super) fn withdraw(
         withdrawn.extend(in_memory.get(&record.place).copied());
     };
     let all_times = EpochMs::MIN..EpochMs::MAX;
-    far.checkpoint.cancels.scan(far_dir, format, at_shutdown, all_times, &mut collect)?;
+    let all = super::far::CancelBlocks::default();
+    far.checkpoint.cancels.scan(far_dir, format, at_shutdown, all_times, &all, &mut collect)?;
 
     let in_log: HashSet<_> = far.tail.cancels.iter().map(|(_, it)| (it.key, it.place)).collect();
     let position = far.checkpoint.position;

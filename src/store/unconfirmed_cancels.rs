@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::cancel_record::{CancelCause, CancelRecord};
+use super::cancel_record::{CancelCause, CancelRecord, CancelSearch};
+use super::cancels::ALL_TIMES;
 use super::handle::Store;
 use super::key_hash::key_hash;
 use super::message::{LaneKey, Lsn, Place, TimerId};
@@ -59,7 +60,8 @@ impl Store {
             return Ok(0);
         }
         let is_wanted = move |it: &CancelRecord| it.is_unconfirmed() && places.contains(&it.place);
-        let (mut records, _) = self.scan_cancels(EpochMs::MIN..EpochMs::MAX, is_wanted).await?;
+        let searches = Some(vec![CancelSearch::Unconfirmed]);
+        let (mut records, _) = self.scan_cancels(searches, ALL_TIMES, is_wanted).await?;
         records.sort_unstable_by_key(|record| (record.place, record.latest_due_ms));
         let messages = self.find_withdrawn(&records).await.unwrap_or_default();
         let lane = LaneKey { broker: broker.into(), topic: Bytes::new(), queue: 0, ordered: false };
@@ -87,7 +89,8 @@ impl Store {
         let is_wanted = move |it: &CancelRecord| {
             (it.is_unconfirmed() || it.cause == CancelCause::Settled) && has_broker(it)
         };
-        let (records, _) = self.scan_cancels(from_ms..EpochMs::MAX, is_wanted).await?;
+        let searches = Some(vec![CancelSearch::Unconfirmed]);
+        let (records, _) = self.scan_cancels(searches, from_ms..EpochMs::MAX, is_wanted).await?;
         let (unconfirmed, settled): (Vec<_>, Vec<_>) =
             records.into_iter().partition(CancelRecord::is_unconfirmed);
         let mut places: HashSet<_> = unconfirmed.iter().map(|record| record.place).collect();

@@ -96,7 +96,7 @@ impl Scrubber {
         let checkpoint = checkpoint.ok().flatten().unwrap_or_default();
         for file in &checkpoint.cancels.files {
             let path = cancel_file_path(&self.far_dir, file.number);
-            let is_intact = file.read(&self.far_dir, &self.format, &mut |_| {}).unwrap_or(false);
+            let is_intact = file.is_intact(&self.far_dir, &self.format).unwrap_or(false);
             // A missing file may have expired since the checkpoint.
             if !is_intact && path.exists() {
                 self.report(

@@ -8,9 +8,9 @@
 //!            │ u32 CRC-32 of the block's preceding bytes
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -89,6 +89,24 @@ pub(in super::super) struct CancelFiles {
     pub(super) expired_before_s: u32,
     /// An earlier release wrote the log before this position, without cancel records.
     pub(in super::super) recorded_from: Lsn,
+}
+
+/// Which parts of the files a search must read. The default is all.
+#[derive(Debug, Default)]
+pub(in super::super) struct CancelBlocks {
+    /// By file number, the length up to which the index has its records.
+    pub(in super::super) indexed: BTreeMap<u32, u64>,
+    /// The file number and offset of each indexed block that may have a match.
+    pub(in super::super) matches: BTreeSet<(u32, u64)>,
+}
+
+impl CancelBlocks {
+    fn offsets_in(&self, file: &CancelFile) -> impl Iterator<Item = Range<u64>> {
+        let indexed = self.indexed.get(&file.number).map_or(0, |len| file.len.min(*len));
+        let matches = self.matches.range((file.number, 0)..(file.number, indexed));
+        let rest = Some(indexed..file.len).filter(|rest| !rest.is_empty());
+        matches.map(|(_, offset)| *offset..offset + 1).chain(rest)
+    }
 }
 
 /// Where and when records are appended.
@@ -192,7 +210,7 @@ impl CancelFiles {
         self.expired_before_s > 0 && written_ms >= i64::from(self.expired_before_s) * 1_000
     }
 
-    /// Visits the records of the files whose slots overlap `due_ms`, and the `recent` ones. The
+    /// Visits the `blocks` of the files whose slots overlap `due_ms`, and the `recent` records. The
     /// result accounts for expired, missing and corrupt files.
     pub(in super::super) fn scan(
         &self,
@@ -200,6 +218,7 @@ impl CancelFiles {
         format: &Format,
         recent: &[CancelRecord],
         due_ms: Range<EpochMs>,
+        blocks: &CancelBlocks,
         visit: &mut dyn FnMut(&CancelRecord),
     ) -> io::Result<CancelHorizon> {
         let mut horizon = self.horizon;
@@ -212,9 +231,12 @@ impl CancelFiles {
             file.slot.end_ms() > due_ms.start && file.slot.start_ms < due_ms.end
         };
         for file in self.files.iter().filter(overlaps) {
-            if !file.read(far_dir, format, &mut visit)? {
-                horizon.lose(file);
-                horizon.damaged_ms = horizon.damaged_ms.max(file.slot.end_ms());
+            for offsets in blocks.offsets_in(file) {
+                let end = offsets.end;
+                if file.read(far_dir, format, offsets, &mut |_, record| visit(record))? < end {
+                    horizon.lose(file);
+                    horizon.damaged_ms = horizon.damaged_ms.max(file.slot.end_ms());
+                }
             }
         }
         recent.iter().for_each(visit);
@@ -233,54 +255,71 @@ impl CancelFiles {
 }
 
 impl CancelFile {
-    /// Visits the records up to the first damage. Returns whether the file is intact.
+    pub(in super::super) fn is_intact(&self, far_dir: &Path, format: &Format) -> io::Result<bool> {
+        Ok(self.read(far_dir, format, 0..self.len, &mut |_, _| {})? == self.len)
+    }
+
+    /// Visits the records of the blocks that start within `offsets`, each with its block's offset.
+    /// Returns the offset of the next block, or of the first damaged one.
     pub(in super::super) fn read(
         &self,
         far_dir: &Path,
         format: &Format,
-        visit: &mut dyn FnMut(&CancelRecord),
-    ) -> io::Result<bool> {
+        offsets: Range<u64>,
+        visit: &mut dyn FnMut(u64, &CancelRecord),
+    ) -> io::Result<u64> {
+        let mut offset = offsets.start;
+        let mut read_all = || {
+            let mut file = BufReader::new(access::open(&cancel_file_path(far_dir, self.number))?);
+            let mut header = [0; HEADER_LEN];
+            file.read_exact(&mut header)?;
+            if !KIND.has_header(&header, format.store_id) {
+                return Ok(());
+            }
+            offset = file.seek(SeekFrom::Start(offset.max(HEADER_LEN as u64)))?;
+            while offset < offsets.end.min(self.len)
+                && let Some(records) = self.read_block(&mut file, offset)?
+            {
+                records.iter().for_each(|record| visit(offset, record));
+                offset += block_len(records.len()) as u64;
+            }
+            io::Result::Ok(())
+        };
         let is_damage =
             |kind| matches!(kind, io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
-        match self.read_blocks(far_dir, format, visit) {
-            Err(err) if is_damage(err.kind()) => Ok(false),
-            result => result,
+        match read_all() {
+            Err(err) if !is_damage(err.kind()) => Err(err),
+            _ => Ok(offset),
         }
     }
 
-    fn read_blocks(
+    /// `None` if the block is corrupt.
+    fn read_block(
         &self,
-        far_dir: &Path,
-        format: &Format,
-        visit: &mut dyn FnMut(&CancelRecord),
-    ) -> io::Result<bool> {
-        let mut file = BufReader::new(access::open(&cancel_file_path(far_dir, self.number))?);
-        let mut bytes = vec![0; HEADER_LEN];
+        file: &mut impl Read,
+        offset: u64,
+    ) -> io::Result<Option<Vec<CancelRecord>>> {
+        let mut bytes = vec![0; BLOCK_HEADER_LEN];
         file.read_exact(&mut bytes)?;
-        if !KIND.has_header(&bytes, format.store_id) {
-            return Ok(false);
+        let count = u32_at(&bytes, 4).unwrap_or_default() as usize;
+        let is_in_place =
+            u32_at(&bytes, 0) == Some(self.number) && u64_at(&bytes, 8) == Some(offset);
+        if !is_in_place || count > MAX_BLOCK_RECORDS || offset + block_len(count) as u64 > self.len
+        {
+            return Ok(None);
         }
-        let mut offset = HEADER_LEN as u64;
-        while offset < self.len {
-            bytes.resize(BLOCK_HEADER_LEN, 0);
-            file.read_exact(&mut bytes)?;
-            let count = u32_at(&bytes, 4).unwrap_or_default() as usize;
-            let is_in_place =
-                u32_at(&bytes, 0) == Some(self.number) && u64_at(&bytes, 8) == Some(offset);
-            if !is_in_place || count > MAX_BLOCK_RECORDS {
-                return Ok(false);
-            }
-            bytes.resize(BLOCK_HEADER_LEN + count * CANCEL_RECORD_LEN + 4, 0);
-            file.read_exact(&mut bytes[BLOCK_HEADER_LEN..])?;
-            let Some(block) = verify_crc(&bytes) else { return Ok(false) };
-            for entry in block[BLOCK_HEADER_LEN..].chunks_exact(CANCEL_RECORD_LEN) {
-                let Some(record) = CancelRecord::decode(entry) else { return Ok(false) };
-                visit(&record);
-            }
-            offset += bytes.len() as u64;
-        }
-        Ok(offset == self.len)
+        bytes.resize(block_len(count), 0);
+        file.read_exact(&mut bytes[BLOCK_HEADER_LEN..])?;
+        let Some(block) = verify_crc(&bytes) else { return Ok(None) };
+        Ok(block[BLOCK_HEADER_LEN..]
+            .chunks_exact(CANCEL_RECORD_LEN)
+            .map(CancelRecord::decode)
+            .collect())
     }
+}
+
+fn block_len(records: usize) -> usize {
+    BLOCK_HEADER_LEN + records * CANCEL_RECORD_LEN + 4
 }
 
 fn slot_of(record: &CancelRecord, now_ms: EpochMs) -> Slot {
@@ -292,7 +331,7 @@ fn slot_of(record: &CancelRecord, now_ms: EpochMs) -> Slot {
 /// The bytes to append to `file`, including the header of a new one.
 fn encode_block(records: &[CancelRecord], file: &CancelFile, format: &Format) -> Vec<u8> {
     let header = if file.len == 0 { KIND.encode_header(format.store_id) } else { Vec::new() };
-    let mut block = Vec::with_capacity(BLOCK_HEADER_LEN + records.len() * CANCEL_RECORD_LEN + 4);
+    let mut block = Vec::with_capacity(block_len(records.len()));
     block.put_u32s([file.number, u32_of(records.len())]);
     block.put_u64s([file.len + header.len() as u64]);
     for record in records {
@@ -321,7 +360,9 @@ mod tests {
 
     fn scan(files: &CancelFiles, dir: &Path) -> (Vec<CancelRecord>, EpochMs) {
         let mut found = Vec::new();
-        let horizon = files.scan(dir, &FORMAT, &[], 0..EpochMs::MAX, &mut |it| found.push(*it));
+        let all = CancelBlocks::default();
+        let horizon =
+            files.scan(dir, &FORMAT, &[], 0..EpochMs::MAX, &all, &mut |it| found.push(*it));
         (found, horizon.unwrap().own_ms)
     }
 

@@ -88,7 +88,7 @@ impl SlotVerifier<'_> {
             report(&slot_path(self.dir, state.number), why);
         }
         for file in &checkpoint.cancels.files {
-            if !file.read(self.dir, self.format, &mut |_| {}).unwrap_or(false) {
+            if !file.is_intact(self.dir, self.format).unwrap_or(false) {
                 report(&cancel_file_path(self.dir, file.number), DAMAGED_CANCEL_FILE);
             }
         }

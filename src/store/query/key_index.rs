@@ -1,12 +1,14 @@
-//! The key index: an on-disk index that locates messages in slot files by id and by key.
+//! The key index: an on-disk index that locates messages in slot files by id and by key,
+//! and cancel records by their message.
 //!
 //! ```text
 //! far levels ─ checkpoints ─► indexer ─ new slot file entries ─► RocksDB ─► lookups
 //! ```
 //!
-//! It is derived from the slot files alone and does not depend on the timerlog. If it is behind, it
+//! It is derived from the slot and cancel files alone and does not depend on the timerlog. If it is behind, it
 //! catches up; if it is missing or corrupt, it is rebuilt. Only lookups ever wait for it.
 
+mod cancel_index;
 mod database;
 mod directory;
 mod entries;
@@ -21,13 +23,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+pub(in crate::store) use super::key_index::cancel_index::MIN_INDEXED_BYTES;
 use super::key_index::database::{KeyCursor, KeyDatabase};
 pub(crate) use super::key_index::entries::SlotLocation;
 pub(crate) use super::key_index::indexer::KeyIndexer;
 use super::open_files::OpenSlotFiles;
 use crate::disk::failure::Failure;
 use crate::disk::run_parallel;
-use crate::store::far::Checkpoint;
+use crate::store::cancel_record::CancelSearch;
+use crate::store::far::{CancelBlocks, Checkpoint};
 use crate::store::message::{Lsn, TimerId};
 use crate::sync::{Condvar, Mutex, MutexGuard, RwLock};
 use crate::util::slowdown::RequestTimeout;
@@ -278,6 +282,11 @@ impl KeyIndex {
             let found = run_parallel(parts.map(|(hashes, ids)| move || locate(hashes, ids)))?;
             Ok(found.into_iter().flatten().take(limit).collect())
         })
+    }
+
+    /// Without the database, the result is every block.
+    pub(in crate::store) fn locate_cancels(&self, searches: &[CancelSearch]) -> CancelBlocks {
+        self.query(|database| database.locate_cancels(searches)).unwrap_or_default()
     }
 
     /// Returns the topics of far messages.

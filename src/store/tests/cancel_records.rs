@@ -366,3 +366,52 @@ fn small_and_large_records_in_turn_never_reuse_the_open_segment() {
     assert!(keys.iter().all(|key| found.of(*key).len() == 1));
     fixture.close();
 }
+
+#[test]
+fn a_search_reads_only_the_blocks_that_the_index_names() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let key = |number| MessageKey { id: TimerId(number), hash: 7 };
+    let record = |number: u64| {
+        let due_ms = NOW + DAY * if number < 5_000 { 3 } else { 30 };
+        CancelRecord::from_journal(key(number), due_ms, "broker-a", Completion::Cancelled)
+    };
+    let forgotten = CancelRecord::forgotten(NOW + 3 * DAY);
+    block_on(fixture.store.add_cancels((1..10_000).map(record).chain([forgotten]).collect()))
+        .unwrap();
+    let is_indexed = |fixture: &StoreFixture| {
+        let index = &fixture.store.shared.finder.key_index;
+        index.locate_cancels(&[]).indexed.values().sum::<u64>() > 9_999 * 56
+    };
+    wait_until("the index", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        is_indexed(&fixture)
+    });
+    block_on(fixture.store.add_cancels(vec![record(10_000)])).unwrap();
+    fixture.close();
+
+    // The first block of the earlier day has the records up to 4,096.
+    let path = far_files(dir.path(), "cancels").into_iter().min().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    fixture = StoreFixture::open(options(dir.path()));
+    for (number, records, is_damaged) in
+        [(1, 0, true), (4_500, 1, false), (9_999, 1, false), (10_000, 1, false), (10_001, 0, false)]
+    {
+        let matches = block_on(fixture.store.find_cancels([key(number)].into())).unwrap();
+        assert_eq!(matches.of(key(number)).len(), records, "{number}");
+        assert_eq!(matches.horizon.damaged_ms > NOW, is_damaged, "{number}");
+        assert!(matches.horizon.imported_ms >= NOW + 3 * DAY);
+    }
+    fixture.close();
+
+    // A rebuilt index stops at the damage, so it hides no record.
+    fs::remove_dir_all(dir.path().join("keys")).unwrap();
+    fixture = StoreFixture::open(options(dir.path()));
+    let index = Arc::clone(&fixture.store.shared.finder.key_index);
+    wait_until("the index", || !index.locate_cancels(&[]).indexed.is_empty());
+    let matches = block_on(fixture.store.find_cancels([key(1), key(9_999)].into())).unwrap();
+    assert!(matches.horizon.damaged_ms > NOW && matches.of(key(9_999)).len() == 1);
+    fixture.close();
+}

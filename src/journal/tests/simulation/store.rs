@@ -346,7 +346,11 @@ impl JournalStore for MemoryStore {
         })
     }
 
-    fn find_cancels(&self, select: CancelFilter) -> LookupFuture<'_, Vec<CancelRecord>> {
+    fn select_cancels(
+        &self,
+        _: Option<Vec<MessageKey>>,
+        select: CancelFilter,
+    ) -> LookupFuture<'_, Vec<CancelRecord>> {
         Box::pin(ready(Ok(self.read(|it| it.cancels.iter().copied().filter(select).collect()))))
     }
 

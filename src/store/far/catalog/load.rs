@@ -11,7 +11,7 @@ use super::Catalog;
 use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::corruption::Corruption;
-use crate::store::far::cancel_files::cancel_file_path;
+use crate::store::far::cancel_files::{CancelBlocks, cancel_file_path};
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::completed_set::CompletedSet;
 use crate::store::far::completion_file::{completion_file_path, release_marker_path};
@@ -165,7 +165,8 @@ impl Catalog {
         };
         let start_ms = state.slot.start_ms;
         let due_ms = start_ms..EpochMs::MAX;
-        let horizon = cancels.scan(&self.dir, &self.format, recent, due_ms, &mut collect)?;
+        let all = CancelBlocks::default();
+        let horizon = cancels.scan(&self.dir, &self.format, recent, due_ms, &all, &mut collect)?;
         Ok((places, horizon.own_ms <= start_ms && state.first_lsn >= cancels.recorded_from))
     }
 

@@ -11,11 +11,13 @@ use std::sync::Arc;
 
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, DB, DBCompactionStyle, DBCompressionType,
-    DBRawIterator, Env, IngestExternalFileOptions, Options, ReadOptions, SliceTransform,
-    SstFileWriter, UniversalCompactOptions, WriteBatch,
+    BlockBasedIndexType, BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB,
+    DBCompactionStyle, DBCompressionType, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, Env,
+    IngestExternalFileOptions, Options, ReadOptions, SliceTransform, SstFileWriter,
+    UniversalCompactOptions, WriteBatch,
 };
 
+use super::cancel_index::LiveCancelFiles;
 use super::entries::{
     APPLIED_KEY, AppliedState, FIRST_GENERATIONS_KEY, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation,
     TOPICS_KEY, decode_locations, generation_of, group_prefix, lsn_of,
@@ -51,6 +53,8 @@ const FILTER_SIZE_DIVISOR: u64 = 8;
 /// The SST file being prepared for ingestion. One left by a crash is overwritten.
 const INGEST_FILE: &str = "next";
 
+const CANCELS: &str = "cancels";
+
 /// An open key index database.
 pub(super) struct KeyDatabase {
     db: DB,
@@ -60,6 +64,7 @@ pub(super) struct KeyDatabase {
     /// `None` if the database is in memory.
     disk: Option<Disk>,
     live: Arc<LiveRanges>,
+    pub(super) live_cancel_files: Arc<LiveCancelFiles>,
 }
 
 // === impl KeyDatabase ===
@@ -85,11 +90,17 @@ impl KeyDatabase {
             // RocksDB aborts if this is combined with a rate limit.
             None => options.set_env(&Env::mem_env().map_err(database_error)?),
         }
-        let db = DB::open(&options, dir).map_err(database_error)?;
+        let live_cancel_files = Arc::<LiveCancelFiles>::default();
+        let families = [
+            ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
+            ColumnFamilyDescriptor::new(CANCELS, cancel_options(&options, &live_cancel_files)),
+        ];
+        let db = DB::open_cf_descriptors(&options, dir, families).map_err(database_error)?;
         // By default these options rewrite every entry once a month, which is unnecessary.
         db.set_options(&[("ttl", "0"), ("periodic_compaction_seconds", "0")])
             .map_err(database_error)?;
-        let table = Self { db, options, dir: dir.to_owned(), disk, live: Arc::clone(live) };
+        let live = Arc::clone(live);
+        let table = Self { db, options, dir: dir.to_owned(), disk, live, live_cancel_files };
         table.migrate_progress_key().map_err(database_error)?;
         Ok(table)
     }
@@ -149,7 +160,9 @@ impl KeyDatabase {
     pub(super) fn write(&self, batch: &mut IndexBatch) -> io::Result<()> {
         let has_space = |disk: &Disk| check_free_space(disk, &self.dir).is_ok();
         if batch.len() >= MIN_INGEST_ENTRIES && self.disk.as_ref().is_none_or(has_space) {
-            return self.ingest(batch).map_err(database_error);
+            return self.ingest(DEFAULT_COLUMN_FAMILY_NAME, |file| {
+                batch.drain(|key, value| file.put(key, value))
+            });
         }
         let mut write_batch = WriteBatch::default();
         let Ok(()) = batch.drain(|key, value| {
@@ -159,15 +172,57 @@ impl KeyDatabase {
         self.db.write_without_wal(write_batch).map_err(database_error)
     }
 
-    fn ingest(&self, batch: &mut IndexBatch) -> Result<(), rocksdb::Error> {
+    fn family(&self, name: &str) -> io::Result<&ColumnFamily> {
+        self.db.cf_handle(name).ok_or_else(|| io::Error::other("a column family is missing"))
+    }
+
+    fn ingest(
+        &self,
+        family: &str,
+        fill: impl FnOnce(&mut SstFileWriter<'_>) -> Result<(), rocksdb::Error>,
+    ) -> io::Result<()> {
+        let family = self.family(family)?;
         let mut file = SstFileWriter::create(&self.options);
         let path = self.dir.join(INGEST_FILE);
-        file.open(&path)?;
-        batch.drain(|key, value| file.put(key, value))?;
-        file.finish()?;
-        let mut ingest_options = IngestExternalFileOptions::default();
-        ingest_options.set_move_files(true);
-        self.db.ingest_external_file_opts(&ingest_options, vec![&path])
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        file.open(&path)
+            .and_then(|()| fill(&mut file))
+            .and_then(|()| file.finish())
+            .and_then(|()| self.db.ingest_external_file_cf_opts(family, &options, vec![&path]))
+            .map_err(database_error)
+    }
+
+    /// The keys must be sorted.
+    pub(super) fn ingest_cancels<'a>(
+        &self,
+        mut entries: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> io::Result<()> {
+        self.ingest(CANCELS, |file| entries.try_for_each(|(key, value)| file.put(key, value)))
+    }
+
+    pub(super) fn cancel_value(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.db.get_cf(self.family(CANCELS)?, key).map_err(database_error)
+    }
+
+    /// Visits the keys of the cancel index that start with one of these hashes.
+    pub(super) fn visit_cancel_keys(
+        &self,
+        hashes: impl IntoIterator<Item = u64>,
+        mut visit: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        let mut options = ReadOptions::default();
+        options.set_prefix_same_as_start(true);
+        let mut entries = self.db.raw_iterator_cf_opt(self.family(CANCELS)?, options);
+        for hash in hashes {
+            entries.seek(hash.to_be_bytes());
+            while let Some(key) = entries.key() {
+                visit(key);
+                entries.next();
+            }
+            entries.status().map_err(database_error)?;
+        }
+        Ok(())
     }
 
     /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
@@ -295,6 +350,7 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     compaction.set_min_merge_width(MERGE_WIDTH);
     let mut options = Options::default();
     options.create_if_missing(true);
+    options.create_missing_column_families(true);
     options.set_prefix_extractor(SliceTransform::create("name", hash_prefix, None));
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::None);
@@ -323,139 +379,16 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     Ok(options)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::far::SlotEntry;
-    use crate::store::level::{Level, Slot};
-
-    use crate::store::query::key_index::entries::GROUP_BITS;
-
-    const HOUR: i64 = 3_600_000;
-
-    fn entry(due_ms: i64, lsn: u64) -> SlotEntry {
-        SlotEntry { due_ms, lsn: Lsn(lsn), offset_units: 8, len: 0, lane: 0, hash_count: 0 }
-    }
-
-    #[test]
-    fn distinguishes_hashes_ids_and_metadata_keys() {
-        let dir = tempfile::tempdir().unwrap();
-        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
-        let before = u64::from_be_bytes(*b"applied-") - 1;
-        let mut batch = IndexBatch::default();
-        batch.add(&entry(HOUR, 7), &[before - 1]);
-        batch.add(&entry(2 * HOUR, 9), &[before - 1, 7]);
-        batch.add(&entry(2 * HOUR, 9 + (1 << GROUP_BITS)), &[]);
-        batch.set_applied(&AppliedState::default());
-        for checkpoint in 0..3 {
-            table.write(&mut batch).unwrap();
-            let mut cursor = table.cursor();
-            for (hash, expected) in [(before - 1, vec![7, 9]), (before, vec![]), (7, vec![9])] {
-                let mut locations = Vec::new();
-                cursor.locate(hash, Lsn(0), 10, &mut locations).unwrap();
-                let found: Vec<_> = locations.iter().map(|location| location.lsn.0).collect();
-                assert_eq!(found, expected, "{hash}");
-                assert!(locations.iter().all(|location| location.scaled_offset == Some(8)));
-            }
-            let far = 9 + (1 << GROUP_BITS);
-            for (lsn, due) in [(7, Some(6)), (8, None), (9, Some(12)), (far, Some(12))] {
-                let mut locations = Vec::new();
-                cursor.locate_id(Lsn(lsn), &mut locations).unwrap();
-                let found = due.map(|due| SlotLocation {
-                    lsn: Lsn(lsn),
-                    ten_minutes: due,
-                    scaled_offset: Some(8),
-                });
-                assert_eq!(locations, Vec::from_iter(found), "{lsn}");
-            }
-            // Repeat after a flush, and after reindexing a message for the same or a later
-            // checkpoint.
-            table.db.flush().unwrap();
-            if checkpoint > 0 {
-                batch = IndexBatch::new(checkpoint);
-            }
-            batch.add(&entry(HOUR, 7), &[]);
-        }
-        assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
-    }
-
-    #[test]
-    fn a_database_in_memory_flushes_ingests_and_compacts() {
-        let live = Arc::new(LiveRanges::default());
-        live.set([(Slot::of(Level::Hour, HOUR), 0)]);
-        let table = KeyDatabase::in_memory(&live).unwrap();
-        let mut lsns = 1..;
-        for count in [10, MIN_INGEST_ENTRIES, 10] {
-            let mut batch = IndexBatch::default();
-            for lsn in lsns.by_ref().take(count) {
-                batch.add(&entry(HOUR, lsn), &[7]);
-            }
-            table.write(&mut batch).unwrap();
-            table.db.flush().unwrap();
-        }
-        table.sweep();
-        let mut locations = Vec::new();
-        table.cursor().locate(7, Lsn(0), usize::MAX, &mut locations).unwrap();
-        assert_eq!(locations.len(), MIN_INGEST_ENTRIES + 20);
-        table.close().unwrap();
-    }
-
-    #[test]
-    fn an_ingest_writes_no_probe_file() {
-        struct NoProbe;
-        impl crate::disk::Fault for NoProbe {
-            fn before(&self, op: crate::disk::DiskOp, path: &Path) -> io::Result<()> {
-                panic!("{op:?} of {}", path.display())
-            }
-        }
-        let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::new(Arc::new(NoProbe));
-        let table = KeyDatabase::open_with(dir.path(), &Arc::default(), Some(disk)).unwrap();
-        let mut batch = IndexBatch::default();
-        (0..MIN_INGEST_ENTRIES as u64).for_each(|lsn| batch.add(&entry(HOUR, lsn << 20), &[7]));
-        table.write(&mut batch).unwrap();
-        assert!(!table.db.live_files().unwrap().is_empty());
-    }
-
-    #[test]
-    fn reads_legacy_database_and_renames_its_progress_key() {
-        let dir = tempfile::tempdir().unwrap();
-        let id_key = 7_u64.to_be_bytes();
-        let legacy = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
-        legacy.db.put(id_key, [6_i32.to_le_bytes(), 8_i32.to_le_bytes()].concat()).unwrap();
-        legacy.db.put(LEGACY_APPLIED_KEY, AppliedState::default().encode()).unwrap();
-        legacy.close().unwrap();
-        drop(legacy);
-
-        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
-        let mut locations = Vec::new();
-        table.cursor().locate(7, Lsn(0), 10, &mut locations).unwrap();
-        assert_eq!(
-            locations,
-            [SlotLocation { lsn: Lsn(7), ten_minutes: 6, scaled_offset: Some(8) }]
-        );
-        assert_eq!(table.applied().unwrap(), Some(AppliedState::default()));
-        assert_eq!(table.db.get(LEGACY_APPLIED_KEY).unwrap(), None);
-    }
-
-    /// Simulates the SST file sizes that tens of millions of keys produce.
-    #[test]
-    fn many_sst_files_of_different_sizes_do_not_stall_writes() {
-        let dir = tempfile::tempdir().unwrap();
-        let table = KeyDatabase::open(dir.path(), &Arc::default(), &Disk::default()).unwrap();
-        let (done, finished) = std::sync::mpsc::channel();
-        let writer = std::thread::spawn(move || {
-            let sizes = [128, 64, 32, 16, 8].map(|size| size * 1_000).into_iter().chain([500; 15]);
-            let mut batch = IndexBatch::default();
-            for (lsn, size) in (1_u64..).zip(sizes) {
-                (0..size).for_each(|name| batch.add(&entry(HOUR, lsn << 20 | name), &[]));
-                table.write(&mut batch).unwrap();
-                table.db.flush().unwrap();
-            }
-            table.close().unwrap();
-            done.send(()).unwrap();
-        });
-        finished.recv_timeout(std::time::Duration::from_secs(60)).expect("a write stalled");
-        writer.join().unwrap();
-    }
+/// RocksDB's monthly compaction removes the entries of expired files, if no other one does.
+fn cancel_options(base: &Options, live: &Arc<LiveCancelFiles>) -> Options {
+    let live = Arc::clone(live);
+    let mut options = base.clone();
+    options.set_compaction_filter("expired", move |_, key, _| match live.is_obsolete(key) {
+        true => Decision::Remove,
+        false => Decision::Keep,
+    });
+    options
 }
+
+#[cfg(test)]
+mod tests;

@@ -291,6 +291,7 @@ impl IndexerRun<'_> {
                         );
                     }
                     self.sweep(&checkpoint);
+                    self.index_cancels(&checkpoint)?;
                 }
                 IndexOutcome::Superseded => {}
                 IndexOutcome::Stopped => return Ok(()),
@@ -345,6 +346,15 @@ impl IndexerRun<'_> {
         self.slots = self.slots_of(checkpoint).collect();
         self.live.set(self.slots.iter().copied());
         Ok(outcome)
+    }
+
+    /// Lookups of messages wait for the next checkpoint, so that interrupts it.
+    fn index_cancels(&self, checkpoint: &Checkpoint) -> io::Result<()> {
+        let KeyIndexer { far_dir, format, key_index, .. } = self.indexer;
+        while self.table.index_cancels(&checkpoint.cancels.files, far_dir, format)?
+            && !key_index.wait_for_change(checkpoint.generation, Duration::ZERO)
+        {}
+        Ok(())
     }
 
     fn is_superseded(&self, checkpoint: &Checkpoint) -> bool {
