@@ -40,7 +40,10 @@ impl ChildProcess {
             }
         }
         if std::env::var_os("RUST_LOG").is_none() {
-            command.env("RUST_LOG", "error");
+            // The child logs as it does in production.
+            let (log, stderr) = std::io::pipe()?;
+            command.stderr(stderr);
+            thread::spawn(move || print_errors(log));
         }
         command.arg("bench-child").args(args).stdin(Stdio::null()).stdout(Stdio::piped());
         let (id, stdout) = scratch.spawn(&mut command)?;
@@ -50,6 +53,15 @@ impl ChildProcess {
         let ready =
             line.strip_prefix("ready ").context("the process under test did not become ready")?;
         Ok((process, ready.trim_end().to_owned()))
+    }
+}
+
+fn print_errors(log: std::io::PipeReader) {
+    let is_routine = |line: &str| matches!(line.split_whitespace().nth(1), Some("INFO" | "WARN"));
+    for line in BufReader::new(log).lines().map_while(Result::ok) {
+        if !is_routine(&line) {
+            note!("{line}");
+        }
     }
 }
 

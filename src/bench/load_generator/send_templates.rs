@@ -5,12 +5,13 @@ use bytes::Bytes;
 
 use super::{FIRST_OPAQUE, QUEUES, UNIQUE_KEY_PREFIX, Workload};
 use crate::bench::traffic::{SHARED_KEY, Selection, Traffic, is_for_other_topic};
-use crate::clock::EpochMs;
+use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::remoting::code::request::{SEND_MESSAGE, SEND_MESSAGE_V2};
 use crate::remoting::command::Command;
 use crate::remoting::send::SendField;
 
 const DUE_PLACEHOLDER: &str = "1000000000000";
+const BORN_PLACEHOLDER: &str = "1700000000123";
 const NUMBER_PLACEHOLDER: &str = "0000000000";
 const NAME_PREFIX: &str = "timeout-";
 const TOPIC_PLACEHOLDER: &str = "0000";
@@ -95,7 +96,9 @@ struct SendTemplate {
     cancelled: Option<Selection>,
     /// `None` for messages without a due time.
     due_at: Option<usize>,
+    born_at: usize,
     body_at: usize,
+    clock: SystemClock,
     clock_offset_ms: i64,
     first_number: usize,
 }
@@ -131,6 +134,8 @@ impl SendTemplate {
             key_at: has_own_key.then(|| after("order-")).transpose()?,
             cancelled,
             due_at: has_due_time(load).then(|| after("TIMER_DELIVER_MS\\u0001")).transpose()?,
+            born_at: after(BORN_PLACEHOLDER)? - BORN_PLACEHOLDER.len(),
+            clock: SystemClock::new(),
             body_at: frame.len() - command.body.len(),
             clock_offset_ms: load.clock_offset.as_millis() as i64,
             first_number: load.first_number,
@@ -159,6 +164,8 @@ impl SendTemplate {
             let due_ms = (due_ms + self.clock_offset_ms) as usize;
             write_digits(&mut frame[due_at..][..DUE_PLACEHOLDER.len()], due_ms);
         }
+        let born_ms = (self.clock.wall_ms() + self.clock_offset_ms) as usize;
+        write_digits(&mut frame[self.born_at..][..BORN_PLACEHOLDER.len()], born_ms);
         frame[self.body_at..][..8].copy_from_slice(&(id as u64).to_be_bytes());
         frame
     }
@@ -225,7 +232,7 @@ fn request(load: &Workload<'_>, variant: Variant) -> Command {
         (QueueId, "0"),
         // Neither the proxy nor a broker decompresses, so the flag is enough.
         (SysFlag, if let Variant::Compressed = variant { "1" } else { "0" }),
-        (BornTimestamp, "1700000000123"),
+        (BornTimestamp, BORN_PLACEHOLDER),
         (Flag, "0"),
         (Properties, &properties),
         (ReconsumeTimes, "0"),

@@ -85,19 +85,21 @@ fn send_batches(
     has_time_left: &impl Fn() -> bool,
 ) -> anyhow::Result<usize> {
     let (mut accepted, body) = (0, vec![b'x'; body]);
-    let ext = [
-        ("a", "rocketmq-timer-proxy-bench"),
-        ("b", "bench"),
-        ("c", "TBW102"),
-        ("d", "8"),
-        ("e", "0"),
-        ("f", "0"),
-        ("g", "1700000000123"),
-        ("h", "0"),
-        ("i", "WAIT\u{1}true"),
-        ("m", "true"),
-    ];
+    let clock = SystemClock::new();
     while has_time_left() {
+        let born = clock.wall_ms().to_string();
+        let ext = [
+            ("a", "rocketmq-timer-proxy-bench"),
+            ("b", "bench"),
+            ("c", "TBW102"),
+            ("d", "8"),
+            ("e", "0"),
+            ("f", "0"),
+            ("g", &born),
+            ("h", "0"),
+            ("i", "WAIT\u{1}true"),
+            ("m", "true"),
+        ];
         let mut entries = Vec::new();
         for index in 0..BATCH_SIZE {
             let number = first * NUMBER_STRIDE + accepted + index;
