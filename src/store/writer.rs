@@ -122,7 +122,7 @@ impl Writer {
 
     /// Waits up to half the last sync's duration for a batch as large as the last one.
     fn linger(&self) -> Linger {
-        Linger { holds: self.last_batch, timeout: (self.last_sync / 2).min(MAX_LINGER) }
+        Linger { requests: self.last_batch, timeout: (self.last_sync / 2).min(MAX_LINGER) }
     }
 
     fn round(&mut self, work: WriterWork, closing: bool) -> io::Result<()> {
@@ -130,6 +130,9 @@ impl Writer {
         self.counts.set_disk_full(self.rejected > 0 || self.space.rejection().is_some());
         let idle = work.holds == 0 && work.completions.is_empty() && work.cancels.is_empty();
         self.queue_completions(work.completions, work.cancels);
+        if let requests @ 1.. = work.holds + work.on_durable.len() {
+            self.last_batch = requests;
+        }
         self.on_durable.extend(work.on_durable);
         for command in work.commands {
             self.handle_command(command)?;
@@ -265,7 +268,6 @@ impl Writer {
             Flush::Sync => self.sync_log(),
             Flush::Async => Ok(()),
         };
-        self.last_batch = encoded.len();
         self.metrics.store_commit_records.observe(encoded.len() as f64);
         // An acknowledged producer may immediately send a message that must not overtake these.
         self.timer.announce(encoded.iter().map(|encoded| encoded.hold.due_ms).min());

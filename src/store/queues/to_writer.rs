@@ -97,12 +97,12 @@ pub(crate) enum SnapshotPurpose {
     TopicCounts,
 }
 
-/// How long the first hold waits for others to share its sync. Producers acknowledged together send
-/// again in quick succession; without lingering, the first would always be synced alone.
+/// How long the first hold or cancel waits for others to share its sync. Clients that got their
+/// responses together send again in quick succession; the first would always be synced alone.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Linger {
-    /// Stop waiting once this many holds are queued.
-    pub(crate) holds: usize,
+    /// Stop waiting once this many are queued.
+    pub(crate) requests: usize,
     pub(crate) timeout: Duration,
 }
 
@@ -133,13 +133,22 @@ struct State {
 /// The wake condition of the sleeping writer.
 #[derive(Debug, Clone, Copy)]
 struct WakeCondition {
-    /// Wake it when this many holds are queued.
-    holds: usize,
+    /// Wake it when this many requests wait for a sync.
+    requests: usize,
     /// Whether its timeout is short enough that a completion need not wake it.
     is_short: bool,
 }
 
 impl State {
+    /// The number of requests that wait for a sync.
+    fn requests(&self) -> usize {
+        self.holds.len() + self.work.on_durable.len()
+    }
+
+    fn should_wake_writer(&self) -> bool {
+        self.writer_sleeps.is_some_and(|sleep| self.requests() >= sleep.requests)
+    }
+
     /// Wakes an idle watchdog, because there is a new hold to watch.
     fn wake_watchdog(&mut self, condvar: &Condvar) {
         if std::mem::take(&mut self.watchdog_idle) {
@@ -204,7 +213,7 @@ impl CommitQueue {
             (QueuePhase::Recovering | QueuePhase::Open, None) => {
                 let callbacks = state.holds.push(group, self.clock.monotonic());
                 state.wake_watchdog(&self.watchdog);
-                if state.writer_sleeps.is_some_and(|sleep| state.holds.len() >= sleep.holds) {
+                if state.should_wake_writer() {
                     self.wake_writer(state);
                 } else {
                     drop(state);
@@ -243,14 +252,14 @@ impl CommitQueue {
         let mut state = self.lock();
         state.work.cancels.extend(cancels);
         state.work.on_durable.push(on_durable);
-        self.wake_writer(state);
+        if state.should_wake_writer() {
+            self.wake_writer(state);
+        }
     }
 
     /// Calls back when all earlier writes and completions are durable.
     pub(crate) fn sync(&self, on_durable: DurableCallback) {
-        let mut state = self.lock();
-        state.work.on_durable.push(on_durable);
-        self.wake_writer(state);
+        self.complete_durably([], on_durable);
     }
 
     pub(crate) fn reschedule(&self, request: QueuedReschedule) {
@@ -371,7 +380,7 @@ impl CommitQueue {
 
     // === Called by the writer ===
 
-    /// Waits for work. Holds wait according to `linger`, and completions for up to 5 ms. Returns
+    /// Waits for work. Holds and cancels wait according to `linger`, and completions for up to 5 ms. Returns
     /// after `idle_limit` even if there is no work.
     pub(crate) fn take(&self, idle_limit: Option<Duration>, linger: Linger) -> WriterWork {
         let now = self.clock.monotonic();
@@ -386,15 +395,10 @@ impl CommitQueue {
                 let waited = self.clock.monotonic().saturating_sub(state.first_completion_at);
                 MAX_COMPLETION_DELAY.saturating_sub(waited)
             });
-            let enough = lingered || state.holds.len() >= linger.holds;
-            let waiting = state.holds.len() > 0;
-            let has_requests = !state.work.commands.is_empty()
-                || !state.work.rescheduled.is_empty()
-                || !state.work.on_durable.is_empty();
-            if closing
-                || has_requests
-                || (waiting && enough)
-                || completions_in == Some(Duration::ZERO)
+            let enough = lingered || state.requests() >= linger.requests;
+            let waiting = state.requests() > 0;
+            let is_urgent = !state.work.commands.is_empty() || !state.work.rescheduled.is_empty();
+            if closing || is_urgent || (waiting && enough) || completions_in == Some(Duration::ZERO)
             {
                 return take_all(&mut state, closing);
             }
@@ -404,7 +408,7 @@ impl CommitQueue {
             short_sleep &= limit.is_none_or(|limit| limit > MAX_COMPLETION_DELAY);
             let limit = if short_sleep { Some(MAX_COMPLETION_DELAY) } else { limit };
             state.writer_sleeps = Some(WakeCondition {
-                holds: if waiting { linger.holds } else { 1 },
+                requests: if waiting { linger.requests } else { 1 },
                 is_short: limit.is_some_and(|limit| limit <= MAX_COMPLETION_DELAY),
             });
             let Some(limit) = limit else {
