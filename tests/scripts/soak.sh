@@ -21,6 +21,7 @@ Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
   clients      4 min  10,000 clients, or as many as the hard limit of open files allows
   memory              the memory formula of the capacity guide, with skewed workloads
   simulation  20 min  10,000 seeds of the journal's simulation, or JOURNAL_SEEDS; not part of the whole
+  turnover     5 min  memory, disk, startup and latency before and after 2,000,000 cancels, with a release build
 TEXT
 }
 
@@ -42,9 +43,16 @@ soak_memory() {
     cargo test --locked --test suite skewed_workloads_fit_the_documented_memory -- --ignored --nocapture
 }
 
+soak_turnover() {
+    say "Keeping 200,000 messages pending while ten times as many are sent and cancelled"
+    [[ -n ${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-} ]] || cargo build --locked --release
+    ROCKETMQ_TIMER_PROXY_TEST_BINARY=${ROCKETMQ_TIMER_PROXY_TEST_BINARY:-$CARGO_TARGET_DIR/release/rocketmq-timer-proxy} \
+        cargo test --locked --test suite turnover:: -- --ignored --nocapture
+}
+
 main() {
     [[ $* != @(-h|--help) ]] || { usage && exit; }
-    [[ $* == @(|cancels|clients|memory|simulation) ]] || usage_error "there is no part $*"
+    [[ $* == @(|cancels|clients|memory|simulation|turnover) ]] || usage_error "there is no part $*"
     prepare_cache
     install_needed
     claim_target
@@ -63,8 +71,9 @@ main() {
         say "OK"
         return
     fi
-    [[ $* == memory ]] || soak_clients
-    [[ $* == clients ]] || soak_memory
+    [[ $* != @(|clients) ]] || soak_clients
+    [[ $* != @(|memory) ]] || soak_memory
+    [[ $* != @(|turnover) ]] || soak_turnover
     if [[ -n $* ]]; then
         say "OK"
         return

@@ -48,4 +48,5 @@ mod topics;
 mod transactions;
 mod transfer;
 mod transfer_cancels;
+mod turnover;
 mod validation;

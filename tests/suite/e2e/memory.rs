@@ -46,7 +46,7 @@ impl Workload {
 }
 
 /// The resident memory that is not backed by files.
-fn anonymous_bytes(proxy: &ProxyProcess) -> usize {
+pub(super) fn anonymous_bytes(proxy: &ProxyProcess) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", proxy.pid())).unwrap();
     let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     value.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
