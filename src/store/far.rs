@@ -20,11 +20,13 @@ mod checkpoint;
 mod checkpoint_delta;
 mod compact_log;
 mod compact_slots;
+mod completed_bytes;
 mod completed_set;
 mod completion_file;
 mod copy_from_log;
 mod disk_full;
 mod early_completions;
+mod files_by_time;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod index_entry;
@@ -43,6 +45,7 @@ mod spill;
 mod split_days;
 mod stale_checkpoint;
 pub(super) mod tombstones;
+mod unsealed_slots;
 mod verify;
 mod wheel_loader;
 mod withdraw;
@@ -70,6 +73,7 @@ pub(super) use super::far::loss_markers::dropped_losses;
 pub(super) use super::far::pending_reader::PendingReader;
 pub(super) use super::far::slot_file::{SlotFile, slot_path};
 pub(super) use super::far::stale_checkpoint::find_uncovered_file;
+pub(super) use super::far::unsealed_slots::UnsealedSlots;
 pub(super) use super::far::verify::{SlotFinding, SlotVerifier};
 use super::far::wheel_loader::WheelLoader;
 use super::level::{Boundaries, Level, UncopiedMessage};
@@ -190,7 +194,7 @@ impl Far {
         let LogTail { mut cancels, near_until_ms, .. } = tail;
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
-        let mut catalog = Catalog::open(ctx.dir.clone(), ctx.format, ctx.disk.clone(), checkpoint)?;
+        let mut catalog = Catalog::open(&ctx, checkpoint)?;
         let mut on_corruption = corruption_reporter(&ctx.metrics);
         let damaged = catalog.load(&ctx.inbox.cancels.all(), &mut on_corruption)?;
         ctx.metrics.store_damaged.inc_by(damaged);
@@ -392,13 +396,15 @@ impl Far {
             tracing::error!(lost, "cannot read messages from corrupt slot files");
         }
         if std::mem::take(&mut self.needs_recount) || lost > 0 {
-            self.ctx.counts.set_far(self.catalog.count_on_disk());
+            self.catalog.recount(&self.ctx.counts);
         }
     }
 
     fn drain_inbox(&mut self) {
         let updates = self.ctx.inbox.take();
         self.uncopied.extend(updates.uncopied);
+        // They are never copied, so the next checkpoint must not claim to cover them.
+        self.catalog.retain_in_log(updates.withdrawn);
         self.catalog.record_completions(&updates.completions);
         if updates.position > self.position {
             (self.position, self.oldest) = (updates.position, updates.oldest);

@@ -131,12 +131,13 @@ fn open(
             relocated: Arc::clone(&relocations),
             corrupt_count: metrics.store_damaged.clone(),
         };
-        let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts)));
+        let lanes = Arc::<LaneIds>::default();
+        let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts), Arc::clone(&lanes)));
         let shared = Inner {
             far: Arc::downgrade(&far),
             queue: Arc::new(queue),
             timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
-            lanes: Arc::new(LaneIds::default()),
+            lanes,
             counts: Arc::clone(&counts),
             reader: Reader::start(&source)?,
             finder: Finder::new(source.clone(), Arc::clone(&keys)),

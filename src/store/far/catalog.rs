@@ -1,26 +1,26 @@
 //! Tracks the slot files and commits changes to them atomically through checkpoints.
 
 mod append;
-mod by_time;
 mod completions;
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::FarContext;
 use super::cancel_files::{AppendContext, CancelFiles, cancel_file_path};
 pub(super) use super::catalog::completions::SlotWithdrawal;
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
 use super::checkpoint_delta::CheckpointDelta;
 use super::completion_file::{completed_set_path, completion_list_path, release_marker_path};
-use super::early_completions::EarlyCompletions;
 use super::index_entry::{OrdinalEntries, SlotEntry};
 use super::loss_markers;
-use super::purged::Purged;
 use super::sealed_slot::SealedSlot;
 use super::slot_file::{self, SlotFile, slot_path};
 use super::slot_index::{SlotIndex, index_path};
+use super::unsealed_slots::UnsealedSlots;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::store::corruption::Corruption;
@@ -28,6 +28,7 @@ use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::RecordCodec;
 use crate::store::message::{Lsn, Place};
+use crate::sync::Mutex;
 
 /// How long a missing file stays in the checkpoint after its slot has ended: 30 days.
 const MISSING_FILE_GRACE_MS: i64 = 30 * 86_400_000;
@@ -38,16 +39,12 @@ pub(super) struct Catalog {
     pub(super) format: Format,
     pub(super) disk: Disk,
     files: BTreeMap<u32, FileState>,
-    /// Derived from `files` on the first withdrawal after each checkpoint.
-    by_time: Option<by_time::FilesByTime>,
     /// For each slot, the file that accepts appends.
     open: HashMap<Slot, u32>,
     sealed: BTreeMap<u32, SealedSlot>,
-    /// Completions not yet applied to a completed set.
-    completions: EarlyCompletions,
+    unsealed: Arc<Mutex<UnsealedSlots>>,
     /// The generation of each completion file on disk, by file number and whether it is sealed.
     completion_files: HashMap<(u32, bool), u32>,
-    purged: Purged,
     pub(super) checkpoint: Checkpoint,
     /// Files referenced by the previous checkpoint but not by the latest.
     obsolete: Vec<u32>,
@@ -61,28 +58,21 @@ pub(super) struct Catalog {
 
 impl Catalog {
     /// Opens the catalog at `checkpoint` and removes all data that it does not reference.
-    pub(super) fn open(
-        dir: PathBuf,
-        format: Format,
-        disk: Disk,
-        checkpoint: Checkpoint,
-    ) -> io::Result<Self> {
+    pub(super) fn open(ctx: &FarContext, checkpoint: Checkpoint) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
         let open = files.values().filter(|state| !state.sealed && state.len < slot_file::MAX_LEN);
         let open = open.map(|state| (state.slot, state.number)).collect();
         let retained = checkpoint.retained.iter().copied().collect();
         let mut catalog = Self {
-            dir,
-            format,
-            disk,
+            dir: ctx.dir.clone(),
+            format: ctx.format,
+            disk: ctx.disk.clone(),
             files,
-            by_time: None,
             open,
             sealed: BTreeMap::new(),
-            completions: EarlyCompletions::default(),
+            unsealed: Arc::clone(&ctx.inbox.slots),
             completion_files: HashMap::new(),
-            purged: Purged::default(),
             checkpoint,
             obsolete: Vec::new(),
             retained,
@@ -170,6 +160,7 @@ impl Catalog {
             return Ok(());
         };
         let index = self.build_index(&state, on_corruption)?;
+        self.stop_sharing(number);
         if index.entries < state.messages {
             delta.lost += state.messages - index.entries;
             self.unmarked_losses.extend(dropped_slot(&state, &index));
@@ -177,7 +168,7 @@ impl Catalog {
         state.sealed = true;
         state.messages = index.entries;
         delta.states.insert(number, state);
-        let mut sealed = SealedSlot::new(index, self.completions.for_file(number))?;
+        let mut sealed = SealedSlot::new(index, self.completions_of(number))?;
         if let Some(previous) = self.sealed.get(&number) {
             sealed.merge_state(previous);
         }
@@ -200,7 +191,8 @@ impl Catalog {
         let mut report = |corruption| on_corruption(&file.path, corruption);
         let index = SlotIndex::in_memory(&file, state, &codec, &mut report)?;
         self.open.remove(&state.slot);
-        self.insert_sealed(number, SealedSlot::new(index, self.completions.for_file(number))?);
+        self.stop_sharing(number);
+        self.insert_sealed(number, SealedSlot::new(index, self.completions_of(number))?);
         Ok(())
     }
 
@@ -389,12 +381,11 @@ impl Catalog {
     /// Applies the new checkpoint in memory and removes files that neither checkpoint references.
     fn apply_checkpoint(&mut self, delta: CheckpointDelta, dropped: Vec<u32>) {
         self.files = self.checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        self.by_time = None;
         self.retained = self.checkpoint.retained.iter().copied().collect();
         self.lost += delta.lost;
-        self.purged.expire(self.now_ms);
+        self.unsealed.lock().purged.expire(self.now_ms);
         for (number, sealed) in delta.sealed {
-            self.completions.remove_file(number);
+            self.unsealed.lock().completions.remove_file(number);
             self.insert_sealed(number, sealed);
         }
         let Self { files, sealed, .. } = self;
@@ -405,8 +396,10 @@ impl Catalog {
         self.completion_files.retain(|(number, _), _| files.contains_key(number));
         for number in &dropped {
             self.sealed.remove(number);
-            self.completions.remove_file(*number);
+            self.unsealed.lock().completions.remove_file(*number);
         }
+        let shared = self.files().filter(|it| !self.is_sealed(it.number) && it.split == 0);
+        self.unsealed.lock().set_checkpoint(&self.checkpoint, shared.map(|it| it.number).collect());
         let obsolete = std::mem::replace(&mut self.obsolete, dropped);
         self.remove(&obsolete);
     }

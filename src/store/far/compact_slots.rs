@@ -3,11 +3,12 @@
 //! The copy is written in small steps under a temporary name, while the source still accepts
 //! appends. One checkpoint then replaces the source, so a crash leaves one of the two valid.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
 use super::checkpoint::FileState;
+use super::completed_bytes::{CompletedBytes, Measurement};
 use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
 use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
@@ -54,6 +55,9 @@ pub(super) struct SlotCompactor {
     /// Files with unreadable data. A copy would lose it for good.
     skipped: BTreeSet<u32>,
     last_cleanup_ms: EpochMs,
+    measurement: Option<Measurement>,
+    /// The last result for each file.
+    measured: BTreeMap<u32, CompletedBytes>,
 }
 
 /// A compaction in progress.
@@ -146,14 +150,16 @@ impl Far {
             let candidates = self.candidates(now, Lsn(u64::MAX));
             if candidates.is_empty() {
                 self.compactor.peak_backlog = 0;
-                return Ok(None);
+                return self.measure_step(now);
             }
             let backlog = candidates.iter().map(|(_, source)| source.len).sum();
             self.compactor.peak_backlog = self.compactor.peak_backlog.max(backlog);
             self.compactor.rewrite = self.begin_rewrite(now)?;
         }
         let source = self.compactor.rewrite.as_ref().map(|rewrite| rewrite.source);
-        let Some(source) = source else { return Ok(Some(MAX_ROUND_DELAY_MS)) };
+        let Some(source) = source else {
+            return Ok(self.measure_step(now)?.or(Some(MAX_ROUND_DELAY_MS)));
+        };
         let source = self.catalog.get(source).copied().filter(|state| self.can_compact(state, now));
         match source {
             Some(source) => self.continue_rewrite(&source)?,
@@ -165,6 +171,47 @@ impl Far {
             || self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
         let interval_ms = step_interval_ms(self.compactor.peak_backlog);
         Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
+    }
+
+    /// Like [`Self::compaction_step`], for the files that their counts do not make candidates.
+    fn measure_step(&mut self, now: EpochMs) -> io::Result<Option<i64>> {
+        if self.compactor.measurement.is_none() {
+            self.compactor.measured.retain(|number, _| self.catalog.get(*number).is_some());
+            self.compactor.measurement = self.next_measurement(now)?;
+        }
+        let Some(mut measurement) = self.compactor.measurement.take() else { return Ok(None) };
+        if let Some(state) = self.catalog.get(measurement.file) {
+            let codec = RecordCodec::new(self.ctx.format.store_id);
+            let file = SlotFile::open_to_read(&self.ctx.dir, state.number);
+            match file.and_then(|file| measurement.step(&file, state, &codec)) {
+                Ok(Some(result)) => drop(self.compactor.measured.insert(state.number, result)),
+                Ok(None) => self.compactor.measurement = Some(measurement),
+                Err(_) => drop(self.compactor.skipped.insert(state.number)),
+            }
+        }
+        Ok(Some(MIN_STEP_INTERVAL_MS))
+    }
+
+    fn next_measurement(&self, now: EpochMs) -> io::Result<Option<Measurement>> {
+        let Some(log_start) = self.log_start()? else { return Ok(None) };
+        let measure = |state: &FileState| {
+            let last = self.compactor.measured.get(&state.number).copied().unwrap_or_default();
+            let may_be_worthwhile = |completions| {
+                last.upper_bound(state, completions) >= MIN_RECLAIMED_BYTES.max(state.len / 2)
+            };
+            may_be_worthwhile(self.catalog.completion_count(state.number)).then_some(())?;
+            let completed = self.catalog.completed_before(state.number, log_start);
+            may_be_worthwhile(completed.len() as u64)
+                .then(|| Measurement::new(state.number, completed))
+        };
+        Ok(self.catalog.files().filter(|state| self.can_compact(state, now)).find_map(measure))
+    }
+
+    /// A completion is needed for as long as a lookup can find its record in the timerlog.
+    fn log_start(&self) -> io::Result<Option<Lsn>> {
+        let on_disk = segment::list(&self.ctx.log_dir)?.into_iter();
+        let oldest = on_disk.chain(self.ctx.segments.numbers()).min();
+        Ok(oldest.map(|oldest| self.ctx.format.lsn(oldest, 0)))
     }
 
     fn clean_up(&mut self, now: EpochMs) {
@@ -186,10 +233,15 @@ impl Far {
             && !self.compactor.skipped.contains(&state.number)
     }
 
-    /// Returns the files in which at least half of the messages are completed and older than
+    /// Returns the files in which half of the messages or bytes are completed and older than
     /// `before`, each with the estimated size of its copy.
     fn candidates(&self, now: EpochMs, before: Lsn) -> Vec<(u64, FileState)> {
         let estimate = |state: &FileState| {
+            // Less than half is enough, so that measurements near the limit are not repeated.
+            let measured = self.compactor.measured.get(&state.number).map_or(0, |it| it.bytes);
+            if measured >= MIN_RECLAIMED_BYTES.max(state.len / 16 * 7) {
+                return Some(state.len.saturating_sub(measured));
+            }
             let is_worthwhile = |completed: u64| {
                 let completed = u128::from(completed.min(state.messages));
                 let bytes = u128::from(state.len) * completed / u128::from(state.messages.max(1));
@@ -198,7 +250,7 @@ impl Far {
             };
             // The total is known without a scan.
             is_worthwhile(self.catalog.completion_count(state.number))?;
-            is_worthwhile(self.catalog.completed_before(state.number, before).count() as u64)
+            is_worthwhile(self.catalog.completed_before(state.number, before).len() as u64)
         };
         let files = self.catalog.files().filter(|state| self.can_compact(state, now));
         files.filter_map(|state| Some((estimate(state)?, *state))).collect()
@@ -211,12 +263,7 @@ impl Far {
         if self.catalog.position() < self.position && !self.disk_full {
             return Ok(None);
         }
-        // A completion is needed for as long as a lookup can find its record in the timerlog.
-        let on_disk = segment::list(&self.ctx.log_dir)?.into_iter();
-        let Some(oldest) = on_disk.chain(self.ctx.segments.numbers()).min() else {
-            return Ok(None);
-        };
-        let log_start = self.ctx.format.lsn(oldest, 0);
+        let Some(log_start) = self.log_start()? else { return Ok(None) };
         let candidates = self.candidates(now, log_start).into_iter();
         let Some((bytes, source)) = candidates.min_by_key(|(bytes, _)| *bytes) else {
             return Ok(None);
@@ -234,7 +281,7 @@ impl Far {
             growth: SourceGrowth { len: source.len, owed_bytes: 0 },
             copy: SlotFile::create_temporary(dir, number, source.slot, format, disk)?,
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
-            completed: self.catalog.completed_before(source.number, log_start).collect(),
+            completed: self.catalog.completed_before(source.number, log_start),
             omitted: Vec::new(),
             recorded_from: self.catalog.checkpoint.cancels.recorded_from,
             cancels: Vec::new(),

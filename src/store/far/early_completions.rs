@@ -15,8 +15,7 @@ use std::io;
 use std::path::Path;
 
 use super::checkpoint::FileState;
-use super::completion_file::{self, completion_list_path};
-use crate::disk::Disk;
+use super::completion_file;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
@@ -93,14 +92,10 @@ impl EarlyCompletions {
         self.files.get(&number).map_or(0, |file| file.keys.len() as u64)
     }
 
-    /// Returns the completions of these files, sorted and deduplicated.
-    pub(super) fn distinct<'a>(&self, files: impl Iterator<Item = &'a u32>) -> Vec<Place> {
+    /// Returns the completions of these files. Those of each file are sorted.
+    pub(super) fn of_files<'a>(&self, files: impl Iterator<Item = &'a u32>) -> Vec<Place> {
         let completions = files.filter_map(|number| self.files.get(number));
-        let mut keys: Vec<_> = completions.flat_map(|file| &file.keys).copied().collect();
-        // The stable sort merges sorted runs.
-        keys.sort();
-        keys.dedup();
-        keys
+        completions.flat_map(|file| &file.keys).copied().collect()
     }
 
     /// Returns the confirmed and the unconfirmed completions of a file, both sorted.
@@ -135,31 +130,18 @@ impl EarlyCompletions {
         self.files.remove(&number);
     }
 
-    /// Persists the confirmed completions of unsealed files. Returns the numbers of those written.
-    pub(super) fn write(
-        &mut self,
-        generation: u32,
-        is_sealed: impl Fn(u32) -> bool,
-        (far_dir, format, disk): (&Path, &Format, &Disk),
-    ) -> io::Result<Vec<u32>> {
-        let changed =
-            |number: &u32, completions: &FileCompletions| completions.dirty && !is_sealed(*number);
-        let files = self.files.iter().filter(|(number, completions)| changed(number, completions));
-        let files = files.map(|(number, completions)| {
-            let confirmed: Vec<_> =
-                completions.keys.difference(&self.unconfirmed).copied().collect();
-            let bytes = encode(&confirmed, *number, generation, format);
-            (completion_list_path(far_dir, *number), bytes)
-        });
-        disk.replace_all(far_dir, files)?;
-        let mut written = Vec::new();
-        for (number, completions) in &mut self.files {
-            if changed(number, completions) {
-                completions.dirty = !completions.keys.is_disjoint(&self.unconfirmed);
-                written.push(*number);
+    /// The files that have completions which are not persisted.
+    pub(super) fn changed_files(&self) -> Vec<u32> {
+        self.files.iter().filter(|(_, file)| file.dirty).map(|(number, _)| *number).collect()
+    }
+
+    /// Call it when the confirmed completions of these files are persisted.
+    pub(super) fn mark_written(&mut self, numbers: &[u32]) {
+        for number in numbers {
+            if let Some(file) = self.files.get_mut(number) {
+                file.dirty = !file.keys.is_disjoint(&self.unconfirmed);
             }
         }
-        Ok(written)
     }
 
     /// Sets the completions of a file to those of its list on disk.
@@ -177,7 +159,12 @@ impl EarlyCompletions {
     }
 }
 
-fn encode(completions: &[Place], number: u32, generation: u32, format: &Format) -> Vec<u8> {
+pub(super) fn encode(
+    completions: &[Place],
+    number: u32,
+    generation: u32,
+    format: &Format,
+) -> Vec<u8> {
     let mut out = KIND.encode_header(format.store_id);
     out.reserve(completions.len() * 16 + 20);
     out.put_u32s([number, generation]);
@@ -213,6 +200,7 @@ fn decode(bytes: &[u8], number: u32, format: &Format) -> Option<BTreeSet<Place>>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::far::completion_file::completion_list_path;
     use crate::store::level::{Level, Slot};
 
     fn state(number: u32, completions: Option<u32>) -> FileState {
@@ -223,19 +211,15 @@ mod tests {
     fn persists_completions_and_detects_corrupt_missing_and_outdated_lists() {
         let format = Format::for_test(5, 8192);
         let dir = tempfile::tempdir().unwrap();
-        let to = (dir.path(), &format, &Disk::default());
         let completions = [(-5, Lsn(8)), (7, Lsn(16)), (7, Lsn(64))];
-        let mut early = EarlyCompletions::default();
-        assert!(early.record(3, completions) && !early.record(3, completions));
-        early.record(4, completions);
-        assert_eq!(early.write(9, |number| number == 4, to).unwrap(), [3]);
+        let path = completion_list_path(dir.path(), 3);
+        std::fs::write(&path, encode(&completions, 3, 9, &format)).unwrap();
         let read = |number, required| read(dir.path(), &state(number, required), &format).unwrap();
         for required in [None, Some(8), Some(9)] {
             assert_eq!(read(3, required), Some(completions.into()));
         }
         assert_eq!(read(3, Some(10)), None);
         assert_eq!((read(4, None), read(4, Some(0))), (Some(BTreeSet::new()), None));
-        let path = completion_list_path(dir.path(), 3);
         let bytes = std::fs::read(&path).unwrap();
         for at in 0..bytes.len() {
             let mut corrupt = bytes.clone();
@@ -247,14 +231,13 @@ mod tests {
 
     #[test]
     fn unconfirmed_withdrawals_are_not_persisted() {
-        let format = Format::for_test(5, 8192);
-        let dir = tempfile::tempdir().unwrap();
         let [first, second] = [(7, Lsn(16)), (7, Lsn(64))];
         let mut early = EarlyCompletions::default();
         assert!(early.withdraw(3, first) && early.withdraw(3, second) && !early.withdraw(3, first));
         let written = |early: &mut EarlyCompletions| {
-            early.write(1, |_| false, (dir.path(), &format, &Disk::default())).unwrap();
-            Vec::from_iter(read(dir.path(), &state(3, Some(1)), &format).unwrap().unwrap())
+            assert_eq!(early.changed_files(), [3]);
+            early.mark_written(&[3]);
+            Vec::from_iter(early.confirmed(3))
         };
         assert_eq!(written(&mut early), []);
         early.confirm(&[first]);

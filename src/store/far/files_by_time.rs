@@ -1,32 +1,36 @@
 //! Finds the slot files that cover a due time, without visiting all of them for every withdrawal.
 
-use std::ops::Range;
-
+use super::checkpoint::FileState;
 use crate::clock::EpochMs;
-use crate::store::far::checkpoint::FileState;
+use crate::store::message::Place;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FilesByTime {
-    /// Each file's due times and number, sorted by the start.
-    files: Vec<(Range<EpochMs>, u32)>,
+    /// Sorted by the start of their slots.
+    files: Vec<FileState>,
     widest_ms: i64,
 }
 
 impl FilesByTime {
     pub(super) fn new<'a>(states: impl Iterator<Item = &'a FileState>) -> Self {
-        let mut files: Vec<_> =
-            states.map(|state| (state.slot.start_ms..state.slot.end_ms(), state.number)).collect();
-        files.sort_unstable_by_key(|(times, _)| times.start);
-        let widest_ms = files.iter().map(|(times, _)| times.end - times.start).max().unwrap_or(0);
-        Self { files, widest_ms }
+        let mut files: Vec<_> = states.copied().collect();
+        files.sort_unstable_by_key(|state| state.slot.start_ms);
+        let widths = files.iter().map(|state| state.slot.end_ms() - state.slot.start_ms);
+        Self { widest_ms: widths.max().unwrap_or(0), files }
     }
 
-    /// The numbers of the files, in ascending order.
-    pub(super) fn covering(&self, due_ms: EpochMs) -> Vec<u32> {
-        let started = self.files.partition_point(|(times, _)| times.start <= due_ms);
+    pub(super) fn covering(&self, due_ms: EpochMs) -> impl Iterator<Item = &FileState> {
+        let started = self.files.partition_point(|state| state.slot.start_ms <= due_ms);
         let earliest_ms = due_ms.saturating_sub(self.widest_ms);
-        let near = self.files[..started].iter().rev().take_while(|it| it.0.start >= earliest_ms);
-        let mut numbers: Vec<_> = near.filter(|it| it.0.contains(&due_ms)).map(|it| it.1).collect();
+        let latest_first = self.files[..started].iter().rev();
+        let near = latest_first.take_while(move |state| state.slot.start_ms >= earliest_ms);
+        near.filter(move |state| due_ms < state.slot.end_ms())
+    }
+
+    /// The numbers of the files that may contain the record, in ascending order.
+    pub(super) fn containing(&self, key: Place) -> Vec<u32> {
+        let files = self.covering(key.0).filter(|state| state.may_contain(key));
+        let mut numbers: Vec<_> = files.map(|state| state.number).collect();
         numbers.sort_unstable();
         numbers
     }
@@ -46,9 +50,14 @@ mod tests {
         };
         let states: Vec<_> = (1..).zip(slots).map(file).collect();
         let files = FilesByTime::new(states.iter());
-        assert_eq!(files.covering(23 * HOUR), [1, 2, 3]);
-        assert_eq!(files.covering(24 * HOUR - 1), [1, 2]);
-        assert_eq!(files.covering(24 * HOUR), [4]);
-        assert!(files.covering(-1).is_empty() && files.covering(48 * HOUR).is_empty());
+        let covering = |due_ms| {
+            let mut numbers = Vec::from_iter(files.covering(due_ms).map(|state| state.number));
+            numbers.sort_unstable();
+            numbers
+        };
+        assert_eq!(covering(23 * HOUR), [1, 2, 3]);
+        assert_eq!(covering(24 * HOUR - 1), [1, 2]);
+        assert_eq!(covering(24 * HOUR), [4]);
+        assert!(covering(-1).is_empty() && covering(48 * HOUR).is_empty());
     }
 }

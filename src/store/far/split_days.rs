@@ -29,6 +29,7 @@ impl Far {
             }
             file => file?,
         };
+        self.catalog.stop_sharing(state.number);
         let from = state.split.max(HEADER_LEN);
         let mut on_bad_record = corruption_reporter(&self.ctx.metrics);
         let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();

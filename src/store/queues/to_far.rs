@@ -7,9 +7,12 @@ use super::mailbox::Mailbox;
 use super::recent_cancels::RecentCancels;
 use crate::clock::{Alarm, EpochMs};
 use crate::store::counts::PendingCounts;
+use crate::store::far::UnsealedSlots;
 use crate::store::level::UncopiedMessage;
-use crate::store::message::{Due, Lsn, Place};
-use crate::store::near::order_gate::Withdrawal;
+use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
+use crate::store::near::lane_ids::LaneIds;
+use crate::store::near::order_gate::{Withdrawal, Withdrawn};
+use crate::sync::Mutex;
 
 /// Updates are processed without further delay once they reach this many record bytes, this many
 /// entries, or a quarter of the memory budget.
@@ -20,7 +23,9 @@ const FLUSH_THRESHOLD_ENTRIES: u64 = 256 << 10;
 pub(crate) struct FarInbox {
     updates: Mailbox<FarUpdates>,
     counts: Arc<PendingCounts>,
+    lanes: Arc<LaneIds>,
     pub(crate) cancels: RecentCancels,
+    pub(crate) slots: Arc<Mutex<UnsealedSlots>>,
 }
 
 /// The updates accumulated since the far thread last took them.
@@ -29,7 +34,7 @@ pub(crate) struct FarUpdates {
     /// New far messages, sorted by LSN.
     pub(crate) uncopied: Vec<UncopiedMessage>,
     /// Those of them that are withdrawn. Removing each at once would move the whole list.
-    withdrawn: HashSet<Lsn>,
+    pub(crate) withdrawn: HashSet<Lsn>,
     pub(crate) completions: Vec<(EpochMs, Lsn)>,
     /// All far messages and completions before this LSN have been reported.
     pub(crate) position: Lsn,
@@ -64,9 +69,13 @@ pub(crate) struct FarInboxStatus {
 }
 
 impl FarInbox {
-    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<PendingCounts>) -> Self {
+    pub(crate) fn new(
+        alarm: Arc<dyn Alarm>,
+        counts: Arc<PendingCounts>,
+        lanes: Arc<LaneIds>,
+    ) -> Self {
         let updates = Mailbox::new(FarUpdates::default(), alarm);
-        Self { updates, counts, cancels: RecentCancels::default() }
+        Self { updates, counts, lanes, cancels: RecentCancels::default(), slots: Arc::default() }
     }
 
     fn should_flush(&self, updates: &FarUpdates) -> bool {
@@ -127,28 +136,61 @@ impl FarInbox {
         lsn < self.updates.lock().position
     }
 
-    /// Queues a withdrawal for a message that the writer no longer owns.
+    /// Withdraws a message that the writer no longer owns. The reply comes at once if it is in the
+    /// inbox or in a shared slot file, and otherwise from another thread.
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
+        let is_probe = withdrawal.is_probe();
+        if let Some(due) = self.withdraw_uncopied(withdrawal.place.1, is_probe) {
+            return self.grant(withdrawal, due);
+        }
+        let mut slots = self.slots.lock();
+        if let Some(number) = slots.try_withdraw(withdrawal.place, is_probe) {
+            // Under the lock, so that a recount sees both changes or neither.
+            self.counts.record_loaded((!is_probe).into());
+            drop(slots);
+            return self.grant_from_file(withdrawal, number);
+        }
+        drop(slots);
         self.updates.update(|updates| {
             updates.withdrawals.push(withdrawal);
             updates.withdrawals.len() == 1
         });
     }
 
-    /// Takes the queued withdrawals, and those of their messages that are still in the inbox.
-    pub(crate) fn take_withdrawals(&self) -> (Vec<Withdrawal>, HashMap<Lsn, Due>) {
+    fn withdraw_uncopied(&self, lsn: Lsn, is_probe: bool) -> Option<Due> {
         let mut updates = self.updates.lock();
-        let wanted = std::mem::take(&mut updates.withdrawals);
-        let mut found = find_withdrawn(&updates.uncopied, &wanted);
-        found.retain(|lsn, _| updates.withdrawn.insert(*lsn));
-        (wanted, found)
+        let due = find_uncopied(&updates.uncopied, lsn)?;
+        let is_pending = if is_probe {
+            !updates.withdrawn.contains(&lsn)
+        } else {
+            updates.withdrawn.insert(lsn)
+        };
+        is_pending.then_some(due)
     }
 
-    /// Whether the message is still in the inbox.
-    pub(crate) fn has_uncopied(&self, lsn: Lsn) -> bool {
-        let updates = self.updates.lock();
-        updates.uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok()
-            && !updates.withdrawn.contains(&lsn)
+    pub(crate) fn grant(&self, withdrawal: Withdrawal, due: Due) {
+        if withdrawal.is_probe() {
+            return withdrawal.reply_to_probe(true);
+        }
+        self.counts.add_overdue(1);
+        withdrawal.answer(Withdrawn::Here { due, maybe_sent: false });
+    }
+
+    /// The caller counts the message as loaded.
+    pub(crate) fn grant_from_file(&self, withdrawal: Withdrawal, number: u32) {
+        if withdrawal.is_probe() {
+            return withdrawal.reply_to_probe(true);
+        }
+        // Only the topic of its lane matters.
+        let topic = withdrawal.topic.clone();
+        let lane = LaneKey { broker: String::new(), topic, queue: 0, ordered: false };
+        let lane = self.lanes.acquire_loaded(&lane, 1);
+        let (due_ms, lsn) = withdrawal.place;
+        self.grant(withdrawal, Due { due_ms, lsn, len: 0, lane, home: Home::slot(number, 0) });
+    }
+
+    pub(crate) fn take_withdrawals(&self) -> Vec<Withdrawal> {
+        std::mem::take(&mut self.updates.lock().withdrawals)
     }
 
     /// Undoes the withdrawal of a message that is in a slot file.
@@ -180,8 +222,7 @@ impl FarInbox {
         };
         let mut taken = std::mem::replace(&mut *updates, next);
         drop(updates);
-        let withdrawn = std::mem::take(&mut taken.withdrawn);
-        taken.uncopied.retain(|message| !withdrawn.contains(&message.lsn()));
+        taken.uncopied.retain(|message| !taken.withdrawn.contains(&message.lsn()));
         taken
     }
 
@@ -225,20 +266,20 @@ impl FarInbox {
     }
 }
 
-/// Returns the messages that `wanted` ask for. `uncopied` is sorted by LSN.
-fn find_withdrawn(uncopied: &[UncopiedMessage], wanted: &[Withdrawal]) -> HashMap<Lsn, Due> {
-    let find = |lsn| uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok();
-    let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
-    let found = wanted.filter_map(|wanted| uncopied.get(find(wanted.place.1)?));
-    found.map(|message| (message.lsn(), message.due)).collect()
+/// `uncopied` is sorted by LSN.
+fn find_uncopied(uncopied: &[UncopiedMessage], lsn: Lsn) -> Option<Due> {
+    let index = uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok()?;
+    Some(uncopied[index].due)
 }
 
-/// Like [`find_withdrawn`], but also removes them.
+/// Removes and returns the messages that `wanted` ask for, except for probes.
 pub(crate) fn extract_withdrawn(
     uncopied: &mut Vec<UncopiedMessage>,
     wanted: &[Withdrawal],
 ) -> HashMap<Lsn, Due> {
-    let found = find_withdrawn(uncopied, wanted);
+    let wanted = wanted.iter().filter(|wanted| !wanted.is_probe());
+    let found = wanted.filter_map(|wanted| find_uncopied(uncopied, wanted.place.1));
+    let found: HashMap<_, _> = found.map(|due| (due.lsn, due)).collect();
     if !found.is_empty() {
         let mut removed: Vec<_> = found.keys().copied().collect();
         removed.sort_unstable();

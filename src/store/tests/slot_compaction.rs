@@ -59,6 +59,25 @@ fn deliver_all(dir: &Path, now_ms: EpochMs, expected: usize) -> BTreeSet<u64> {
 }
 
 #[test]
+fn a_few_large_cancelled_messages_free_their_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let large: Vec<_> = (0..60).map(|_| fixture.hold(hold(DUE_MS, &[7; 8_000])).unwrap()).collect();
+    let small = (0..300).map(|_| fixture.hold(hold(DUE_MS, b"x")).unwrap().0).collect();
+    fixture.flush_to_slots(0);
+    for id in large {
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });
+    }
+    // Nothing that the process knew of their sizes may be needed.
+    fixture.close();
+    fixture = StoreFixture::open(options(dir.path()));
+    shrink_to(&fixture, dir.path(), 200_000);
+    let now_ms = fixture.clock.wall_ms();
+    fixture.close();
+    assert_eq!(deliver_all(dir.path(), now_ms, 300), small);
+}
+
+#[test]
 fn cancelled_messages_free_their_space_below_min_free() {
     for due_ms in [NOW + 5 * HOUR, NOW + 3 * DAY, DUE_MS] {
         let dir = tempfile::tempdir().unwrap();

@@ -3,6 +3,7 @@
 use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::keys::retry_until_ready;
 use super::*;
+use crate::disk::DiskOp;
 
 /// How far a message has progressed when the test acts on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -384,5 +385,50 @@ fn cancel_by_key_cancels_all_matches_in_the_topic() {
     assert_eq!(cancel(&mut fixture, b"paid-1"), []);
     assert_eq!(fixture.store.pending(), 2);
     assert_eq!(block_on(fixture.store.cancel(TimerId(1 << 40))).unwrap(), Changed::Unknown);
+    fixture.close();
+}
+
+/// Keeps the far thread in its next sync until the sender is dropped.
+#[derive(Default)]
+struct StalledCheckpoint(std::sync::Mutex<Option<std::sync::mpsc::Receiver<()>>>);
+
+impl Fault for StalledCheckpoint {
+    fn before(&self, op: DiskOp, path: &Path) -> std::io::Result<()> {
+        if op == DiskOp::Sync && path.parent().is_some_and(|dir| dir.ends_with("far")) {
+            let release = self.0.lock().unwrap().take();
+            release.into_iter().flatten().for_each(drop);
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_cancel_does_not_wait_for_a_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let stall = Arc::new(StalledCheckpoint::default());
+    let mut fixture = StoreFixture::open(Options { fault: stall.clone(), ..options(dir.path()) });
+    let send = |fixture: &StoreFixture| fixture.hold(hold(NOW + 30 * DAY, b"x")).unwrap();
+    let in_file = send(&fixture);
+    fixture.flush_to_slots(0);
+    let being_copied = send(&fixture);
+    fixture.await_writer();
+    let (release, stalled) = std::sync::mpsc::channel();
+    *stall.0.lock().unwrap() = Some(stalled);
+    wait_until("the checkpoint", || {
+        fixture.clock.advance(ROUND_INTERVAL / 10);
+        stall.0.lock().unwrap().is_none()
+    });
+    let in_inbox = send(&fixture);
+    for id in [in_file, in_inbox] {
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::Done { maybe_sent: false });
+    }
+    drop(release);
+    for id in [in_file, in_inbox] {
+        assert_eq!(cancel(&mut fixture, &mut Vec::new(), id), Changed::TooLate);
+    }
+    fixture.clock.set_wall(NOW + 30 * DAY);
+    let dues = fixture.wait_due(1);
+    assert_eq!(Vec::from_iter(dues.iter().map(|due| due.lsn.0)), [being_copied.0]);
+    wait_until("the count", || fixture.store.pending() == 1);
     fixture.close();
 }

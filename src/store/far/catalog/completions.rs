@@ -5,14 +5,18 @@ use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::PathBuf;
 
 use super::Catalog;
-use super::by_time::FilesByTime;
 use crate::clock::EpochMs;
+use crate::store::counts::PendingCounts;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::checkpoint_delta::CheckpointDelta;
-use crate::store::far::completion_file::completed_set_path;
+use crate::store::far::completion_file::{completed_set_path, completion_list_path};
+use crate::store::far::early_completions;
 use crate::store::far::sealed_slot::SealedSlot;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
+
+/// Requests wait while this many completions are recorded.
+const COMPLETIONS_PER_LOCK: usize = 1_024;
 
 /// The result of withdrawing a message from the slot files.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,9 +45,7 @@ impl Catalog {
         if self.checkpoint.set_aside.iter().any(|state| state.may_contain(key)) {
             return Err(io::Error::other("its slot file is set aside"));
         }
-        let by_time = self.by_time.get_or_insert_with(|| FilesByTime::new(self.files.values()));
-        let mut numbers = by_time.covering(key.0);
-        numbers.retain(|number| self.files.get(number).is_some_and(|it| it.may_contain(key)));
+        let numbers = self.unsealed.lock().files.containing(key);
         let mut unsealed = Vec::new();
         let mut is_file_missing = false;
         for number in numbers {
@@ -58,7 +60,9 @@ impl Catalog {
                 return Err(io::Error::other("its slot file is corrupt; restart the proxy"));
             }
             return Ok(
-                if sealed.completed.contains(ordinal) || self.completions.contains(number, key) {
+                if sealed.completed.contains(ordinal)
+                    || self.unsealed.lock().completions.contains(number, key)
+                {
                     SlotWithdrawal::Completed
                 } else if sealed.is_loaded(ordinal) {
                     SlotWithdrawal::Elsewhere
@@ -71,31 +75,39 @@ impl Catalog {
         if is_file_missing {
             return Err(io::Error::other("its slot file was missing; restore it and restart"));
         }
-        let Some(last) = unsealed.last() else { return Ok(SlotWithdrawal::Elsewhere) };
-        // A file that was created after the completion does not list it.
-        let is_listed = unsealed.iter().any(|number| self.completions.contains(*number, key));
-        if is_listed || self.purged.contains(key) {
-            return Ok(SlotWithdrawal::Completed);
+        if unsealed.is_empty() {
+            return Ok(SlotWithdrawal::Elsewhere);
         }
-        if !is_probe {
-            // Mark it in every candidate file; sealing reveals which one contains it.
-            for number in &unsealed {
-                self.completions.withdraw(*number, key);
-            }
-        }
-        Ok(SlotWithdrawal::File(*last))
+        let file = self.unsealed.lock().withdraw(&unsealed, key, is_probe);
+        Ok(file.map_or(SlotWithdrawal::Completed, SlotWithdrawal::File))
+    }
+
+    /// Call it before a file's completions are passed on. A later withdrawal would not follow them.
+    pub(in super::super) fn stop_sharing(&self, number: u32) {
+        self.unsealed.lock().shared.remove(&number);
+    }
+
+    /// See [`early_completions::EarlyCompletions::for_file`].
+    pub(super) fn completions_of(&self, number: u32) -> (Vec<Place>, Vec<Place>) {
+        self.unsealed.lock().completions.for_file(number)
     }
 
     /// Undoes a withdrawal. Returns `false` if the message is only delivered after a restart.
     pub(in super::super) fn undo_withdrawal(&mut self, key: Place) -> bool {
-        self.completions.undo_withdrawal(key)
+        self.unsealed.lock().completions.undo_withdrawal(key)
     }
 
     /// Counts the pending messages that are only on disk. May undercount, because a completion in
     /// the time range of an unsealed file is assumed to belong to that file.
-    pub(in super::super) fn count_on_disk(&self) -> u64 {
+    pub(in super::super) fn recount(&self, counts: &PendingCounts) {
         let open = self.files.keys().filter(|number| !self.sealed.contains_key(number));
-        let mut completed = self.completions.distinct(open);
+        let (mut completed, earlier_withdrawals) = {
+            let unsealed = self.unsealed.lock();
+            (unsealed.completions.of_files(open), unsealed.withdrawals)
+        };
+        // The stable sort merges sorted runs.
+        completed.sort();
+        completed.dedup();
         let mut total = 0;
         for state in self.files.values() {
             let Some(sealed) = self.sealed.get(&state.number) else {
@@ -109,21 +121,20 @@ impl Catalog {
                 !covers || !matches!(sealed.ordinal(*key), Ok(Some(_)))
             });
         }
-        total.saturating_sub(completed.len() as u64)
+        let unsealed = self.unsealed.lock();
+        let gone = completed.len() as u64 + (unsealed.withdrawals - earlier_withdrawals);
+        counts.set_far(total.saturating_sub(gone));
     }
 
     /// The length of an unsealed file's completion list.
     pub(in super::super) fn completion_count(&self, number: u32) -> u64 {
-        self.completions.count(number)
+        self.unsealed.lock().completions.count(number)
     }
 
     /// The durable completions in an unsealed file's list whose messages precede `before`, sorted.
-    pub(in super::super) fn completed_before(
-        &self,
-        number: u32,
-        before: Lsn,
-    ) -> impl Iterator<Item = Place> {
-        self.completions.confirmed(number).filter(move |(_, lsn)| *lsn < before)
+    pub(in super::super) fn completed_before(&self, number: u32, before: Lsn) -> Vec<Place> {
+        let unsealed = self.unsealed.lock();
+        unsealed.completions.confirmed(number).filter(|(_, lsn)| *lsn < before).collect()
     }
 
     /// Gives `copy` the completions of `source` other than `completed`, and removes the `omitted`
@@ -141,22 +152,23 @@ impl Catalog {
                 && other.slot.start_ms < source.slot.end_ms()
                 && source.slot.start_ms < other.slot.end_ms()
         };
+        self.stop_sharing(source.number);
         for other in self.files.values().filter(overlaps) {
-            self.completions.forget(other.number, omitted);
+            self.unsealed.lock().completions.forget(other.number, omitted);
         }
         if let Some(copy) = copy {
-            self.completions.copy_file(source.number, copy, completed);
+            self.unsealed.lock().completions.copy_file(source.number, copy, completed);
         }
-        self.purged.add(completed);
+        self.unsealed.lock().purged.add(completed);
     }
 
     pub(in super::super) fn abandon_replacement(&mut self, copy: Option<u32>) {
-        copy.into_iter().for_each(|copy| self.completions.remove_file(copy));
+        copy.into_iter().for_each(|copy| self.unsealed.lock().completions.remove_file(copy));
     }
 
     /// Whether a message in an unsealed file has completed.
     pub(in super::super) fn is_completed(&self, number: u32, key: Place) -> bool {
-        self.completions.contains(number, key)
+        self.unsealed.lock().completions.contains(number, key)
     }
 
     /// Records the completion of a message that is being copied to the file of `slot`.
@@ -168,28 +180,32 @@ impl Catalog {
     ) {
         let file = delta.states.values().find(|state| state.slot == slot && !state.sealed);
         if let Some(state) = file {
-            self.completions.record(state.number, [key]);
+            self.unsealed.lock().completions.record(state.number, [key]);
         }
     }
 
     /// Records each completion for every file that covers its due time. The actual file is resolved
     /// later, in bulk.
     pub(in super::super) fn record_completions(&mut self, completions: &[(EpochMs, Lsn)]) {
-        self.completions.confirm(completions);
-        for state in self.files.values() {
-            let range = state.slot.start_ms..state.slot.end_ms();
-            let in_range = completions.iter().filter(|(due_ms, _)| range.contains(due_ms)).copied();
-            self.completions.record(state.number, in_range);
+        for chunk in completions.chunks(COMPLETIONS_PER_LOCK) {
+            let unsealed = &mut *self.unsealed.lock();
+            unsealed.completions.confirm(chunk);
+            for key in chunk {
+                let files = unsealed.files.covering(key.0).map(|state| state.number);
+                for number in files.filter(|number| self.files.contains_key(number)) {
+                    unsealed.completions.record(number, [*key]);
+                }
+            }
         }
     }
 
     /// Applies the recorded completions to the completed sets of sealed files.
     pub(in super::super) fn apply_completions(&mut self) -> io::Result<()> {
         for number in self.sealed_files() {
-            if self.completions.count(number) > 0 {
-                let (keys, _) = self.completions.for_file(number);
+            if self.completion_count(number) > 0 {
+                let (keys, _) = self.completions_of(number);
                 self.search_index(number, |sealed| sealed.mark_completed(&keys))?;
-                self.completions.remove_file(number);
+                self.unsealed.lock().completions.remove_file(number);
             }
         }
         Ok(())
@@ -238,9 +254,15 @@ impl Catalog {
         self.disk.replace_all(&self.dir, encoded)?;
         self.sealed.values_mut().for_each(|sealed| sealed.dirty = false);
         self.completion_files.extend(sets.into_iter().map(|file| (file, generation)));
-        let is_sealed = |number| self.sealed.contains_key(&number);
-        let destination = (self.dir.as_path(), &self.format, &self.disk);
-        let lists = self.completions.write(generation, is_sealed, destination)?;
+        let mut lists = self.unsealed.lock().completions.changed_files();
+        lists.retain(|number| !self.is_sealed(*number));
+        let encode = |number: &u32| {
+            let keys = self.completed_before(*number, Lsn(u64::MAX));
+            let bytes = early_completions::encode(&keys, *number, generation, &self.format);
+            (completion_list_path(&self.dir, *number), bytes)
+        };
+        self.disk.replace_all(&self.dir, lists.iter().map(encode))?;
+        self.unsealed.lock().completions.mark_written(&lists);
         self.completion_files.extend(lists.into_iter().map(|it| ((it, false), generation)));
         Ok(())
     }

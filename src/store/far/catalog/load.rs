@@ -58,6 +58,8 @@ impl Catalog {
             }
         }
         self.checkpoint.files = self.files.values().copied().collect();
+        // The completions in the timerlog are still missing, so no file is shared yet.
+        self.unsealed.lock().set_checkpoint(&self.checkpoint, BTreeSet::new());
         self.open.retain(|_, number| self.files.contains_key(number));
         Ok(damaged)
     }
@@ -92,7 +94,7 @@ impl Catalog {
         if !state.sealed {
             let listed = early_completions::read(&self.dir, state, &self.format)?;
             let is_intact = listed.is_some();
-            self.completions.load(state.number, listed.unwrap_or_default());
+            self.unsealed.lock().completions.load(state.number, listed.unwrap_or_default());
             return Ok(is_intact);
         }
         let index = match SlotIndex::open(&self.dir, state.number, state.len, &self.format)? {
@@ -145,7 +147,7 @@ impl Catalog {
     fn set_aside(&mut self, state: &FileState) {
         self.files.remove(&state.number);
         self.sealed.remove(&state.number);
-        self.completions.remove_file(state.number);
+        self.unsealed.lock().completions.remove_file(state.number);
         let completions = Some(state.completions.unwrap_or_default());
         self.checkpoint.set_aside.push(FileState { completions, ..*state });
     }
@@ -194,7 +196,7 @@ impl Catalog {
             }
         }
         let completed = if is_readable { in_file } else { places.into_iter().collect() };
-        self.completions.rebuild(state.number, completed);
+        self.unsealed.lock().completions.rebuild(state.number, completed);
         Ok(())
     }
 }

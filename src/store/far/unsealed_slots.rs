@@ -1,0 +1,61 @@
+//! What the far thread shares of its unsealed slot files, so that a request can withdraw a message
+//! on its own thread. It then needs no thread switch, and does not wait for a checkpoint.
+
+use std::collections::BTreeSet;
+
+use super::checkpoint::Checkpoint;
+use super::early_completions::EarlyCompletions;
+use super::files_by_time::FilesByTime;
+use super::purged::Purged;
+use crate::store::message::{Lsn, Place};
+
+/// Its lock is never held during disk I/O.
+#[derive(Debug, Default)]
+pub(crate) struct UnsealedSlots {
+    /// Completions not yet applied to a completed set.
+    pub(super) completions: EarlyCompletions,
+    pub(super) purged: Purged,
+    /// Those of the last checkpoint, with the sealed and the set-aside ones.
+    pub(super) files: FilesByTime,
+    /// The messages that are only in the timerlog, sorted.
+    retained: Vec<Lsn>,
+    /// The unsealed files that the far thread is not sealing, splitting or replacing.
+    pub(super) shared: BTreeSet<u32>,
+    /// Counts the withdrawals.
+    pub(super) withdrawals: u64,
+}
+
+impl UnsealedSlots {
+    pub(super) fn set_checkpoint(&mut self, checkpoint: &Checkpoint, shared: BTreeSet<u32>) {
+        self.files = FilesByTime::new(checkpoint.files.iter().chain(&checkpoint.set_aside));
+        self.retained.clone_from(&checkpoint.retained);
+        self.shared = shared;
+    }
+
+    /// Returns the file of a pending message. `None`: only the far thread can decide.
+    pub(crate) fn try_withdraw(&mut self, key: Place, is_probe: bool) -> Option<u32> {
+        let numbers = self.files.containing(key);
+        let is_shared = numbers.iter().all(|number| self.shared.contains(number))
+            && self.retained.binary_search(&key.1).is_err();
+        is_shared.then(|| self.withdraw(&numbers, key, is_probe))?
+    }
+
+    /// `numbers` are the unsealed files that may contain the message. Returns one of them, unless
+    /// the message has completed. A probe changes nothing.
+    pub(super) fn withdraw(&mut self, numbers: &[u32], key: Place, is_probe: bool) -> Option<u32> {
+        let last = *numbers.last()?;
+        // A file that was created after the completion does not list it.
+        let is_listed = numbers.iter().any(|number| self.completions.contains(*number, key));
+        if is_listed || self.purged.contains(key) {
+            return None;
+        }
+        if !is_probe {
+            // Mark it in every candidate file; sealing reveals which one contains it.
+            for number in numbers {
+                self.completions.withdraw(*number, key);
+            }
+            self.withdrawals += 1;
+        }
+        Some(last)
+    }
+}
