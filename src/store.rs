@@ -100,8 +100,8 @@ pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
-    ChangeConfirmation, DelayCallback, LookupCheck, PageCheck, Replicated, ReplicatedCallback,
-    Replicator, StoredRecord, UnreplicatedCancels,
+    ChangeConfirmation, DelayCallback, PageCheck, Replicated, ReplicatedCallback, Replicator,
+    StoredRecord, UnreplicatedCancels,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};
 pub(crate) use self::transfer::WithdrawnMessage;

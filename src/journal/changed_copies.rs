@@ -51,7 +51,9 @@ fn key_of(record: &Record) -> Option<MessageKey> {
     match record {
         Record::Hold(key, _) => Some(*key),
         Record::Tombstone(key, tombstone) if !is_repeated_cancel(tombstone) => Some(*key),
-        _ => None,
+        Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) | Record::LastHolds(_) => {
+            None
+        }
     }
 }
 
@@ -82,7 +84,10 @@ impl ChangedCopies {
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
         let is_rewrite = |(record, _): &(Record, Bytes)| match record {
             Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
-            _ => false,
+            Record::Tombstone(..)
+            | Record::Change(_)
+            | Record::Overrides(_)
+            | Record::LastHolds(_) => false,
         };
         // It would follow the messages with the same due time that a pass has not reached.
         ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");

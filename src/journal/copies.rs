@@ -16,7 +16,7 @@ mod checkpoint;
 mod index_entry;
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -69,7 +69,7 @@ pub(super) struct Copies {
     tombstones: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
     highest_ids: Mutex<BTreeMap<u64, u64>>,
-    /// That of the checkpoint.
+    /// The copies have the effects of all entries up to here.
     position: Mutex<Option<OwnerPosition>>,
 }
 
@@ -252,6 +252,20 @@ impl Copies {
             places.insert((entry.due_ms, key));
         }
         Ok(places)
+    }
+
+    /// The ids and hashes among `names` that lead to a pending message.
+    pub(super) fn names_in_use(&self, names: &LookupNames) -> anyhow::Result<HashSet<u64>> {
+        let ids = names.ids.iter().map(|id| (INDEX, id.0));
+        let mut found = HashSet::new();
+        for (kind, name) in ids.chain(names.hashes.iter().map(|hash| (LOOKUP_KEYS, *hash))) {
+            let prefix = numbered(kind, name);
+            self.table.scan(&prefix, &mut |key, _| {
+                found.extend(key.starts_with(&prefix).then_some(name));
+                Ok(false)
+            })?;
+        }
+        Ok(found)
     }
 
     /// Calls `visit` with the place and the topic of each pending message. Reads no record.

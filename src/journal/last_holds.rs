@@ -3,12 +3,15 @@
 //! Its copies have the queue's messages, except for those in the last entries. A proxy that stops
 //! lists these in its other queues. A lookup that matches neither is complete without that proxy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::copies::Copies;
 use super::header::EntryHeader;
@@ -16,11 +19,13 @@ use super::outbox::Mode;
 use super::queue::{Queue, Queues};
 use super::record::put_last_holds;
 use super::service::Journal;
-use crate::clock::since_boot;
-use crate::store::{Held, LookupCheck, LookupError, LookupNames, PageOrder};
+use crate::store::{Held, LookupNames, PageOrder};
+use crate::util::slowdown::RequestTimeout;
 
 /// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
 const MAX_LAG_BYTES: u64 = 8 << 20;
+/// A queue that confirms no entry in this time is listed.
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 /// Each takes about 20 bytes in an entry.
 const MAX_NAMES: usize = 500_000;
 
@@ -36,7 +41,7 @@ impl OwnerPosition {
         Self { owner: header.owner, lsn: header.coverage.end }
     }
 
-    /// `None` while the entries lack the messages from before the claim.
+    /// `None` while the entries lack some messages that the store had before its claim.
     pub(super) fn if_backfilled(header: &EntryHeader) -> Option<Self> {
         header.coverage.is_backfilled().then(|| Self::of(header))
     }
@@ -55,13 +60,6 @@ pub(super) struct LastHolds {
     from: OwnerPosition,
     /// Their ids, and the hashes of their lookup keys.
     names: BTreeSet<u64>,
-}
-
-impl LastHolds {
-    fn contains_any(&self, names: &LookupNames) -> bool {
-        let ids = names.ids.iter().map(|id| &id.0);
-        ids.chain(&names.hashes).any(|name| self.names.contains(name))
-    }
 }
 
 fn names_of(held: &Held) -> impl Iterator<Item = u64> {
@@ -90,19 +88,19 @@ impl UnreachableQueue {
         current.is_none_or(|it| !Arc::ptr_eq(&it.copies, &self.copies))
     }
 
-    async fn check_no_match(&self, names: Arc<LookupNames>) -> Result<(), LookupError> {
-        let is_listed = self.last_holds.contains_any(&names);
-        // A search fails beyond its limit.
-        if is_listed || self.copies.run(move |copies| copies.find(&names, 0)).await.is_err() {
-            let Queue { journal, broker, .. } = &*self.queue;
-            return Err(LookupError::Unreachable(format!("journal {journal} on {broker}")));
-        }
-        Ok(())
+    /// Those of `names` that a message of the queue may have. After a read error, that is all.
+    async fn find(&self, names: Arc<LookupNames>) -> Vec<u64> {
+        let wanted = Arc::clone(&names);
+        let copied = self.copies.run(move |copies| copies.names_in_use(&wanted)).await;
+        let is_copied = |name: &u64| copied.as_ref().map_or(true, |found| found.contains(name));
+        let all = names.ids.iter().map(|id| id.0).chain(names.hashes.iter().copied());
+        all.filter(|name| self.last_holds.names.contains(name) || is_copied(name)).collect()
     }
 }
 
 impl Queues {
-    /// The lease on another queue of the journal shows that its proxy has not returned.
+    /// A list is current during the lease on the queue that it was read from. Its proxy resumes no
+    /// queue before it has that one back; see `worker/resume.rs`.
     pub(super) fn unreachable(&self) -> Vec<UnreachableQueue> {
         let mut unreachable = Vec::<UnreachableQueue>::new();
         for taken_over in self.taken_over() {
@@ -117,46 +115,61 @@ impl Queues {
         unreachable
     }
 
-    /// See [`crate::store::Replicator::check_reachable`].
-    pub(super) fn search_unreachable(
+    /// See [`crate::store::Replicator::find_unreachable`].
+    pub(super) fn find_in_unreachable(
         &self,
         names: &dyn Fn() -> LookupNames,
-    ) -> Option<LookupCheck> {
+    ) -> Option<BoxFuture<'static, HashSet<u64>>> {
         let queues = Some(self.unreachable()).filter(|queues| !queues.is_empty())?;
         let names = Arc::new(names());
-        let check = async move {
-            for queue in queues {
-                queue.check_no_match(Arc::clone(&names)).await?;
-            }
-            Ok(())
+        let find = async move {
+            let found = join_all(queues.iter().map(|it| it.find(Arc::clone(&names)))).await;
+            found.into_iter().flatten().collect()
         };
-        Some(check.boxed())
+        Some(find.boxed())
     }
+}
+
+/// Whether the broker confirms an entry now.
+async fn responds(queue: &Queue) -> bool {
+    if !queue.outbox.lock().is_writable() {
+        return false;
+    }
+    let (sender, appended) = oneshot::channel();
+    queue.outbox.lock().add_records(Vec::new(), Box::new(|it| drop(sender.send(it))));
+    queue.wakeup.notify_one();
+    timeout(PROBE_TIMEOUT.get(), appended).await.is_ok()
+}
+
+fn publish(queue: &Queue, last_holds: &LastHolds) {
+    let mut record = Vec::new();
+    put_last_holds(&mut record, last_holds);
+    queue.outbox.lock().add_records(record, Box::new(drop));
 }
 
 impl Journal {
     /// Call it after the last response to a send, and before the queues are released.
     pub(super) async fn publish_last_holds(&self) {
-        // An owner renews its lease five times in each one.
-        let renewed_until = since_boot() + self.context.settings.lease * 3 / 5;
+        let process = self.context.process.id;
+        for queue in self.queues.taken_over() {
+            // The next owner responds for the same stopped proxy.
+            for inherited in queue.last_holds.lock().clone() {
+                publish(&queue, &LastHolds { process, ..LastHolds::clone(&inherited) });
+            }
+        }
         let mut queues = self.queues.of_journal(&self.context.settings.name);
         queues.retain(|queue| queue.mode() == Mode::Journaled);
-        let (writable, stalled): (Vec<_>, Vec<_>) =
-            queues.iter().partition(|queue| queue.outbox.lock().expiry() > Some(renewed_until));
-        if writable.is_empty() {
+        if queues.len() < 2 || !self.context.host.has_peers {
             return;
         }
-        for queue in stalled {
-            let mut record = Vec::new();
+        let probes = join_all(queues.iter().map(|queue| responds(queue))).await;
+        let (writable, stalled): (Vec<_>, Vec<_>) = queues.iter().zip(probes).partition(|it| it.1);
+        for (queue, _) in stalled.into_iter().filter(|_| !writable.is_empty()) {
             match self.list_last_holds(queue).await {
-                Ok(last_holds) => put_last_holds(&mut record, &last_holds),
+                Ok(list) => writable.iter().for_each(|(other, _)| publish(other, &list)),
                 Err(err) => {
                     tracing::warn!(broker = queue.broker, %err, "cannot list the last messages");
-                    continue;
                 }
-            }
-            for other in &writable {
-                other.outbox.lock().add_records(record.clone(), Box::new(drop));
             }
         }
     }
@@ -176,7 +189,7 @@ impl Journal {
             ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
             next = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
-        // These have left the store, but are still pending in the queue.
+        // A message with an unconfirmed cancel has left the store, but is pending in the queue.
         let ids = queue.outbox.lock().changed_ids();
         names.extend(store.find_by_ids(&ids).await?.iter().flat_map(|it| names_of(&it.held)));
         let process = self.context.process.id;

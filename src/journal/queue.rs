@@ -1,5 +1,6 @@
 //! The shared state of each journal queue, and the table in which the store finds it.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::broker_facts::BrokerFacts;
 use super::connection::topic_of;
 use super::copies::{Copies, SavedCopies};
 use super::former_names::FormerNames;
-use super::header::EntryHeader;
+use super::header::{EntryHeader, EntryKind};
 use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
@@ -23,8 +24,8 @@ use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupCheck, LookupNames, MessageKey, PageCheck, ReplicatedCallback,
-    Replicator, StoredRecord, UnreplicatedCancels,
+    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
+    StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -92,6 +93,8 @@ pub(super) struct Report {
     pub(super) ruled_out: Vec<Location>,
     /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
+    /// Set while the last entry is by an earlier process on this directory, and has this kind.
+    pub(super) resumes_after: Option<EntryKind>,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
     /// The queue had entries from a later state of the directory, which is an older copy.
@@ -118,7 +121,7 @@ pub(super) struct Report {
     pub(super) replay_bytes: u64,
     /// When the last entry that this proxy knows was written.
     pub(super) last_entry_ms: Option<EpochMs>,
-    /// As of that entry.
+    /// The position in the last entry that this proxy knows.
     pub(super) position: Option<OwnerPosition>,
     /// A standby has read every entry that was stored before this time.
     pub(super) caught_up_at: Option<Duration>,
@@ -432,8 +435,11 @@ impl Replicator for Queues {
         self.loads.load_matches(names)
     }
 
-    fn check_reachable(&self, names: &dyn Fn() -> LookupNames) -> Option<LookupCheck> {
-        self.search_unreachable(names)
+    fn find_unreachable(
+        &self,
+        names: &dyn Fn() -> LookupNames,
+    ) -> Option<BoxFuture<'static, HashSet<u64>>> {
+        self.find_in_unreachable(names)
     }
 
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>> {

@@ -104,23 +104,22 @@ impl Journal {
             {
                 checks.push((journal.clone(), Box::new(move || it.has_changed())));
                 state = QueueState::Stored;
-            } else if state == QueueState::Unread && extent == Extent::Names && queue.is_own() {
-                // Only this proxy adds messages to it.
-                state = QueueState::Stored;
+            } else if state == QueueState::Unread && extent == Extent::Names {
+                state = self.state_of_unread(&queue);
             }
             scope.load = scope.load.max(self.load_state(&queue));
-            if state == QueueState::Owned {
-                if let Some(load) = load {
-                    checks.push((journal.clone(), Box::new(move || load.has_missed())));
-                }
-                if !queue.is_own() {
-                    // A change is recorded only during the lease.
-                    let queue = Arc::clone(&queue);
-                    let has_ended = move || {
-                        lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
-                    };
-                    checks.push((journal.clone(), Box::new(has_ended)));
-                }
+            if let Some(load) =
+                load.filter(|_| matches!(state, QueueState::Owned | QueueState::Stored))
+            {
+                checks.push((journal.clone(), Box::new(move || load.has_missed())));
+            }
+            if state == QueueState::Owned && !queue.is_own() {
+                // A change is recorded only during the lease.
+                let queue = Arc::clone(&queue);
+                let has_ended = move || {
+                    lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
+                };
+                checks.push((journal.clone(), Box::new(has_ended)));
             }
             journals.entry(journal.clone()).or_default().add(&queue, state);
             match state {
@@ -151,6 +150,9 @@ impl Journal {
         match (report.role, mode) {
             (Role::Owner, _) => QueueState::Owned,
             (Role::Loading, _) if is_searchable => QueueState::Owned,
+            (Role::Waiting, Mode::Journaled) if is_searchable && report.problem.is_some() => {
+                QueueState::Stored
+            }
             (_, Mode::Forced) if has_all => QueueState::Stored,
             (_, Mode::Journaled) if has_all && report.has_been_owned => {
                 let is_released = !queue.is_own() && report.problem.is_none();
@@ -164,6 +166,16 @@ impl Journal {
             (role, _) if is_unused || role == Role::Retired => QueueState::Unused,
             (_, Mode::Local) if !queue.is_own() => QueueState::Followed,
             _ => QueueState::Changing,
+        }
+    }
+
+    /// Only a queue's own proxy adds messages to it. The roster says whether that has had it since.
+    fn state_of_unread(&self, queue: &Queue) -> QueueState {
+        let overrides = self.context.parts.overrides.snapshot();
+        let owner = overrides.listed_owner(&queue.journal, &queue.broker);
+        match queue.is_own() || owner == Some(&self.context.settings.name) {
+            true => QueueState::Stored,
+            false => QueueState::Followed,
         }
     }
 

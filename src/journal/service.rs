@@ -26,7 +26,7 @@ use crate::util::slowdown::RequestTimeout;
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Requests wait 1.5 s for the release, which follows the list.
-const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(1);
+const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_300);
 /// How long a check-back waits for the copies to be current.
 const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
 /// An import may be many megabytes.

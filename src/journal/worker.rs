@@ -107,7 +107,7 @@ struct Standby {
     reclaim: Option<copy_space::Reclaim>,
     /// A probe or a claim has failed, and nothing has been appended since.
     has_failed_append: bool,
-    has_been_offline: bool,
+    has_opened_saved_copies: bool,
 }
 
 /// The store may have messages that are in the queue. On each connection the worker resumes the

@@ -173,7 +173,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         let wanted = || LookupNames::new(ids.iter().flatten().copied(), names.iter().copied());
-        self.begin_lookup(wanted).await?;
+        self.load_matches(wanted).await;
         self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await
     }
 
@@ -195,7 +195,11 @@ impl Store {
         hashes: Vec<u64>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.begin_lookup(|| LookupNames { ids: Vec::new(), hashes: hashes.clone() }).await?;
+        let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
+        self.load_matches(wanted).await;
+        if !self.find_unreachable(wanted).await.is_empty() {
+            return Err(LookupError::Unreachable);
+        }
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 

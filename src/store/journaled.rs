@@ -14,7 +14,7 @@ use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 use super::query::scan::Filter;
 use super::query::scan::totals::BrokerTotals;
-use super::query::{Found, LookupError};
+use super::query::{Found, KeyQuery, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
@@ -39,7 +39,7 @@ impl Store {
         self.shared.replicator.as_ref().map(|it| it.unreplicated_cancels()).unwrap_or_default()
     }
 
-    /// See [`super::Replicator::load_matches`].
+    /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
     pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
         let replicator = self.shared.replicator.as_ref();
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
@@ -47,16 +47,17 @@ impl Store {
         }
     }
 
-    /// Each lookup for a user's request starts with it.
-    pub(super) async fn begin_lookup(
-        &self,
-        names: impl Fn() -> LookupNames,
-    ) -> Result<(), LookupError> {
-        self.load_matches(&names).await;
-        match self.shared.replicator.as_ref().and_then(|it| it.check_reachable(&names)) {
-            Some(check) => check.await,
-            None => Ok(()),
+    /// See [`super::Replicator::find_unreachable`].
+    pub(crate) async fn find_unreachable(&self, names: impl Fn() -> LookupNames) -> HashSet<u64> {
+        match self.shared.replicator.as_ref().and_then(|it| it.find_unreachable(&names)) {
+            Some(find) => find.await,
+            None => HashSet::new(),
         }
+    }
+
+    pub(crate) async fn check_reachable(&self, query: &KeyQuery) -> Result<(), LookupError> {
+        let is_reachable = self.find_unreachable(|| query.names()).await.is_empty();
+        if is_reachable { Ok(()) } else { Err(LookupError::Unreachable) }
     }
 
     /// See [`super::Replicator::load_page`].

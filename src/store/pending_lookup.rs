@@ -74,19 +74,21 @@ impl Store {
         query: &KeyQuery,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.begin_lookup(|| query.names()).await?;
+        self.load_matches(|| query.names()).await;
+        self.check_reachable(query).await?;
         self.shared.finder.lookup(query, limit).await
     }
 
     /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.
-    /// A later call continues where a failed or cancelled one has stopped.
+    /// A later call continues where a failed or cancelled one has stopped. The caller must use
+    /// [`Self::check_reachable`].
     pub(crate) async fn find_candidates(
         &self,
         query: &KeyQuery,
         limit: usize,
         patience: Duration,
     ) -> Result<Candidates, LookupError> {
-        self.begin_lookup(|| query.names()).await?;
+        self.load_matches(|| query.names()).await;
         let candidates = self.search_key(query, limit, patience).await?;
         if candidates == Candidates::default() {
             // The key index does not have their messages, which may still be delivered.
@@ -104,7 +106,8 @@ impl Store {
         patience: Duration,
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
-        self.begin_lookup(|| query.names()).await?;
+        self.load_matches(|| query.names()).await;
+        self.check_reachable(query).await?;
         Ok(self.search_key(query, limit, patience).await?.open)
     }
 

@@ -58,8 +58,8 @@ pub(crate) enum LookupError {
         "a message that may match is withdrawn, but its journal has not confirmed the cancel yet"
     )]
     Unconfirmed,
-    #[error("{0} may have a match, but its proxy has stopped and its broker is down")]
-    Unreachable(String),
+    #[error("a message that may match is on a broker that is down, and its proxy has stopped")]
+    Unreachable,
 }
 
 impl From<NotReady> for LookupError {

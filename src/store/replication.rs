@@ -4,6 +4,7 @@
 //! written. So every message that is pending in the journal is also pending in the store, or has an
 //! unconfirmed cancel there.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -57,7 +58,6 @@ pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
 
 /// Resolves once the changes that were stored before its first poll are replicated.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
-pub(crate) type LookupCheck = BoxFuture<'static, Result<(), super::LookupError>>;
 
 /// Call it after a listing, with the last due time of the page if that is full. If the page has
 /// passed a message that was not loaded, the request becomes incomplete.
@@ -102,9 +102,12 @@ pub(crate) trait Replicator: Send + Sync {
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
 
-    /// Fails if a message with one of these names may be in a queue that no running proxy has.
-    /// `None` if this proxy responds for no such queue.
-    fn check_reachable(&self, names: &dyn Fn() -> LookupNames) -> Option<LookupCheck>;
+    /// Finds the ids and key hashes that may lead to a message in a queue which no running proxy
+    /// has. `None` if this proxy responds for no such queue.
+    fn find_unreachable(
+        &self,
+        names: &dyn Fn() -> LookupNames,
+    ) -> Option<BoxFuture<'static, HashSet<u64>>>;
 
     /// Like [`Self::load_matches`], for the first `limit` messages that `filter` selects.
     fn load_page(&self, filter: &Filter, limit: usize) -> Option<BoxFuture<'static, PageCheck>>;

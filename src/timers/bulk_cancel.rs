@@ -11,6 +11,7 @@ use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
 use crate::store::KeyRequest;
+use crate::store::LookupNames;
 use crate::store::{Filter, HistoryQuery, LookupError, TimerId, unique_key_hash};
 
 /// The distinct names of a request.
@@ -64,7 +65,10 @@ impl TimerService {
             }));
         }
         let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
-        let unstored = self.prepare_change(hashes, &names.ids).await;
+        let mut unstored = self.prepare_change(hashes, &names.ids).await;
+        let wanted =
+            || LookupNames::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
+        unstored.extend(self.store.find_unreachable(wanted).await);
         let mut matches = with_deadline(deadline, self.match_all(&names)).await?;
         let mut too_many = matches.too_many(&names);
         if too_many.contains(&true) {

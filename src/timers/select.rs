@@ -161,6 +161,7 @@ impl TimerService {
             if by == MatchedBy::Key {
                 let query = selector.history_query(&[]);
                 add_unconfirmed(&mut results, self.store.check_confirmed(&query));
+                add_unconfirmed(&mut results, self.store.check_reachable(&selector.query()).await);
                 let (topic, key) = selector.topic_and_key();
                 // The query has no key if the selector has a tag.
                 self.add_unreplicated(&mut results, query.or_key(topic, key)).await;
@@ -248,6 +249,10 @@ impl TimerService {
         let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT.get(), find).await?;
         candidates.open.retain(|it| selector.admits(it));
         candidates.completed.retain(|it| selector.admits(it));
+        // A change by key goes on with its other matches, and checks afterwards.
+        if candidates.open.is_empty() || !matches!(selector, Selector::Key { .. }) {
+            self.store.check_reachable(&query).await?;
+        }
         Ok(candidates)
     }
 

@@ -20,6 +20,10 @@ impl Unstored {
         self.0.contains(&unique_key_hash(key)) || id.is_some_and(|id| self.0.contains(&id.0))
     }
 
+    pub(super) fn extend(&mut self, names: HashSet<u64>) {
+        self.0.extend(names);
+    }
+
     pub(super) fn check_empty(&self) -> Result<(), TimerError> {
         if self.0.is_empty() { Ok(()) } else { Err(TimerError::CommitPending) }
     }

@@ -96,7 +96,9 @@ impl Worker {
     async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
         if self.is_dropped() {
             self.set_dropped_copies_aside(standby).await?;
-        } else if !self.queue.is_own() && !std::mem::replace(&mut standby.has_been_offline, true) {
+        } else if !self.queue.is_own()
+            && !std::mem::replace(&mut standby.has_opened_saved_copies, true)
+        {
             self.open_saved_copies(standby).await;
         }
         if self.queue.wants_retire.load(Ordering::Acquire) {

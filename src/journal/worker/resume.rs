@@ -1,6 +1,7 @@
 //! Finds out whether this directory still owns its queue, after a restart, a reconnect or a release.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,10 +13,13 @@ use super::rewrite::RewriteProgress;
 use super::successor_check::Successor;
 use super::{Claim, ClaimStatus, Obstacle, POLL_INTERVAL, Worker};
 use crate::api::journal::Replication;
+use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
+use crate::journal::outbox::Mode;
+use crate::journal::queue::Queue;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
@@ -57,7 +61,11 @@ impl Worker {
                 self.is_verified = false;
                 return Ok(ClaimStatus::Kept);
             };
-            match self.apply_own_entries(claim, connection, page.entries).await? {
+            let step = self.apply_own_entries(claim, connection, page.entries).await?;
+            if !matches!(step, NextStep::Resume) {
+                self.report(|it| it.resumes_after = None);
+            }
+            match step {
                 NextStep::Resume if page.is_last => {}
                 NextStep::Resume => continue,
                 NextStep::Follow => return self.follow_or_give_up(claim, connection).await,
@@ -75,7 +83,7 @@ impl Worker {
             if claim.successor.is_some() && claim.state.is_loaded {
                 self.set_outdated_messages_aside(claim, false).await?;
             }
-            if self.may_resume(claim) {
+            if !self.awaits_handbacks() && self.may_resume(claim) {
                 if self.may_have_delivered_since_start(claim) {
                     return self.give_up(claim, connection).await;
                 }
@@ -143,6 +151,35 @@ impl Worker {
         !claim.state.needs_reset
             && !self.has_writer_stopped(claim)
             && until_ms > Some(self.context.started_ms)
+    }
+
+    /// A standby that has another queue of this proxy may respond for this one too, from the list of
+    /// its last holds. That list must stay complete until the standby has handed its queue back.
+    fn awaits_handbacks(&self) -> bool {
+        let last = self.view.header().filter(|it| it.process != self.context.process.id);
+        let kind = last.map(|it| it.kind).filter(|_| self.queue.is_own());
+        self.report(|it| it.resumes_after = kind);
+        let Some(kind) = kind.filter(|_| self.context.host.has_peers) else { return false };
+        let may_be_taken_over = |queue: &Arc<Queue>| {
+            let mode = queue.mode();
+            let has_other_owner = queue.has_other_owner();
+            let report = queue.report.lock();
+            // A standby claims a released queue at once, so that one is resumed first.
+            let is_resuming = report
+                .resumes_after
+                .is_some_and(|it| it == EntryKind::Data || kind != EntryKind::Data);
+            let is_unreadable = report.role == Role::Waiting && report.problem.is_some();
+            match mode {
+                _ if is_unreadable || report.role.is_owner() => false,
+                Mode::Journaled => !is_resuming,
+                Mode::Removing(_) => true,
+                Mode::Local => has_other_owner && !report.is_abandoned,
+                Mode::Forced | Mode::Retired => false,
+            }
+        };
+        let mut others = self.queues.of_journal(&self.queue.journal);
+        others.retain(|queue| !Arc::ptr_eq(queue, &self.queue));
+        others.iter().any(may_be_taken_over)
     }
 
     fn may_resume(&self, claim: &Claim) -> bool {

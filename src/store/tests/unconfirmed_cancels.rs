@@ -50,7 +50,10 @@ impl Replicator for BlockedJournal {
         Vec::new()
     }
 
-    fn check_reachable(&self, _: &dyn Fn() -> LookupNames) -> Option<LookupCheck> {
+    fn find_unreachable(
+        &self,
+        _: &dyn Fn() -> LookupNames,
+    ) -> Option<BoxFuture<'static, std::collections::HashSet<u64>>> {
         None
     }
 

@@ -157,8 +157,12 @@ impl Run {
     }
 
     fn restart_during_outage(&mut self, first: usize) {
-        self.until = self.world.now() + 24 * LEASE;
-        self.inject(first);
+        // The outage begins before the first stop, or while that proxy is down.
+        let is_early = self.rng.random();
+        self.until = self.world.now() + TICK * self.rng.random_range(400..1_200);
+        if is_early {
+            self.inject(first);
+        }
         for step in 0..3 {
             let machine = (first + step) % self.world.shared.names.len();
             let pause = TICK * self.rng.random_range(25..100);
@@ -166,6 +170,10 @@ impl Run {
             tracing::info!(machine, "restarting");
             self.begin_shutdown(machine);
             self.await_exit(machine);
+            if step == 0 && !is_early {
+                self.run_for(LEASE);
+                self.inject(first);
+            }
             let downtime = TICK * self.rng.random_range(1..150);
             self.run_for(downtime);
             if self.world.has_failed() {

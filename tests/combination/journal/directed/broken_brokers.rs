@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use super::Test;
 use crate::journal::producer::By;
 use crate::journal::{A, B, copy_dir};
@@ -80,14 +82,66 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
     assert_eq!(test.group.api(A, "DELETE", "timers/unknown", "").status, 404);
 }
 
-#[test]
-fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
+/// Also returns `broker-b`, which stays healthy.
+fn pair_with_two_brokers() -> (Test, Model) {
     let mut test = Test::new(Setup::default());
     test.group.has_small_segments = false;
     let other = Model::start(Setup::default());
     test.broker.add_broker(&other);
     test.group.start_pair();
     test.await_messages(A, "broker-b", 0);
+    (test, other)
+}
+
+#[test]
+fn a_returning_proxy_resumes_no_queue_while_a_standby_responds_for_it() {
+    let (mut test, _other) = pair_with_two_brokers();
+    test.broker.inject(&[CONFIG, PULL, SEND], Fault::Reject(BUSY));
+    test.group.stop(A);
+    test.await_not_found(B);
+    test.group.process(B).signal(Signal::STOP);
+    test.broker.heal();
+    test.group.start(A);
+    test.await_queue(A, "broker-a", |it| it["role"] == "owner");
+    let queues = test.queues(A);
+    assert!(queues.iter().all(|it| it["role"] == "owner" || it["role"] == "loading"), "{queues:?}");
+    test.group.process(B).signal(Signal::CONT);
+}
+
+#[test]
+fn an_outage_during_a_takeover_affects_only_the_messages_of_that_broker() {
+    let (mut test, _other) = pair_with_two_brokers();
+    // The load leaves all but its first page in the copies.
+    let held: Vec<_> = (0..600).map(|_| test.hold()).collect();
+    test.group.stop(A);
+    test.await_queue(B, "broker-a", |it| it["role"] == "owner");
+    test.broker.inject(&[CONFIG, PULL, SEND], Fault::Reject(BUSY));
+    test.await_problem(B, "broker-a", "injected fault");
+    test.await_not_found(B);
+    assert_eq!(test.producer.try_cancel(B, By::Id, held[599]), "undecided");
+    test.group.start(A);
+    test.await_messages(A, "broker-b", 0);
+    test.await_not_found(A);
+}
+
+#[test]
+fn a_standby_that_restarts_with_an_unreachable_queue_leaves_requests_decided() {
+    let (mut test, _other) = pair_with_two_brokers();
+    test.hold();
+    test.group.stop(A);
+    test.await_messages(B, "broker-a", 1);
+    test.broker.inject(&[CONFIG, PULL, SEND], Fault::Reject(BUSY));
+    test.group.start(A);
+    test.await_messages(A, "broker-b", 0);
+    test.group.stop(B);
+    test.group.start(B);
+    test.await_problem(B, "broker-a", "injected fault");
+    [A, B].into_iter().for_each(|side| test.await_not_found(side));
+}
+
+#[test]
+fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
+    let (mut test, _other) = pair_with_two_brokers();
     // The large messages keep the first one out of the list of last holds.
     let copied = test.hold();
     test.producer.body = Some(vec![7; 3_000_000]);
@@ -109,6 +163,12 @@ fn a_restart_during_an_outage_affects_only_the_messages_of_that_broker() {
                 assert_eq!(test.producer.try_cancel(running, by, held), "undecided");
             }
         }
+        let bulk = format!("{}\nunknown", test.producer.messages[cancelled].id);
+        let outcomes = test.group.api(running, "POST", "timers/cancel", &bulk).body;
+        assert!(
+            outcomes.starts_with("undecided") && outcomes.ends_with("\nunknown unknown\n"),
+            "{outcomes}"
+        );
         test.group.start(stopped);
         test.await_problem(stopped, "broker-a", "injected fault");
         test.await_messages(A, "broker-b", 0);

@@ -161,8 +161,8 @@ impl Proxy {
         if let Some(load) = journal.queues.load_matches(&names) {
             load.await;
         }
-        if let Some(check) = journal.queues.check_reachable(&names)
-            && check.await.is_err()
+        if let Some(find) = journal.queues.find_unreachable(&names)
+            && !find.await.is_empty()
         {
             return (snapshot.finish(), false);
         }
