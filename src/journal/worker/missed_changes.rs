@@ -63,15 +63,15 @@ impl MissedChanges {
         }
     }
 
-    /// This proxy's lease ran until `lease_end_ms`. No takeover precedes that.
+    /// No takeover precedes `owned_until_ms`.
     fn select(
         &self,
         change: KeyChange,
-        lease_end_ms: EpochMs,
+        owned_until_ms: EpochMs,
         actions: &mut BTreeMap<TimerId, Action>,
     ) {
         for message in self.messages.get(&change.request.selector_hash).into_iter().flatten() {
-            let action = match self.is_ordered || message.accepted_ms <= lease_end_ms {
+            let action = match self.is_ordered || message.accepted_ms <= owned_until_ms {
                 true => change.new_due_ms.map_or(Action::Cancel, Action::Reschedule),
                 false => Action::SetAside,
             };
@@ -189,20 +189,26 @@ impl Worker {
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
         let own = view.header().filter(|header| self.is_writer(header));
-        let mut lease_end_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
+        let mut follows_own = own.is_some();
+        let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(connection, view.next).await? {
             for entry in page.entries {
                 let observed = view.observe(entry, since_boot());
                 let Some((observed, header)) = observed.zip(view.header()) else { continue };
                 if self.is_writer(header) {
-                    lease_end_ms = header.delivered_until_ms();
+                    owned_until_ms = header.delivered_until_ms();
+                } else if follows_own {
+                    // The broker may have been down until shortly before this claim.
+                    let claimed_ms = header.wall_ms.saturating_sub(header.lease_ms.into());
+                    owned_until_ms = owned_until_ms.max(claimed_ms);
                 }
+                follows_own = self.is_writer(header);
                 let lacks_changes = !header.records_changes && !self.is_writer(header);
                 let records = decode_all(observed.records);
                 pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
-                        missed.select(change, lease_end_ms, &mut pass.actions);
+                        missed.select(change, owned_until_ms, &mut pass.actions);
                     }
                 }
                 if header.is_last_part {
