@@ -53,7 +53,6 @@ mod withdraw;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::corruption::{ACTION_SKIPPED, Corruption};
 use super::counts::PendingCounts;
@@ -481,18 +480,6 @@ impl Far {
                 && state.slot.start_ms < self.boundaries.days
         };
         self.catalog.files().filter(is_ready)
-    }
-
-    /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
-    /// Does not sleep while messages arrive faster than they are copied, because that would
-    /// eventually block producers. `remaining` is the number of messages taken from the inbox but
-    /// not yet copied.
-    fn throttle(ctx: &FarContext, remaining: usize, since: &mut Duration) {
-        if !ctx.inbox.is_falling_behind(remaining) {
-            let took = ctx.clock.monotonic().saturating_sub(*since);
-            std::thread::sleep(took.min(Duration::from_millis(20)));
-        }
-        *since = ctx.clock.monotonic();
     }
 }
 

@@ -188,21 +188,6 @@ impl Store {
         self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Skip).await
     }
 
-    /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
-    /// if there are more than `limit` matches.
-    pub(crate) async fn find_by_unique_key_hashes(
-        &self,
-        hashes: Vec<u64>,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
-        self.load_matches(wanted).await;
-        if !self.find_unreachable(wanted).await.is_empty() {
-            return Err(LookupError::Unreachable);
-        }
-        self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
-    }
-
     /// Like [`Store::find`], but includes the body.
     pub(crate) async fn find_with_body(&self, id: TimerId) -> Result<Option<Held>, LookupError> {
         Ok(self.find_record(id).await?.map(|(_, held)| held))

@@ -122,7 +122,7 @@ fn open(
         let (due, due_rx) = unbounded_channel();
         let (recovered, recovered_rx) = oneshot::channel();
         let (ended, ended_rx) = watch::channel(false);
-        let (segments, relocations, keys) = Default::default();
+        let (segments, relocations, keys, lanes) = Default::default();
         let source = RecordFiles {
             log_dir,
             far_dir,
@@ -131,7 +131,6 @@ fn open(
             relocated: Arc::clone(&relocations),
             corrupt_count: metrics.store_damaged.clone(),
         };
-        let lanes = Arc::<LaneIds>::default();
         let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts), Arc::clone(&lanes)));
         let shared = Inner {
             far: Arc::downgrade(&far),

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::handle::Store;
+use super::lookup_names::LookupNames;
 use super::message::Lsn;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
@@ -77,6 +78,21 @@ impl Store {
         self.load_matches(|| query.names()).await;
         self.check_reachable(query).await?;
         self.shared.finder.lookup(query, limit).await
+    }
+
+    /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
+    /// if there are more than `limit` matches.
+    pub(crate) async fn find_by_unique_key_hashes(
+        &self,
+        hashes: Vec<u64>,
+        limit: usize,
+    ) -> Result<Vec<Found>, LookupError> {
+        let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
+        self.load_matches(wanted).await;
+        if !self.find_unreachable(wanted).await.is_empty() {
+            return Err(LookupError::Unreachable);
+        }
+        self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 
     /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.

@@ -8,6 +8,7 @@ use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
+use super::unstored::Unstored;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
 use crate::store::KeyRequest;
@@ -64,11 +65,7 @@ impl TimerService {
                 names.keys.len() - 1
             }));
         }
-        let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
-        let mut unstored = self.prepare_change(hashes, &names.ids).await;
-        let wanted =
-            || LookupNames::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
-        unstored.extend(self.store.find_unreachable(wanted).await);
+        let unstored = self.prepare_bulk_change(&names).await;
         let mut matches = with_deadline(deadline, self.match_all(&names)).await?;
         let mut too_many = matches.too_many(&names);
         if too_many.contains(&true) {
@@ -123,6 +120,16 @@ impl TimerService {
             results = positions.iter().map(|at| results[*at].clone()).collect();
         }
         Ok(BulkResults(results))
+    }
+
+    /// Returns the names whose messages a lookup may miss.
+    async fn prepare_bulk_change(&self, names: &Names<'_>) -> Unstored {
+        let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
+        let mut unstored = self.prepare_change(hashes, &names.ids).await;
+        let wanted =
+            || LookupNames::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
+        unstored.extend(self.store.find_unreachable(wanted).await);
+        unstored
     }
 
     /// A name without a match is undecided if a damaged history file may have had one.

@@ -21,7 +21,7 @@ Each run has a fresh seed, unless ROCKETMQ_TIMER_PROXY_TEST_SEED is set.
   clients      4 min  10,000 clients, or as many as the hard limit of open files allows
   memory              the memory formula of the capacity guide, with skewed workloads
   simulation  20 min  10,000 seeds of the journal's simulation, or JOURNAL_SEEDS; not part of the whole
-  turnover     5 min  memory, disk, startup and latency before and after 2,000,000 cancels, with a release build
+  turnover     8 min  memory, disk, startup and latency before and after 2,000,000 cancels, with a release build
 TEXT
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
-use super::Far;
 use super::checkpoint_delta::CheckpointDelta;
 use super::slot_file::BlockBuilder;
+use super::{Far, FarContext};
 use crate::store::level::{Slot, UncopiedMessage};
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{Record, RecordCodec};
@@ -65,6 +66,18 @@ impl Far {
             );
         }
         Ok(stats)
+    }
+
+    /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
+    /// Does not sleep while messages arrive faster than they are copied, because that would
+    /// eventually block producers. `remaining` is the number of messages taken from the inbox but
+    /// not yet copied.
+    pub(super) fn throttle(ctx: &FarContext, remaining: usize, since: &mut Duration) {
+        if !ctx.inbox.is_falling_behind(remaining) {
+            let took = ctx.clock.monotonic().saturating_sub(*since);
+            std::thread::sleep(took.min(Duration::from_millis(20)));
+        }
+        *since = ctx.clock.monotonic();
     }
 
     /// Builds a block from the timerlog records of messages in one slot.

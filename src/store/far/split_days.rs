@@ -82,12 +82,8 @@ impl Far {
             delta.set(state);
             Ok((Vec::new(), ()))
         })?;
-        tracing::debug!(
-            day_ms = state.slot.start_ms,
-            bytes = end,
-            total = state.len,
-            "split day file"
-        );
+        let day_ms = state.slot.start_ms;
+        tracing::debug!(day_ms, bytes = end, total = state.len, "split day file");
         Ok(true)
     }
 }
