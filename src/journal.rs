@@ -53,6 +53,7 @@ mod store_adapter;
 mod supervisor;
 mod tail;
 mod topic_routes;
+mod unreachable_queues;
 mod unused_check;
 mod view;
 mod waiting_cancels;

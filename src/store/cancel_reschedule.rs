@@ -8,7 +8,8 @@
 //! The request follows the same path as the message. Each stage searches the messages it owns, and
 //! otherwise forwards the request in order with the messages it has already forwarded. So the
 //! request cannot miss the message, and a withdrawn message has no other owner. The writer is
-//! skipped if it has already passed the message on.
+//! skipped if it has already passed the message on. Most far messages are withdrawn on the caller's
+//! thread; see `store/far/unsealed_slots.rs`.
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 use super::completion::Completion;
 use super::error::HoldError;
+use super::far::grant_from_file;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
 use super::message::{Due, Hold, Place, TimerId};
@@ -258,10 +260,14 @@ impl Store {
     }
 
     fn route_withdrawal(&self, withdrawal: Withdrawal) {
-        match self.shared.far.upgrade() {
-            // Skip the writer, which may be blocked on the disk.
-            Some(far) if far.has_received(withdrawal.place.1) => far.withdraw(withdrawal),
-            _ => self.shared.queue.withdraw(withdrawal),
+        let shared = &self.shared;
+        // Skip the writer if possible, because it may be blocked on the disk.
+        let far = shared.far.upgrade().filter(|far| far.has_received(withdrawal.place.1));
+        let Some(far) = far else { return shared.queue.withdraw(withdrawal) };
+        let file = shared.unsealed.lock().try_withdraw(&withdrawal, &shared.counts);
+        match file {
+            Some(number) => grant_from_file(withdrawal, number, &shared.lanes, &far),
+            None => far.withdraw(withdrawal),
         }
     }
 

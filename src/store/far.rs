@@ -72,7 +72,7 @@ pub(super) use super::far::loss_markers::dropped_losses;
 pub(super) use super::far::pending_reader::PendingReader;
 pub(super) use super::far::slot_file::{SlotFile, slot_path};
 pub(super) use super::far::stale_checkpoint::find_uncovered_file;
-pub(super) use super::far::unsealed_slots::UnsealedSlots;
+pub(super) use super::far::unsealed_slots::{UnsealedSlots, grant_from_file};
 pub(super) use super::far::verify::{SlotFinding, SlotVerifier};
 use super::far::wheel_loader::WheelLoader;
 use super::level::{Boundaries, Level, UncopiedMessage};
@@ -91,6 +91,7 @@ use crate::disk::Disk;
 use crate::disk::access::{ShortageWait, wait_during_shortages};
 use crate::disk::failure::is_temporary;
 use crate::metrics::Metrics;
+use crate::sync::Mutex;
 
 /// Maximum time that updates wait in the inbox before a round starts.
 const MAX_ROUND_DELAY_MS: i64 = 15_000;
@@ -136,6 +137,7 @@ pub(super) struct FarContext {
     pub(super) metrics: Metrics,
     pub(super) queue: Arc<CommitQueue>,
     pub(super) inbox: Arc<FarInbox>,
+    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
     pub(super) timer: Arc<WheelHandle>,
     pub(super) lanes: Arc<LaneIds>,
     pub(super) counts: Arc<PendingCounts>,

@@ -44,6 +44,7 @@ use super::writer::Writer;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::Disk;
 use crate::metrics::Metrics;
+use crate::sync::Mutex;
 
 /// Startup warns about messages that are overdue by at least this long: one hour.
 const LONG_OVERDUE_MS: i64 = 3_600_000;
@@ -67,6 +68,7 @@ struct Engine {
     space: Arc<FreeSpace>,
     due: UnboundedSender<Notice>,
     far: Arc<FarInbox>,
+    unsealed: Arc<Mutex<far::UnsealedSlots>>,
     source: RecordFiles,
     replicator: Option<Arc<dyn Replicator>>,
     at_start: Arc<StateAtStart>,
@@ -114,7 +116,6 @@ fn open(
 ) -> Result<Opening, OpenError> {
     let (dir, disk) = (options.dir.clone(), Disk::new(Arc::clone(&options.fault)));
     let (lock, format) = lock_and_prepare(&options, &disk)?;
-    let (log_dir, far_dir) = (lock_and_format::dir_of(&dir), far::dir_of(&dir));
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
     let history = new_history(&options, format, &clock, metrics);
     let start = || {
@@ -122,21 +123,22 @@ fn open(
         let (due, due_rx) = unbounded_channel();
         let (recovered, recovered_rx) = oneshot::channel();
         let (ended, ended_rx) = watch::channel(false);
-        let (segments, relocations, keys, lanes) = Default::default();
+        let (segments, relocations, keys) = Default::default();
         let source = RecordFiles {
-            log_dir,
-            far_dir,
+            log_dir: lock_and_format::dir_of(&dir),
+            far_dir: far::dir_of(&dir),
             format,
             segments: Arc::clone(&segments),
             relocated: Arc::clone(&relocations),
             corrupt_count: metrics.store_damaged.clone(),
         };
-        let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts), Arc::clone(&lanes)));
-        let shared = Inner {
+        let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts)));
+        let shared = Arc::new(Inner {
             far: Arc::downgrade(&far),
+            unsealed: Arc::default(),
             queue: Arc::new(queue),
             timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
-            lanes,
+            lanes: Arc::new(LaneIds::default()),
             counts: Arc::clone(&counts),
             reader: Reader::start(&source)?,
             finder: Finder::new(source.clone(), Arc::clone(&keys)),
@@ -149,10 +151,11 @@ fn open(
             withdrawn: Arc::default(),
             replicator: replicator.clone(),
             at_start: Arc::default(),
-        };
+        });
         let engine = Engine {
             progress: Arc::new(ProgressFiles::new(&dir, format, &disk)),
             far,
+            unsealed: Arc::clone(&shared.unsealed),
             options,
             format,
             disk,
@@ -178,8 +181,7 @@ fn open(
             engine.run(recovered);
             ended.send_replace(true);
         })?;
-        let store = Store { shared: Arc::new(shared) };
-        Ok(Opening { store, due: due_rx, recovered: recovered_rx })
+        Ok(Opening { store: Store { shared }, due: due_rx, recovered: recovered_rx })
     };
     start().map_err(OpenError::io("cannot start threads for", &dir))
 }
@@ -388,6 +390,7 @@ impl Engine {
             metrics: self.metrics.clone(),
             queue: Arc::clone(&self.queue),
             inbox: Arc::clone(&self.far),
+            unsealed: Arc::clone(&self.unsealed),
             timer: Arc::clone(&self.timer),
             lanes: Arc::clone(&self.lanes),
             counts: Arc::clone(&self.counts),

@@ -71,7 +71,7 @@ impl Catalog {
             files,
             open,
             sealed: BTreeMap::new(),
-            unsealed: Arc::clone(&ctx.inbox.slots),
+            unsealed: Arc::clone(&ctx.unsealed),
             completion_files: HashMap::new(),
             checkpoint,
             obsolete: Vec::new(),

@@ -7,7 +7,11 @@ use super::checkpoint::Checkpoint;
 use super::early_completions::EarlyCompletions;
 use super::files_by_time::FilesByTime;
 use super::purged::Purged;
-use crate::store::message::{Lsn, Place};
+use crate::store::counts::PendingCounts;
+use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
+use crate::store::near::lane_ids::LaneIds;
+use crate::store::near::order_gate::Withdrawal;
+use crate::store::queues::to_far::FarInbox;
 
 /// Its lock is never held during disk I/O.
 #[derive(Debug, Default)]
@@ -21,7 +25,7 @@ pub(crate) struct UnsealedSlots {
     retained: Vec<Lsn>,
     /// The unsealed files that the far thread is not sealing, splitting or replacing.
     pub(super) shared: BTreeSet<u32>,
-    /// Counts the withdrawals.
+    /// Counts the withdrawals, so that a recount can subtract those that happen meanwhile.
     pub(super) withdrawals: u64,
 }
 
@@ -33,11 +37,23 @@ impl UnsealedSlots {
     }
 
     /// Returns the file of a pending message. `None`: only the far thread can decide.
-    pub(crate) fn try_withdraw(&mut self, key: Place, is_probe: bool) -> Option<u32> {
+    pub(crate) fn try_withdraw(
+        &mut self,
+        withdrawal: &Withdrawal,
+        counts: &PendingCounts,
+    ) -> Option<u32> {
+        let key = withdrawal.place;
         let numbers = self.files.containing(key);
-        let is_shared = numbers.iter().all(|number| self.shared.contains(number))
-            && self.retained.binary_search(&key.1).is_err();
-        is_shared.then(|| self.withdraw(&numbers, key, is_probe))?
+        let is_shared = numbers.iter().all(|number| self.shared.contains(number));
+        if !is_shared || self.retained.binary_search(&key.1).is_ok() {
+            return None;
+        }
+        let number = self.withdraw(&numbers, key, withdrawal.is_probe())?;
+        if !withdrawal.is_probe() {
+            // Under the lock, so that a recount sees both changes or neither.
+            counts.record_loaded(1);
+        }
+        Some(number)
     }
 
     /// `numbers` are the unsealed files that may contain the message. Returns one of them, unless
@@ -58,4 +74,22 @@ impl UnsealedSlots {
         }
         Some(last)
     }
+}
+
+/// Replies to a request whose message is pending in this slot file.
+pub(crate) fn grant_from_file(
+    withdrawal: Withdrawal,
+    number: u32,
+    lanes: &LaneIds,
+    inbox: &FarInbox,
+) {
+    if withdrawal.is_probe() {
+        return withdrawal.reply_to_probe(true);
+    }
+    // Only the topic of its lane matters.
+    let topic = withdrawal.topic.clone();
+    let lane = LaneKey { broker: String::new(), topic, queue: 0, ordered: false };
+    let lane = lanes.acquire_loaded(&lane, 1);
+    let (due_ms, lsn) = withdrawal.place;
+    inbox.grant(withdrawal, Due { due_ms, lsn, len: 0, lane, home: Home::slot(number, 0) });
 }

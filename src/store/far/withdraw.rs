@@ -2,9 +2,9 @@
 
 use super::Far;
 use super::catalog::SlotWithdrawal;
-use crate::store::level::UncopiedMessage;
+use super::unsealed_slots::grant_from_file;
 use crate::store::near::order_gate::{Notice, Withdrawn};
-use crate::store::queues::to_far::extract_withdrawn;
+use crate::store::queues::to_far::{extract_withdrawn, find_uncopied};
 
 impl Far {
     /// Handles withdrawals of messages in the far levels and forwards the rest to the wheel.
@@ -24,8 +24,7 @@ impl Far {
         let mut uncopied = extract_withdrawn(&mut self.uncopied, &withdrawals);
         for withdrawal in withdrawals {
             let (lsn, is_probe) = (withdrawal.place.1, withdrawal.is_probe());
-            let is_uncopied =
-                || self.uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).is_ok();
+            let is_uncopied = || find_uncopied(&self.uncopied, lsn).is_some();
             if is_probe && (uncopied.contains_key(&lsn) || is_uncopied()) {
                 withdrawal.reply_to_probe(true);
                 continue;
@@ -40,7 +39,7 @@ impl Far {
                 Ok(SlotWithdrawal::File(_)) if is_probe => withdrawal.reply_to_probe(true),
                 Ok(SlotWithdrawal::File(number)) => {
                     self.ctx.counts.record_loaded(1);
-                    self.ctx.inbox.grant_from_file(withdrawal, number);
+                    grant_from_file(withdrawal, number, &self.ctx.lanes, &self.ctx.inbox);
                 }
                 Ok(SlotWithdrawal::Completed) => withdrawal.answer(Withdrawn::Gone),
                 Ok(SlotWithdrawal::Elsewhere) => {

@@ -5,10 +5,9 @@
 //! far levels ─ checkpoints ─► indexer ─ new slot file entries ─► RocksDB ─► lookups
 //! ```
 //!
-//! It is derived from the slot and cancel files alone and does not depend on the timerlog. If it is behind, it
-//! catches up; if it is missing or corrupt, it is rebuilt. Only lookups ever wait for it.
+//! It is derived from the slot and cancel files alone, and does not depend on the timerlog. If it is
+//! behind, it catches up; if it is missing or corrupt, it is rebuilt. Only lookups ever wait for it.
 
-mod cancel_index;
 mod database;
 mod directory;
 mod entries;
@@ -23,7 +22,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-pub(in crate::store) use super::key_index::cancel_index::MIN_INDEXED_BYTES;
+pub(in crate::store) use super::key_index::database::MIN_INDEXED_BYTES;
 use super::key_index::database::{KeyCursor, KeyDatabase};
 pub(crate) use super::key_index::entries::SlotLocation;
 pub(crate) use super::key_index::indexer::KeyIndexer;

@@ -7,12 +7,9 @@ use super::mailbox::Mailbox;
 use super::recent_cancels::RecentCancels;
 use crate::clock::{Alarm, EpochMs};
 use crate::store::counts::PendingCounts;
-use crate::store::far::UnsealedSlots;
 use crate::store::level::UncopiedMessage;
-use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
-use crate::store::near::lane_ids::LaneIds;
+use crate::store::message::{Due, Lsn, Place};
 use crate::store::near::order_gate::{Withdrawal, Withdrawn};
-use crate::sync::Mutex;
 
 /// Updates are processed without further delay once they reach this many record bytes, this many
 /// entries, or a quarter of the memory budget.
@@ -23,9 +20,7 @@ const FLUSH_THRESHOLD_ENTRIES: u64 = 256 << 10;
 pub(crate) struct FarInbox {
     updates: Mailbox<FarUpdates>,
     counts: Arc<PendingCounts>,
-    lanes: Arc<LaneIds>,
     pub(crate) cancels: RecentCancels,
-    pub(crate) slots: Arc<Mutex<UnsealedSlots>>,
 }
 
 /// The updates accumulated since the far thread last took them.
@@ -69,13 +64,9 @@ pub(crate) struct FarInboxStatus {
 }
 
 impl FarInbox {
-    pub(crate) fn new(
-        alarm: Arc<dyn Alarm>,
-        counts: Arc<PendingCounts>,
-        lanes: Arc<LaneIds>,
-    ) -> Self {
+    pub(crate) fn new(alarm: Arc<dyn Alarm>, counts: Arc<PendingCounts>) -> Self {
         let updates = Mailbox::new(FarUpdates::default(), alarm);
-        Self { updates, counts, lanes, cancels: RecentCancels::default(), slots: Arc::default() }
+        Self { updates, counts, cancels: RecentCancels::default() }
     }
 
     fn should_flush(&self, updates: &FarUpdates) -> bool {
@@ -136,21 +127,12 @@ impl FarInbox {
         lsn < self.updates.lock().position
     }
 
-    /// Withdraws a message that the writer no longer owns. The reply comes at once if it is in the
-    /// inbox or in a shared slot file, and otherwise from another thread.
+    /// Withdraws a message that the writer no longer owns. The reply comes at once if the message is
+    /// in the inbox, and otherwise from another thread.
     pub(crate) fn withdraw(&self, withdrawal: Withdrawal) {
-        let is_probe = withdrawal.is_probe();
-        if let Some(due) = self.withdraw_uncopied(withdrawal.place.1, is_probe) {
+        if let Some(due) = self.withdraw_uncopied(withdrawal.place.1, withdrawal.is_probe()) {
             return self.grant(withdrawal, due);
         }
-        let mut slots = self.slots.lock();
-        if let Some(number) = slots.try_withdraw(withdrawal.place, is_probe) {
-            // Under the lock, so that a recount sees both changes or neither.
-            self.counts.record_loaded((!is_probe).into());
-            drop(slots);
-            return self.grant_from_file(withdrawal, number);
-        }
-        drop(slots);
         self.updates.update(|updates| {
             updates.withdrawals.push(withdrawal);
             updates.withdrawals.len() == 1
@@ -168,25 +150,13 @@ impl FarInbox {
         is_pending.then_some(due)
     }
 
+    /// Replies to a request whose message is pending.
     pub(crate) fn grant(&self, withdrawal: Withdrawal, due: Due) {
         if withdrawal.is_probe() {
             return withdrawal.reply_to_probe(true);
         }
         self.counts.add_overdue(1);
         withdrawal.answer(Withdrawn::Here { due, maybe_sent: false });
-    }
-
-    /// The caller counts the message as loaded.
-    pub(crate) fn grant_from_file(&self, withdrawal: Withdrawal, number: u32) {
-        if withdrawal.is_probe() {
-            return withdrawal.reply_to_probe(true);
-        }
-        // Only the topic of its lane matters.
-        let topic = withdrawal.topic.clone();
-        let lane = LaneKey { broker: String::new(), topic, queue: 0, ordered: false };
-        let lane = self.lanes.acquire_loaded(&lane, 1);
-        let (due_ms, lsn) = withdrawal.place;
-        self.grant(withdrawal, Due { due_ms, lsn, len: 0, lane, home: Home::slot(number, 0) });
     }
 
     pub(crate) fn take_withdrawals(&self) -> Vec<Withdrawal> {
@@ -267,7 +237,7 @@ impl FarInbox {
 }
 
 /// `uncopied` is sorted by LSN.
-fn find_uncopied(uncopied: &[UncopiedMessage], lsn: Lsn) -> Option<Due> {
+pub(crate) fn find_uncopied(uncopied: &[UncopiedMessage], lsn: Lsn) -> Option<Due> {
     let index = uncopied.binary_search_by_key(&lsn, UncopiedMessage::lsn).ok()?;
     Some(uncopied[index].due)
 }

@@ -2,6 +2,8 @@
 //! data and is rebuilt after any failure. There is no write-ahead log: after a crash, both the
 //! entries and the recorded progress are as of the last flush.
 
+mod cancel_index;
+
 use std::convert::Infallible;
 use std::fs::File;
 use std::io;
@@ -17,7 +19,8 @@ use rocksdb::{
     UniversalCompactOptions, WriteBatch,
 };
 
-use super::cancel_index::LiveCancelFiles;
+use self::cancel_index::LiveCancelFiles;
+pub(in crate::store) use self::cancel_index::MIN_INDEXED_BYTES;
 use super::entries::{
     APPLIED_KEY, AppliedState, FIRST_GENERATIONS_KEY, IndexBatch, LEGACY_APPLIED_KEY, SlotLocation,
     TOPICS_KEY, decode_locations, generation_of, group_prefix, lsn_of,
@@ -53,8 +56,6 @@ const FILTER_SIZE_DIVISOR: u64 = 8;
 /// The SST file being prepared for ingestion. One left by a crash is overwritten.
 const INGEST_FILE: &str = "next";
 
-const CANCELS: &str = "cancels";
-
 /// An open key index database.
 pub(super) struct KeyDatabase {
     db: DB,
@@ -64,7 +65,7 @@ pub(super) struct KeyDatabase {
     /// `None` if the database is in memory.
     disk: Option<Disk>,
     live: Arc<LiveRanges>,
-    pub(super) live_cancel_files: Arc<LiveCancelFiles>,
+    live_cancel_files: Arc<LiveCancelFiles>,
 }
 
 // === impl KeyDatabase ===
@@ -93,7 +94,7 @@ impl KeyDatabase {
         let live_cancel_files = Arc::<LiveCancelFiles>::default();
         let families = [
             ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, options.clone()),
-            ColumnFamilyDescriptor::new(CANCELS, cancel_options(&options, &live_cancel_files)),
+            cancel_index::descriptor(&options, &live_cancel_files),
         ];
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(database_error)?;
         // By default these options rewrite every entry once a month, which is unnecessary.
@@ -191,38 +192,6 @@ impl KeyDatabase {
             .and_then(|()| file.finish())
             .and_then(|()| self.db.ingest_external_file_cf_opts(family, &options, vec![&path]))
             .map_err(database_error)
-    }
-
-    /// The keys must be sorted.
-    pub(super) fn ingest_cancels<'a>(
-        &self,
-        mut entries: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    ) -> io::Result<()> {
-        self.ingest(CANCELS, |file| entries.try_for_each(|(key, value)| file.put(key, value)))
-    }
-
-    pub(super) fn cancel_value(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.db.get_cf(self.family(CANCELS)?, key).map_err(database_error)
-    }
-
-    /// Visits the keys of the cancel index that start with one of these hashes.
-    pub(super) fn visit_cancel_keys(
-        &self,
-        hashes: impl IntoIterator<Item = u64>,
-        mut visit: impl FnMut(&[u8]),
-    ) -> io::Result<()> {
-        let mut options = ReadOptions::default();
-        options.set_prefix_same_as_start(true);
-        let mut entries = self.db.raw_iterator_cf_opt(self.family(CANCELS)?, options);
-        for hash in hashes {
-            entries.seek(hash.to_be_bytes());
-            while let Some(key) = entries.key() {
-                visit(key);
-                entries.next();
-            }
-            entries.status().map_err(database_error)?;
-        }
-        Ok(())
     }
 
     /// Returns a cursor for a series of lookups. Ascending hash order is fastest.
@@ -377,17 +346,6 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     // Background work must not take CPU time from message traffic.
     lower_database_priority()?;
     Ok(options)
-}
-
-/// RocksDB's monthly compaction removes the entries of expired files, if no other one does.
-fn cancel_options(base: &Options, live: &Arc<LiveCancelFiles>) -> Options {
-    let live = Arc::clone(live);
-    let mut options = base.clone();
-    options.set_compaction_filter("expired", move |_, key, _| match live.is_obsolete(key) {
-        true => Decision::Remove,
-        false => Decision::Keep,
-    });
-    options
 }
 
 #[cfg(test)]

@@ -12,16 +12,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use rocksdb::compaction_filter::Decision;
+use rocksdb::{ColumnFamilyDescriptor, Options, ReadOptions};
 
-use super::database::KeyDatabase;
+use super::KeyDatabase;
+use crate::disk::failure::database_error;
 use crate::store::cancel_record::{CancelRecord, CancelSearch};
 use crate::store::encoding::{PutFields, u32_at, u64_at};
 use crate::store::far::{CancelBlocks, CancelFile};
 use crate::store::log::lock_and_format::Format;
 
-/// Fewer bytes are read faster than they are indexed.
+const FAMILY: &str = "cancels";
+/// Reading fewer bytes in each search is cheaper than indexing them.
 pub(in crate::store) const MIN_INDEXED_BYTES: u64 = 256 << 10;
 /// About 600,000 records. Lookups may wait for one step.
 const MAX_STEP_BYTES: u64 = 32 << 20;
@@ -44,44 +49,62 @@ fn block_of(key: &[u8]) -> Option<(u32, u64)> {
     Some((u32::from_be_bytes(*file), u64::from_be_bytes(offset.try_into().ok()?)))
 }
 
-/// The numbers of the cancel files that have not expired.
-#[derive(Debug, Default)]
-pub(super) struct LiveCancelFiles(ArcSwapOption<BTreeSet<u32>>);
+/// The numbers of the cancel files that have not expired. `None` until they are known.
+pub(super) type LiveCancelFiles = ArcSwapOption<BTreeSet<u32>>;
 
-impl LiveCancelFiles {
-    /// Always false until the files are known.
-    pub(super) fn is_obsolete(&self, key: &[u8]) -> bool {
-        let live = self.0.load();
-        live.as_ref().zip(block_of(key)).is_some_and(|(live, (file, _))| !live.contains(&file))
-    }
+/// Any compaction removes the entries of expired files. RocksDB runs one at least monthly.
+pub(super) fn descriptor(base: &Options, live: &Arc<LiveCancelFiles>) -> ColumnFamilyDescriptor {
+    let live = Arc::clone(live);
+    let mut options = base.clone();
+    options.set_compaction_filter("expired", move |_, key, _| {
+        match (&*live.load(), block_of(key)) {
+            (Some(live), Some((file, _))) if !live.contains(&file) => Decision::Remove,
+            _ => Decision::Keep,
+        }
+    });
+    ColumnFamilyDescriptor::new(FAMILY, options)
 }
 
 impl KeyDatabase {
     fn indexed_cancels(&self) -> io::Result<BTreeMap<u32, u64>> {
-        let bytes = self.cancel_value(PROGRESS_KEY)?.unwrap_or_default();
+        let bytes = self.db.get_cf(self.family(FAMILY)?, PROGRESS_KEY).map_err(database_error)?;
+        let bytes = bytes.unwrap_or_default();
         Ok(bytes.chunks(12).filter_map(|it| u32_at(it, 0).zip(u64_at(it, 4))).collect())
     }
 
-    pub(super) fn locate_cancels(&self, searches: &[CancelSearch]) -> io::Result<CancelBlocks> {
-        // First, because the entries are at least as new then.
+    pub(in super::super) fn locate_cancels(
+        &self,
+        searches: &[CancelSearch],
+    ) -> io::Result<CancelBlocks> {
+        // The progress is read first, so the entries are at least as new.
         let mut blocks = CancelBlocks { indexed: self.indexed_cancels()?, ..Default::default() };
-        if !blocks.indexed.is_empty() {
-            let hashes: BTreeSet<_> = searches.iter().map(|search| search.hash()).collect();
-            self.visit_cancel_keys(hashes, |key| blocks.matches.extend(block_of(key)))?;
+        if blocks.indexed.is_empty() {
+            return Ok(blocks);
+        }
+        let mut options = ReadOptions::default();
+        options.set_prefix_same_as_start(true);
+        let mut entries = self.db.raw_iterator_cf_opt(self.family(FAMILY)?, options);
+        for hash in searches.iter().map(|search| search.hash()).collect::<BTreeSet<_>>() {
+            entries.seek(hash.to_be_bytes());
+            while let Some(key) = entries.key() {
+                blocks.matches.extend(block_of(key));
+                entries.next();
+            }
+            entries.status().map_err(database_error)?;
         }
         Ok(blocks)
     }
 
-    /// Indexes the next records. Returns whether more are waiting. A damaged block is never passed,
-    /// so every search finds the damage.
-    pub(super) fn index_cancels(
+    /// Indexes the next records. Returns whether more are waiting. It stops at a damaged block, so
+    /// every search reads that block and notices.
+    pub(in super::super) fn index_cancels(
         &self,
         files: &[CancelFile],
         far_dir: &Path,
         format: &Format,
     ) -> io::Result<bool> {
         let numbers = files.iter().map(|file| file.number).collect::<BTreeSet<_>>();
-        self.live_cancel_files.0.store(Some(numbers.into()));
+        self.live_cancel_files.store(Some(numbers.into()));
         let indexed = self.indexed_cancels()?;
         let start_of = |file: &CancelFile| indexed.get(&file.number).copied().unwrap_or_default();
         let waiting: u64 = files.iter().map(|file| file.len.saturating_sub(start_of(file))).sum();
@@ -111,8 +134,10 @@ impl KeyDatabase {
         if remaining < MAX_STEP_BYTES {
             keys.sort_unstable();
             keys.dedup();
-            let entries = keys.iter().map(|key| (&key[..], &[][..]));
-            self.ingest_cancels(entries.chain([(PROGRESS_KEY, &progress[..])]))?;
+            self.ingest(FAMILY, |file| {
+                keys.iter().try_for_each(|key| file.put(key, b""))?;
+                file.put(PROGRESS_KEY, &progress)
+            })?;
         }
         Ok(remaining == 0)
     }

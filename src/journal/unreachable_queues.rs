@@ -1,0 +1,163 @@
+//! Lets a standby respond for a queue that it cannot take over, because the broker is down.
+//!
+//! Its copies have the queue's messages, except for those in the last entries. A proxy that stops
+//! lists these in its other queues. A lookup that matches neither is complete without that proxy.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::timeout;
+
+use super::copies::Copies;
+use super::last_holds::LastHolds;
+use super::outbox::Mode;
+use super::queue::{Queue, Queues};
+use super::record::put_last_holds;
+use super::service::Journal;
+use crate::store::{Held, LookupNames, PageOrder};
+use crate::util::slowdown::RequestTimeout;
+
+/// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
+const MAX_LAG_BYTES: u64 = 8 << 20;
+/// A queue that confirms no entry in this time is listed.
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
+/// Each takes about 20 bytes in an entry.
+const MAX_NAMES: usize = 500_000;
+
+fn names_of(held: &Held) -> impl Iterator<Item = u64> {
+    LookupNames::hashes_of(&held.hold).chain([held.public_id().0])
+}
+
+/// What this proxy knows of a queue that nobody can write.
+pub(super) struct UnreachableQueue {
+    pub(super) queue: Arc<Queue>,
+    copies: Arc<Copies>,
+    last_holds: Arc<LastHolds>,
+}
+
+impl UnreachableQueue {
+    /// `None` unless the copies and the list have all messages between them.
+    fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
+        let copies = queue.latest_copies()?;
+        let is_complete =
+            queue.mode() == Mode::Local && copies.position()?.has_reached(last_holds.from);
+        is_complete.then_some(Self { queue, copies, last_holds })
+    }
+
+    /// Whether a lookup may have gone on without these copies.
+    pub(super) fn has_changed(&self) -> bool {
+        let current = Self::new(Arc::clone(&self.queue), Arc::clone(&self.last_holds));
+        current.is_none_or(|it| !Arc::ptr_eq(&it.copies, &self.copies))
+    }
+
+    /// Those of `names` that a message of the queue may have. After a read error, that is all.
+    async fn find(&self, names: Arc<LookupNames>) -> Vec<u64> {
+        let wanted = Arc::clone(&names);
+        let copied = self.copies.run(move |copies| copies.names_in_use(&wanted)).await;
+        let is_copied = |name: &u64| copied.as_ref().map_or(true, |found| found.contains(name));
+        let all = names.ids.iter().map(|id| id.0).chain(names.hashes.iter().copied());
+        all.filter(|name| self.last_holds.names.contains(name) || is_copied(name)).collect()
+    }
+}
+
+impl Queues {
+    /// A list is current during the lease on the queue that it was read from. Its proxy resumes no
+    /// queue before it has that one back; see `worker/resume.rs`.
+    pub(super) fn unreachable(&self) -> Vec<UnreachableQueue> {
+        let mut unreachable = Vec::<UnreachableQueue>::new();
+        for taken_over in self.taken_over() {
+            let lists = taken_over.last_holds.lock().clone();
+            for last_holds in lists {
+                let queue = self.get(&taken_over.journal, &last_holds.broker);
+                if !unreachable.iter().any(|it| Arc::ptr_eq(&it.queue, &queue)) {
+                    unreachable.extend(UnreachableQueue::new(queue, last_holds));
+                }
+            }
+        }
+        unreachable
+    }
+
+    /// See [`crate::store::Replicator::find_unreachable`].
+    pub(super) fn find_in_unreachable(
+        &self,
+        names: &dyn Fn() -> LookupNames,
+    ) -> Option<BoxFuture<'static, HashSet<u64>>> {
+        let queues = Some(self.unreachable()).filter(|queues| !queues.is_empty())?;
+        let names = Arc::new(names());
+        let find = async move {
+            let found = join_all(queues.iter().map(|it| it.find(Arc::clone(&names)))).await;
+            found.into_iter().flatten().collect()
+        };
+        Some(find.boxed())
+    }
+}
+
+/// Whether the broker confirms an entry now.
+async fn responds(queue: &Queue) -> bool {
+    if !queue.outbox.lock().is_writable() {
+        return false;
+    }
+    let (sender, appended) = oneshot::channel();
+    queue.outbox.lock().add_records(Vec::new(), Box::new(|it| drop(sender.send(it))));
+    queue.wakeup.notify_one();
+    timeout(PROBE_TIMEOUT.get(), appended).await.is_ok()
+}
+
+fn publish(queue: &Queue, last_holds: &LastHolds) {
+    let mut record = Vec::new();
+    put_last_holds(&mut record, last_holds);
+    queue.outbox.lock().add_records(record, Box::new(drop));
+}
+
+impl Journal {
+    /// Call it after the last response to a send, and before the queues are released.
+    pub(super) async fn publish_last_holds(&self) {
+        let process = self.context.process.id;
+        for queue in self.queues.taken_over() {
+            // The next owner responds for the same stopped proxy.
+            for inherited in queue.last_holds.lock().clone() {
+                publish(&queue, &LastHolds { process, ..LastHolds::clone(&inherited) });
+            }
+        }
+        let mut queues = self.queues.of_journal(&self.context.settings.name);
+        queues.retain(|queue| queue.mode() == Mode::Journaled);
+        if queues.len() < 2 || !self.context.host.has_peers {
+            return;
+        }
+        let probes = join_all(queues.iter().map(|queue| responds(queue))).await;
+        let (writable, stalled): (Vec<_>, Vec<_>) = queues.iter().zip(probes).partition(|it| it.1);
+        for (queue, _) in stalled.into_iter().filter(|_| !writable.is_empty()) {
+            match self.list_last_holds(queue).await {
+                Ok(list) => writable.iter().for_each(|(other, _)| publish(other, &list)),
+                Err(err) => {
+                    tracing::warn!(broker = queue.broker, %err, "cannot list the last messages");
+                }
+            }
+        }
+    }
+
+    async fn list_last_holds(&self, queue: &Queue) -> anyhow::Result<LastHolds> {
+        let position = queue.report.lock().position;
+        let mut from = position.context("the queue has no entry of this proxy")?;
+        from.lsn = from.lsn.saturating_sub(MAX_LAG_BYTES);
+        let store = self.context.store();
+        store.sync().await?;
+        let mut names = BTreeSet::new();
+        let mut next = Some(from.lsn);
+        while let Some(start) = next {
+            let order = PageOrder::Lsn(start..u64::MAX);
+            let page = store.list(&queue.lane_broker, order, false).await?;
+            names.extend(page.messages.iter().flat_map(|(_, held)| names_of(held)));
+            ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
+            next = page.next.map(|(_, lsn)| lsn.0 + 1);
+        }
+        // A message with an unconfirmed cancel has left the store, but is pending in the queue.
+        let ids = queue.outbox.lock().changed_ids();
+        names.extend(store.find_by_ids(&ids).await?.iter().flat_map(|it| names_of(&it.held)));
+        let process = self.context.process.id;
+        Ok(LastHolds { broker: queue.broker.clone(), process, from, names })
+    }
+}
