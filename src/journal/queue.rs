@@ -24,8 +24,8 @@ use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, ReplicatedCallback, Replicator,
-    StoredRecord, UnreplicatedCancels,
+    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, Replicated, ReplicatedCallback,
+    Replicator, StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
 
@@ -93,7 +93,7 @@ pub(super) struct Report {
     pub(super) ruled_out: Vec<Location>,
     /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
-    /// Set while the last entry is by an earlier process on this directory, and has this kind.
+    /// The kind of the last entry, while that is by an earlier process on this directory.
     pub(super) resumes_after: Option<EntryKind>,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
@@ -205,6 +205,14 @@ impl Queue {
 
     pub(super) fn role(&self) -> Role {
         self.report.lock().role
+    }
+
+    /// Queues records that change no message. The receiver gets the result of their append.
+    pub(super) fn append(&self, records: Vec<u8>) -> oneshot::Receiver<Replicated> {
+        let (sender, appended) = oneshot::channel();
+        self.outbox.lock().add_records(records, Box::new(|result| drop(sender.send(result))));
+        self.wakeup.notify_one();
+        appended
     }
 
     /// Waits up to `wait` for the record at `lsn`.

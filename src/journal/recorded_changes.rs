@@ -46,9 +46,7 @@ impl Queues {
 }
 
 fn append(queue: Arc<Queue>, records: Vec<u8>) -> (Arc<Queue>, oneshot::Receiver<Replicated>) {
-    let (sender, appended) = oneshot::channel();
-    queue.outbox.lock().add_records(records, Box::new(|result| drop(sender.send(result))));
     queue.report.lock().last_change_at = Some(since_boot());
-    queue.wakeup.notify_one();
+    let appended = queue.append(records);
     (queue, appended)
 }

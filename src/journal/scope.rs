@@ -169,7 +169,8 @@ impl Journal {
         }
     }
 
-    /// Only a queue's own proxy adds messages to it. The roster says whether that has had it since.
+    /// Only the proxy that a queue is named for adds messages to it. So the store has all of them if
+    /// this is that proxy, or if the roster lists this proxy as the last owner.
     fn state_of_unread(&self, queue: &Queue) -> QueueState {
         let overrides = self.context.parts.overrides.snapshot();
         let owner = overrides.listed_owner(&queue.journal, &queue.broker);

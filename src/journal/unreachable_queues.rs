@@ -22,9 +22,9 @@ use crate::util::slowdown::RequestTimeout;
 
 /// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
 const MAX_LAG_BYTES: u64 = 8 << 20;
-/// A queue that confirms no entry in this time is listed.
+/// A broker that confirms no entry within this time counts as down.
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
-/// Each takes about 20 bytes in an entry.
+/// The most ids and key hashes in one list. Each takes about 20 bytes.
 const MAX_NAMES: usize = 500_000;
 
 fn names_of(held: &Held) -> impl Iterator<Item = u64> {
@@ -97,19 +97,15 @@ impl Queues {
 
 /// Whether the broker confirms an entry now.
 async fn responds(queue: &Queue) -> bool {
-    if !queue.outbox.lock().is_writable() {
-        return false;
-    }
-    let (sender, appended) = oneshot::channel();
-    queue.outbox.lock().add_records(Vec::new(), Box::new(|it| drop(sender.send(it))));
-    queue.wakeup.notify_one();
-    timeout(PROBE_TIMEOUT.get(), appended).await.is_ok()
+    let is_writable = queue.outbox.lock().is_writable();
+    is_writable && timeout(PROBE_TIMEOUT.get(), queue.append(Vec::new())).await.is_ok()
 }
 
 fn publish(queue: &Queue, last_holds: &LastHolds) {
     let mut record = Vec::new();
     put_last_holds(&mut record, last_holds);
-    queue.outbox.lock().add_records(record, Box::new(drop));
+    // The release follows it in the queue.
+    drop(queue.append(record));
 }
 
 impl Journal {

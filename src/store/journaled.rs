@@ -14,7 +14,7 @@ use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
 use super::query::scan::Filter;
 use super::query::scan::totals::BrokerTotals;
-use super::query::{Found, KeyQuery, LookupError};
+use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback};
 use super::replication::{ChangeConfirmation, PageCheck, UnreplicatedCancels};
 use super::topic_counts::DueHistogram;
@@ -55,8 +55,12 @@ impl Store {
         }
     }
 
-    pub(crate) async fn check_reachable(&self, query: &KeyQuery) -> Result<(), LookupError> {
-        let is_reachable = self.find_unreachable(|| query.names()).await.is_empty();
+    /// Fails if [`Self::find_unreachable`] finds any of the names.
+    pub(crate) async fn check_reachable(
+        &self,
+        names: impl Fn() -> LookupNames,
+    ) -> Result<(), LookupError> {
+        let is_reachable = self.find_unreachable(names).await.is_empty();
         if is_reachable { Ok(()) } else { Err(LookupError::Unreachable) }
     }
 

@@ -76,7 +76,7 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         self.load_matches(|| query.names()).await;
-        self.check_reachable(query).await?;
+        self.check_reachable(|| query.names()).await?;
         self.shared.finder.lookup(query, limit).await
     }
 
@@ -89,9 +89,7 @@ impl Store {
     ) -> Result<Vec<Found>, LookupError> {
         let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
         self.load_matches(wanted).await;
-        if !self.find_unreachable(wanted).await.is_empty() {
-            return Err(LookupError::Unreachable);
-        }
+        self.check_reachable(wanted).await?;
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 
@@ -123,7 +121,7 @@ impl Store {
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
         self.load_matches(|| query.names()).await;
-        self.check_reachable(query).await?;
+        self.check_reachable(|| query.names()).await?;
         Ok(self.search_key(query, limit, patience).await?.open)
     }
 

@@ -144,7 +144,7 @@ impl KeyQuery {
         }
     }
 
-    pub(super) fn names(&self) -> LookupNames {
+    pub(crate) fn names(&self) -> LookupNames {
         LookupNames::new(self.id, [&self.key[..]])
     }
 

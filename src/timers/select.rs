@@ -161,7 +161,8 @@ impl TimerService {
             if by == MatchedBy::Key {
                 let query = selector.history_query(&[]);
                 add_unconfirmed(&mut results, self.store.check_confirmed(&query));
-                add_unconfirmed(&mut results, self.store.check_reachable(&selector.query()).await);
+                let reachable = self.store.check_reachable(|| selector.query().names()).await;
+                add_unconfirmed(&mut results, reachable);
                 let (topic, key) = selector.topic_and_key();
                 // The query has no key if the selector has a tag.
                 self.add_unreplicated(&mut results, query.or_key(topic, key)).await;
@@ -251,7 +252,7 @@ impl TimerService {
         candidates.completed.retain(|it| selector.admits(it));
         // A change by key goes on with its other matches, and checks afterwards.
         if candidates.open.is_empty() || !matches!(selector, Selector::Key { .. }) {
-            self.store.check_reachable(&query).await?;
+            self.store.check_reachable(|| query.names()).await?;
         }
         Ok(candidates)
     }

@@ -96,9 +96,7 @@ impl Worker {
     async fn stand_by_offline(&mut self, standby: &mut Standby) -> anyhow::Result<()> {
         if self.is_dropped() {
             self.set_dropped_copies_aside(standby).await?;
-        } else if !self.queue.is_own()
-            && !std::mem::replace(&mut standby.has_opened_saved_copies, true)
-        {
+        } else if !self.queue.is_own() {
             self.open_saved_copies(standby).await;
         }
         if self.queue.wants_retire.load(Ordering::Acquire) {
@@ -107,9 +105,11 @@ impl Worker {
         Ok(())
     }
 
-    /// Lookups search them if the queue's owner stops. The next connection reports any error.
-    async fn open_saved_copies(&self, standby: &Standby) {
-        if standby.replay.is_none() && standby.old_copies.is_none() {
+    /// Opens the copies of an earlier process, which lookups search if the queue's owner stops. The
+    /// next connection reports any error.
+    async fn open_saved_copies(&self, standby: &mut Standby) {
+        let is_first_try = !std::mem::replace(&mut standby.has_opened_saved_copies, true);
+        if is_first_try && standby.replay.is_none() && standby.old_copies.is_none() {
             let saved = self.open_copies(OnOpenError::Keep).await;
             *self.queue.saved_copies.lock() = saved.ok().flatten();
         }

@@ -12,8 +12,7 @@ use super::read::INDEX_LAG;
 use super::rewrite::RewriteProgress;
 use super::successor_check::Successor;
 use super::{Claim, ClaimStatus, Obstacle, POLL_INTERVAL, Worker};
-use crate::api::journal::Replication;
-use crate::api::journal::Role;
+use crate::api::journal::{Replication, Role};
 use crate::clock::since_boot;
 use crate::journal::entry::Entry;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -41,6 +40,25 @@ enum NextStep {
     Resume,
     Follow,
     GiveUp,
+}
+
+/// Whether a standby may own this queue. `waiting` is the kind of the last entry in the queue that
+/// waits for it.
+fn may_be_with_standby(queue: &Queue, waiting: EntryKind) -> bool {
+    let mode = queue.mode();
+    let has_other_owner = queue.has_other_owner();
+    let report = queue.report.lock();
+    let is_unreadable = report.role == Role::Waiting && report.problem.is_some();
+    if is_unreadable || report.role.is_owner() {
+        return false;
+    }
+    match (mode, report.resumes_after) {
+        // A standby can claim a released queue at any moment, so released queues are resumed first.
+        (Mode::Journaled, Some(kind)) => kind != EntryKind::Data && waiting == EntryKind::Data,
+        (Mode::Journaled, None) | (Mode::Removing(_), _) => true,
+        (Mode::Local, _) => has_other_owner && !report.is_abandoned,
+        (Mode::Forced | Mode::Retired, _) => false,
+    }
 }
 
 impl Worker {
@@ -153,33 +171,17 @@ impl Worker {
             && until_ms > Some(self.context.started_ms)
     }
 
-    /// A standby that has another queue of this proxy may respond for this one too, from the list of
-    /// its last holds. That list must stay complete until the standby has handed its queue back.
+    /// Whether the first resume after a start must wait for the proxy's other queues. A standby that
+    /// owns one of them may respond for this queue too, from a list that a new message would
+    /// outdate. See `journal/unreachable_queues.rs`.
     fn awaits_handbacks(&self) -> bool {
         let last = self.view.header().filter(|it| it.process != self.context.process.id);
         let kind = last.map(|it| it.kind).filter(|_| self.queue.is_own());
         self.report(|it| it.resumes_after = kind);
         let Some(kind) = kind.filter(|_| self.context.host.has_peers) else { return false };
-        let may_be_taken_over = |queue: &Arc<Queue>| {
-            let mode = queue.mode();
-            let has_other_owner = queue.has_other_owner();
-            let report = queue.report.lock();
-            // A standby claims a released queue at once, so that one is resumed first.
-            let is_resuming = report
-                .resumes_after
-                .is_some_and(|it| it == EntryKind::Data || kind != EntryKind::Data);
-            let is_unreadable = report.role == Role::Waiting && report.problem.is_some();
-            match mode {
-                _ if is_unreadable || report.role.is_owner() => false,
-                Mode::Journaled => !is_resuming,
-                Mode::Removing(_) => true,
-                Mode::Local => has_other_owner && !report.is_abandoned,
-                Mode::Forced | Mode::Retired => false,
-            }
-        };
         let mut others = self.queues.of_journal(&self.queue.journal);
         others.retain(|queue| !Arc::ptr_eq(queue, &self.queue));
-        others.iter().any(may_be_taken_over)
+        others.iter().any(|queue| may_be_with_standby(queue, kind))
     }
 
     fn may_resume(&self, claim: &Claim) -> bool {

@@ -173,7 +173,8 @@ impl Far {
         Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
     }
 
-    /// Like [`Self::compaction_step`], for the files that their counts do not make candidates.
+    /// Continues to measure a file's completed bytes. Returns the pause before the next step, or
+    /// `None` if no file needs a measurement.
     fn measure_step(&mut self, now: EpochMs) -> io::Result<Option<i64>> {
         if self.compactor.measurement.is_none() {
             self.compactor.measured.retain(|number, _| self.catalog.get(*number).is_some());

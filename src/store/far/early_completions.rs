@@ -212,6 +212,9 @@ mod tests {
         let format = Format::for_test(5, 8192);
         let dir = tempfile::tempdir().unwrap();
         let completions = [(-5, Lsn(8)), (7, Lsn(16)), (7, Lsn(64))];
+        let mut early = EarlyCompletions::default();
+        assert!(early.record(3, completions) && !early.record(3, completions));
+        assert_eq!(early.changed_files(), [3]);
         let path = completion_list_path(dir.path(), 3);
         std::fs::write(&path, encode(&completions, 3, 9, &format)).unwrap();
         let read = |number, required| read(dir.path(), &state(number, required), &format).unwrap();

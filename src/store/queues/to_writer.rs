@@ -380,8 +380,8 @@ impl CommitQueue {
 
     // === Called by the writer ===
 
-    /// Waits for work. Holds and cancels wait according to `linger`, and completions for up to 5 ms. Returns
-    /// after `idle_limit` even if there is no work.
+    /// Waits for work. Holds and cancels wait according to `linger`, and completions for up to
+    /// 5 ms. Returns after `idle_limit` even if there is no work.
     pub(crate) fn take(&self, idle_limit: Option<Duration>, linger: Linger) -> WriterWork {
         let now = self.clock.monotonic();
         let mut state = self.lock();

@@ -15,7 +15,7 @@ use crate::store::far::sealed_slot::SealedSlot;
 use crate::store::level::Slot;
 use crate::store::message::{Lsn, Place};
 
-/// Requests wait while this many completions are recorded.
+/// Completions are recorded in chunks of this size, because requests need the same lock.
 const COMPLETIONS_PER_LOCK: usize = 1_024;
 
 /// The result of withdrawing a message from the slot files.
@@ -82,7 +82,8 @@ impl Catalog {
         Ok(file.map_or(SlotWithdrawal::Completed, SlotWithdrawal::File))
     }
 
-    /// Call it before a file's completions are passed on. A later withdrawal would not follow them.
+    /// Sends the file's withdrawals to the far thread until the next checkpoint. Call it before its
+    /// completions are copied, because the copy would lack a later withdrawal.
     pub(in super::super) fn stop_sharing(&self, number: u32) {
         self.unsealed.lock().shared.remove(&number);
     }

@@ -58,7 +58,7 @@ impl Catalog {
             }
         }
         self.checkpoint.files = self.files.values().copied().collect();
-        // The completions in the timerlog are still missing, so no file is shared yet.
+        // No file is shared yet, because the completions in the timerlog have not been applied.
         self.unsealed.lock().set_checkpoint(&self.checkpoint, BTreeSet::new());
         self.open.retain(|_, number| self.files.contains_key(number));
         Ok(damaged)

@@ -348,7 +348,7 @@ impl IndexerRun<'_> {
         Ok(outcome)
     }
 
-    /// Lookups of messages wait for the next checkpoint, so that interrupts it.
+    /// Stops at a newer checkpoint, because lookups of messages wait until that is indexed.
     fn index_cancels(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let KeyIndexer { far_dir, format, key_index, .. } = self.indexer;
         while self.table.index_cancels(&checkpoint.cancels.files, far_dir, format)?
