@@ -80,6 +80,7 @@ fn after_a_restart_a_broken_broker_does_not_make_other_cancels_incomplete() {
     test.group.start(A);
     assert_eq!(test.producer.cancel(A, By::RecallHandle, held), "never");
     assert_eq!(test.group.api(A, "DELETE", "timers/unknown", "").status, 404);
+    assert_eq!(test.group.api(A, "POST", "timers/cancel", "unknown").body, "unknown unknown\n");
 }
 
 /// Also returns `broker-b`, which stays healthy.
