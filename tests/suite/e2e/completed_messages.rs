@@ -85,7 +85,9 @@ async fn a_stalled_store_does_not_make_a_cancelled_message_pending() {
     let proxy =
         Proxy::for_broker(&broker.address(), StallingClock(clock.clone(), Arc::clone(&stall)))
             .await;
-    hold_all(&mut proxy.client().await, [1, 2].map(|it| order(it, "", 86_400_000)).into()).await;
+    // The probe for a near message passes the far thread. Most far messages do without it.
+    let sends = vec![order(1, "", 86_400_000), order(2, "", 120_000)];
+    hold_all(&mut proxy.client().await, sends).await;
     let admin = Admin::at(&proxy.app.admin);
     admin.ok("DELETE /api/v1/timers/AC110001").await;
     *stall.is_wanted.lock() = true;
