@@ -10,7 +10,8 @@ use crate::e2e::harness::until;
 use crate::support::http::blocking_request;
 use crate::support::peer::{Act, Reply};
 
-/// Passes each connection to the next of its backends.
+/// Passes two connections to each backend in turn. With one, two proxies that sample at the same
+/// interval could each reach the same backend every time.
 struct LoadBalancer {
     address: String,
     backends: Arc<Mutex<Vec<String>>>,
@@ -37,7 +38,7 @@ impl LoadBalancer {
     }
 
     fn add(&self, backend: &str) {
-        self.backends.lock().unwrap().push(backend.to_owned());
+        self.backends.lock().unwrap().extend([backend.to_owned(), backend.to_owned()]);
     }
 }
 
@@ -74,17 +75,20 @@ fn a_load_balanced_peer_address_is_a_page_and_confirms_no_cancel() {
     hosts[1].expect("send --topic Orders --delay 1h --keys order-7", 0, "held until");
     let cancel =
         || blocking_request(&first.admin, "DELETE", "/api/v1/timers?topic=Orders&key=order-7", "");
-    // An introduction may have led to the other proxy before the address is recognized.
-    let response = cancel().json();
-    assert!(response["complete"] != true || response["messages"][0]["outcome"] == "never");
+    // Until a second process has responded at the address, the introduction reaches the other proxy.
+    hosts[0].runtime.block_on(until("the address is recognized", || {
+        let response = cancel();
+        if response.json()["complete"] == true {
+            assert_eq!(response.json()["messages"][0]["outcome"], "never");
+            return false;
+        }
+        response.body.contains("may be load-balanced")
+    }));
     for host in &hosts {
         let status = await_status(host, |status| status.contains(CAUSE));
         assert_eq!(severity_of(&status, "peer-settings"), "page");
         host.expect("check", 1, CAUSE);
     }
-    let response = cancel();
-    assert!(response.body.contains("may be load-balanced"), "{response:?}");
-    assert_ne!(response.json()["complete"], true);
 }
 
 #[test]
