@@ -23,7 +23,7 @@ use self::world::Defect;
 
 const SEEDS: u64 = 9;
 /// One for each event.
-const GROUP_SEEDS: u64 = 13;
+const GROUP_SEEDS: u64 = 14;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 
