@@ -22,7 +22,6 @@ mod database;
 mod directory;
 mod entry;
 mod first_start;
-mod former_names;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod header;
@@ -32,7 +31,6 @@ mod known_orphans;
 mod last_holds;
 mod loader;
 mod location;
-mod name_search;
 mod orphans;
 mod outbox;
 mod owner_state;

@@ -211,10 +211,6 @@ impl Journal {
                 queue.skips_unreadable.store(true, Ordering::Release);
                 has_effect = true;
             }
-            if self.misses_former_names(queue) {
-                queue.report.lock().former_names.is_accepted = true;
-                has_effect = true;
-            }
         }
         if has_effect {
             return Ok(());

@@ -56,9 +56,6 @@ impl Journal {
         if self.is_missing(queue) {
             add(JournalNotRecovered, &explain_missing(queue));
         }
-        for warning in self.context.former_name_warnings(&self.queues, queue) {
-            add(JournalNotRecovered, &warning);
-        }
         all
     }
 

@@ -8,8 +8,8 @@
 //! u8 count of former owners, each: u64 owner │ coverage
 //! ```
 //!
-//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 4 unrecorded names,
-//! 8 the base has the cancels, 16 loaded, 32 records changes.
+//! Integers in entries are big-endian. Flags: 1 last part, 2 refilling, 8 the base has the
+//! cancels, 16 loaded, 32 records changes. Earlier releases also set 4, which is ignored.
 
 use std::time::Duration;
 
@@ -78,9 +78,6 @@ pub(super) struct EntryHeader {
     pub(super) is_last_part: bool,
     /// The broker has lost entries, and the owner is writing all pending messages again.
     pub(super) is_refilling: bool,
-    /// The topic may have entries of a broker name that the overrides do not lead to.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) has_unrecorded_names: bool,
     /// The writer's store has every message that it took over. Release 0cd96f6 never says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_loaded: bool,
@@ -157,7 +154,6 @@ impl EntryHeader {
         out.put_u8(
             u8::from(self.is_last_part)
                 | u8::from(self.is_refilling) << 1
-                | u8::from(self.has_unrecorded_names) << 2
                 | u8::from(self.base.has_cancels) << 3
                 | u8::from(self.is_loaded) << 4
                 | u8::from(self.records_changes) << 5,
@@ -215,7 +211,6 @@ impl EntryHeader {
             part,
             is_last_part: flags & 1 != 0,
             is_refilling: flags & 2 != 0,
-            has_unrecorded_names: flags & 4 != 0,
             is_loaded: flags & 16 != 0,
             records_changes: flags & 32 != 0,
             writer,

@@ -14,7 +14,6 @@ use tokio::sync::{Notify, oneshot};
 use super::broker_facts::BrokerFacts;
 use super::connection::topic_of;
 use super::copies::{Copies, SavedCopies};
-use super::former_names::FormerNames;
 use super::header::{EntryHeader, EntryKind};
 use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::{Confirmation, Mode, Outbox};
@@ -104,7 +103,6 @@ pub(super) struct Report {
     pub(super) checked_until_ms: Option<EpochMs>,
     /// The messages were counted while this proxy owned the queue on another broker: none was left.
     pub(super) is_empty: bool,
-    pub(super) former_names: FormerNames,
     pub(super) load_problem: Option<String>,
     /// See [`super::running_loads::RunningLoad::is_deferred`].
     pub(super) is_load_deferred: bool,

@@ -63,11 +63,6 @@ impl Shares {
 }
 
 impl Journal {
-    /// Whether a lookup may miss messages that a redirect would recover.
-    pub(super) fn misses_former_names(&self, queue: &Queue) -> bool {
-        let is_accepted = queue.report.lock().former_names.is_accepted;
-        !is_accepted && !self.context.former_name_warnings(&self.queues, queue).is_empty()
-    }
 
     /// Whether the directory is known to be current on some broker, and outdated on none.
     pub(super) fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
@@ -136,9 +131,7 @@ impl Journal {
     /// `is_searchable`: a lookup finds the messages that are not loaded yet.
     fn state_of(&self, queue: &Queue, is_searchable: bool, is_current: bool) -> QueueState {
         let mode = queue.mode();
-        if mode == Mode::Journaled && self.misses_former_names(queue) {
-            return QueueState::Changing;
-        } else if self.lacks_acknowledged(queue) {
+        if self.lacks_acknowledged(queue) {
             return QueueState::Followed;
         }
         let is_unused = self.is_unused(queue);

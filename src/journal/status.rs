@@ -50,7 +50,6 @@ impl Journal {
         let report = queue.report.lock().clone();
         let lag = lag_of(queue, &report);
         let passes_per_day = report.facts.map(|it| DAY.div_duration_f64(it.compaction_period()));
-        let former_names = self.context.former_name_warnings(&self.queues, queue);
         let problems = self.problems(queue, &report);
         let has_loss = self.explain_loss(queue).is_some();
         let has_set_aside =
@@ -74,7 +73,7 @@ impl Journal {
                 as u64,
             compacted: report.compacted_ms.filter(|_| report.role.is_owner()).map(stamp),
             compacting: report.is_compacting && report.role.is_owner(),
-            incomplete: has_loss || !former_names.is_empty(),
+            incomplete: has_loss,
             unrecovered: self.is_unrecovered(queue),
             set_aside: has_old_copies || (has_loss && has_set_aside),
             problems: problems.into_iter().map(|it| it.detail).collect(),

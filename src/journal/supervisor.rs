@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use super::context::JournalContext;
 use super::coverage::Coverage;
-use super::name_search::FormerNameSearch;
 use super::outbox::Mode;
 use super::owner_state::{OwnerState, file_stem};
 use super::queue::Queues;
@@ -56,9 +55,6 @@ impl Supervisor {
             let mut report = queue.report.lock();
             report.was_ahead_of_directory = state.may_be_outdated;
             report.last_entry_ms = Some(state.last.header.wall_ms);
-            if state.last.header.has_unrecorded_names {
-                report.former_names.search_once();
-            }
         }
         let observed = Arc::clone(&queues);
         let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
@@ -135,12 +131,6 @@ impl Supervisor {
                     |it: &mut OwnerState| it.journal == queue.journal && it.broker == queue.broker;
                 let state = self.states.extract_if(.., is_its).next();
                 let queues = Arc::clone(&self.journal.queues);
-                let search = FormerNameSearch {
-                    context: Arc::clone(context),
-                    queues: Arc::clone(&queues),
-                    queue: Arc::clone(&queue),
-                };
-                self.tasks.spawn(search.run());
                 queue.outbox.lock().set_recovered_end(log_end.0);
                 let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());
                 self.tasks.spawn(worker.run(state, log_end.0));

@@ -88,7 +88,6 @@ fn header() -> EntryHeader {
         part: 0,
         is_last_part: true,
         is_refilling: false,
-        has_unrecorded_names: false,
         is_loaded: false,
         records_changes: false,
         writer: "proxy-b".to_owned(),

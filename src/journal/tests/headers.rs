@@ -25,11 +25,11 @@ fn every_kind_round_trips_and_leaves_the_records() {
 }
 
 #[test]
-fn a_claim_keeps_the_flag_of_unrecorded_names() {
-    let flagged = EntryHeader { has_unrecorded_names: true, is_last_part: true, ..header() };
-    let claim = flagged.claimed_by(99, Coverage::default());
-    assert_eq!(encode(&claim)[73], 1 | 4, "the format fixes the flags");
-    assert_eq!(decode_header(&encode(&claim)), Some(claim));
+fn flag_4_of_earlier_releases_is_ignored() {
+    let header = EntryHeader { is_last_part: true, ..header() };
+    let mut encoded = encode(&header);
+    encoded[73] |= 4;
+    assert_eq!(decode_header(&encoded), Some(header));
 }
 
 #[test]

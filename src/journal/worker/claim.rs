@@ -95,7 +95,6 @@ impl Worker {
     ) -> anyhow::Result<Option<ClaimEntry>> {
         header.part = 0;
         header.is_last_part = true;
-        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         self.unfinished_claim = Some(header.owner);
         let appended = self.append(connection, (header, &[]), &self.owners_key(), true).await?;
         let entry = appended.zip(self.view.last.clone());

@@ -59,7 +59,6 @@ impl Worker {
             let overrides = &self.context.parts.overrides;
             overrides.merge(&[locations]).await.context("cannot write steering.json")?;
         }
-        self.follow_unrecorded_names();
         let is_readable = self.view.unreadable.is_none() && !replay.has_unreadable_gap();
         self.report(|it| it.has_been_read |= is_readable);
         Ok(())
@@ -79,11 +78,6 @@ impl Worker {
                 names.insert(current.clone());
             } else if ruled_out.iter().all(|it| it.broker != *name) {
                 names.insert(name.clone());
-            }
-        }
-        for queue in self.queues.of_journal(journal) {
-            if queue.report.lock().former_names.contains(broker) {
-                names.insert(self.context.current_name(&queue));
             }
         }
         names.remove(broker);

@@ -57,7 +57,6 @@ impl Worker {
         claim.state.may_be_outdated = false;
         self.missed_changes = None;
         self.report(|it| it.checked_until_ms = None);
-        self.follow_unrecorded_names();
         self.register_process(claim).await?;
         self.record_move(claim).await?;
         // A forced takeover ends with its refill, or here if it needs none.
@@ -183,8 +182,6 @@ impl Worker {
         let batch = self.queue.outbox.lock().batch(header.coverage.end, part_bytes);
         let mut batch = batch.unwrap_or(Batch { end: header.coverage.end, ..Batch::default() });
         header.coverage.end = batch.end;
-        // Before the overrides are read, so that the flag ends only after they have the names.
-        header.has_unrecorded_names = self.context.has_unrecorded_names(&self.queue);
         let version = overrides.version();
         if session.overrides_version.replace(version) != Some(version) {
             put_overrides(&mut batch.records, &overrides.current());
@@ -277,10 +274,9 @@ impl Worker {
         let now = since_boot();
         let changes = header.changes;
         let interval = if changes == session.saved.1 { IDLE_SAVE_INTERVAL } else { SAVE_INTERVAL };
-        let is_flag_changed = header.has_unrecorded_names != previous.has_unrecorded_names;
         let unreplicated_ms = self.queue.outbox.lock().unreplicated_from_ms();
         let saved_ms = std::mem::replace(&mut claim.state.unreplicated_from_ms, unreplicated_ms);
-        session.is_state_changed |= is_flag_changed || unreplicated_ms != saved_ms;
+        session.is_state_changed |= unreplicated_ms != saved_ms;
         let is_due = session.is_state_changed || now >= session.saved.0 + interval;
         if is_due && self.save_in_background(claim) {
             session.saved = (now, changes);

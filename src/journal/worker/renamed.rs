@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::read::QueueTail;
 use super::{POLL_INTERVAL, Phase, Standby, Worker};
 use crate::api::journal::Role;
-use crate::journal::entry::digest;
+use crate::journal::entry::{Entry, EntryCodec, digest};
 use crate::journal::host::Connection;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,9 +75,8 @@ impl Worker {
         }
         self.report(|it| it.ruled_out.retain(|other| other.broker != location.broker));
         if is_unknown {
-            // An operator who follows the hint has confirmed the rename.
-            let had_hint = self.clear_warnings_of(&location.broker);
-            self.may_be_clone = !location.is_recorded && !had_hint;
+            self.clear_warnings_of(&location.broker);
+            self.may_be_clone = !location.is_recorded;
         }
         Ok(true)
     }
@@ -95,17 +94,13 @@ impl Worker {
     }
 
     /// Until this queue was known, the other queues in its topic took its entries for foreign ones.
-    /// Returns whether the broker's own queue has suggested a redirect.
-    fn clear_warnings_of(&self, broker: &str) -> bool {
+    fn clear_warnings_of(&self, broker: &str) {
         for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
             if self.context.other_location(queue).is_some_and(|it| it.broker == broker) {
                 queue.report.lock().invalid_entries = 0;
             }
         }
-        let queue = self.queues.get(&self.queue.journal, broker);
-        let mut report = queue.report.lock();
-        report.invalid_entries = 0;
-        report.former_names.trusts_redirects
+        self.queues.get(&self.queue.journal, broker).report.lock().invalid_entries = 0;
     }
 
     async fn has_last_entry(&self, connection: &Connection) -> anyhow::Result<bool> {
@@ -161,18 +156,10 @@ impl Worker {
         if self.location.is_none() || !self.report(|it| it.is_empty) {
             return false;
         }
-        if !self.context.former_name_warnings(&self.queues, &self.queue).is_empty() {
-            return false;
-        }
         let age_ms = self.last_move().map(|it| self.context.wall_ms().saturating_sub(it.at_ms));
         age_ms >= Some(MIN_CONTINUATION_MS) || self.queue.wants_compaction.load(Ordering::Acquire)
     }
 
-    fn other_queue_names(&self) -> Vec<String> {
-        let queues = self.queues.of_journal(&self.queue.journal);
-        let names = queues.iter().map(|queue| queue.broker.clone());
-        names.filter(|name| *name != self.queue.broker).collect()
-    }
 
     /// Whether the entry belongs to this journal's queue under another known broker name.
     pub(super) fn is_of_other_queue(
@@ -181,44 +168,20 @@ impl Worker {
         offset: u64,
         body: &Bytes,
     ) -> bool {
-        let mut names = self.other_queue_names();
-        names.extend(connection.unlisted_name().map(str::to_owned));
-        self.context.name_of_entry(&self.queue.topic(), (offset, body), &names).is_some()
+        let topic = self.queue.topic();
+        let is_valid_for = |name: &str| {
+            let entry = EntryCodec::new(&topic, name).open(offset, body, &self.context.keys);
+            matches!(entry, Entry::Valid(_) | Entry::HandbackRequest(_))
+        };
+        let queues = self.queues.of_journal(&self.queue.journal);
+        let names = queues.iter().map(|queue| queue.broker.as_str());
+        let others = names.filter(|name| *name != self.queue.broker);
+        others.chain(connection.unlisted_name()).any(is_valid_for)
     }
 
-    /// Starts the search for former names if the topic was last written under another one, before a
-    /// claim hides that. Returns whether it has been used only under other names.
-    pub(super) async fn inspect_other_name(
-        &self,
-        connection: &Connection,
-        tail: &QueueTail,
-    ) -> bool {
-        let Some((offset, body)) = &tail.tag_mismatch else { return false };
-        let known = self.other_queue_names();
-        let name = self.context.identify(connection, &known, (*offset, body)).await;
-        let is_new_name = tail.last.is_none();
-        // After an entry of this queue, one without a name is taken for a forged or corrupt one.
-        let is_unrecorded =
-            name.as_ref().is_some_and(|it| !self.context.is_recorded_name(&self.queue, it));
-        if !is_new_name && !is_unrecorded {
-            return false;
-        }
-        // Checked again, because a redirect may have arrived during the request.
-        let suggests_redirect = is_new_name && !self.is_of_other_queue(connection, *offset, body);
-        self.report(|it| {
-            it.former_names.search_again();
-            it.former_names.trusts_redirects = suggests_redirect;
-            if let Some(name) = &name {
-                it.former_names.add(name.clone(), *offset);
-            }
-        });
-        is_new_name && name.is_some()
-    }
-
-    /// Takes over the search that an earlier owner or process has left open.
-    pub(super) fn follow_unrecorded_names(&self) {
-        if self.view.header().is_some_and(|it| it.has_unrecorded_names) {
-            self.report(|it| it.former_names.search_once());
-        }
+    /// Whether the topic has been used only under other broker names.
+    pub(super) fn is_new_name(&self, connection: &Connection, tail: &QueueTail) -> bool {
+        let latest = tail.tag_mismatch.as_ref().filter(|_| tail.last.is_none());
+        latest.is_some_and(|(offset, body)| self.is_of_other_queue(connection, *offset, body))
     }
 }

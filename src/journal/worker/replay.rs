@@ -153,8 +153,7 @@ impl Worker {
             has_caught_up: false,
         });
         self.view = QueueView::at(last.offset + 1, Some(last), since_boot());
-        // Only a new replay looks for other broker names.
-        Ok(!has_later_base && tail.tag_mismatch.is_none())
+        Ok(!has_later_base)
     }
 
     pub(super) async fn open_copies(
@@ -194,7 +193,7 @@ impl Worker {
             self.view = QueueView::at(tail.max, self.view.last.take(), since_boot());
             return Ok(());
         }
-        let is_new_name = self.inspect_other_name(connection, &tail).await;
+        let is_new_name = self.is_new_name(connection, &tail);
         let truncated_at = self.find_truncation(&tail, connection.facts().replication);
         self.keep_old_copies(standby, truncated_at).await;
         self.drop_replay(standby);

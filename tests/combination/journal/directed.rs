@@ -8,7 +8,6 @@ mod cancel_records;
 mod during_load;
 mod expired_queue;
 mod fence;
-mod former_names;
 mod handback;
 mod lifecycle;
 mod lost_broker;

@@ -147,47 +147,17 @@ fn a_former_name_that_returns_is_journaled_again() {
 }
 
 #[test]
-fn an_empty_directory_names_the_redirect_that_recovers_a_former_name() {
+fn a_redirect_and_a_forced_takeover_recover_a_former_name_on_an_empty_directory() {
     let mut test = Test::single();
     let message = test.hold();
     test.lose_disk_and_rename("broker-c");
-    let command = "run `redirect broker-a broker-c`";
-    test.await_queue(A, "broker-c", |it| it["problems"].to_string().contains(command));
-    assert_eq!(test.group.api(A, "PUT", "redirects?from=broker-a&to=broker-c", "").status, 200);
+    test.redirect("broker-a", "broker-c");
+    test.await_problem(A, "broker-a", "may be a clone");
+    test.force_takeover();
     test.await_messages(A, "broker-a", 1);
     test.await_messages(A, "broker-c", 0);
     test.deliver(A, message);
     test.finish();
-}
-
-#[test]
-fn the_warning_of_a_former_name_survives_a_restart() {
-    let mut test = Test::single();
-    test.hold();
-    test.lose_disk_and_rename("broker-c");
-    test.group.stop(A);
-    test.group.start(A);
-    test.await_problem(A, "broker-c", "run `redirect broker-a broker-c`");
-    test.redirect("broker-a", "broker-c");
-    test.await_problem(A, "broker-a", "may be a clone");
-    test.force_takeover();
-    test.await_queue(A, "broker-a", |it| it["role"] == "owner" && it["messages"] == 1);
-    test.await_messages(A, "broker-c", 0);
-}
-
-#[test]
-fn one_redirect_recovers_the_queues_of_all_former_names() {
-    for name in ["broker-a", "broker-c"] {
-        let mut test = Test::single();
-        test.hold_under_two_names();
-        test.lose_disk_and_rename("broker-d");
-        assert_eq!(test.await_problem(A, "broker-d", "run `redirect broker-")["incomplete"], true);
-        test.redirect(name, "broker-d");
-        test.await_messages(A, "broker-a", 1);
-        test.await_messages(A, "broker-c", 1);
-        test.await_messages(A, "broker-d", 0);
-        test.finish();
-    }
 }
 
 #[test]
