@@ -72,9 +72,6 @@ pub(super) struct OwnerState {
     pub(super) journaled_before: u64,
     /// The queue differs from the store and must be written again.
     pub(super) needs_reset: bool,
-    /// Another queue has shown that the directory is an older copy, and this one is unread since.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) may_be_outdated: bool,
     /// The cancels from this completion time on may be only on the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unreplicated_from_ms: Option<EpochMs>,

@@ -52,9 +52,7 @@ impl Supervisor {
             outbox.set_mode(Mode::Journaled);
             outbox.set_unreplicated_from(state.unreplicated_from_ms);
             drop(outbox);
-            let mut report = queue.report.lock();
-            report.was_ahead_of_directory = state.may_be_outdated;
-            report.last_entry_ms = Some(state.last.header.wall_ms);
+            queue.report.lock().last_entry_ms = Some(state.last.header.wall_ms);
         }
         let observed = Arc::clone(&queues);
         let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);

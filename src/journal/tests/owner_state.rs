@@ -42,7 +42,6 @@ fn state() -> OwnerState {
         has_given_up_copies: false,
         journaled_before: 0,
         needs_reset: false,
-        may_be_outdated: false,
         unreplicated_from_ms: None,
     }
 }

@@ -119,7 +119,6 @@ impl Worker {
             is_loaded: false,
             has_given_up_copies: false,
             needs_reset,
-            may_be_outdated: false,
             unreplicated_from_ms,
         });
         self.save(&mut claim).await?;

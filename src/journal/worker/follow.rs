@@ -48,7 +48,6 @@ impl Worker {
             && state.is_loaded
             && !state.needs_reset
             && !claim.may_have_lost_cancels
-            && !state.may_be_outdated
             && claim.successor.is_none()
             && claim.diverged_at.is_none()
             && self.view.unreadable.is_none()

@@ -1,11 +1,9 @@
 //! What a worker does while it cannot read its queue.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Claim, Phase, Standby, Worker};
 use crate::api::journal::Role;
-use crate::clock::EpochMs;
 use crate::dispatch::overrides::Listing;
 use crate::journal::host::OnOpenError;
 use crate::journal::outbox::Mode;
@@ -19,8 +17,7 @@ impl Worker {
             Phase::Claimed(claim) => claim,
             Phase::Standby(standby) => return self.stand_by_offline(standby).await,
         };
-        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker)
-            && !self.awaits_other_queues();
+        let is_forced = self.context.parts.overrides.current().is_forced(&self.queue.broker);
         self.poll_load(claim).await?;
         if claim.load.is_some() {
             // The next process must notice if the broker returns without the last entries.
@@ -31,7 +28,6 @@ impl Worker {
             // The queue may not return, and a restart would then leave the copies unloaded.
             claim.load_all();
         }
-        self.save_outdated_flag(claim).await?;
         self.set_outdated_messages_aside(claim, is_forced).await?;
         if is_forced && self.queue.mode() != Mode::Forced {
             claim.state.needs_reset = true;
@@ -115,41 +111,8 @@ impl Worker {
         }
     }
 
-    /// Records that another queue has shown the directory to be an older copy. That queue is then
-    /// recovered, so it does not show this again after a restart.
-    async fn save_outdated_flag(&self, claim: &mut Claim) -> anyhow::Result<()> {
-        let is_checked =
-            self.report(|it| it.has_been_owned || it.checked_until_ms == Some(EpochMs::MAX));
-        if self.is_older_copy() && !is_checked && !claim.state.may_be_outdated {
-            claim.state.may_be_outdated = true;
-            self.save(claim).await?;
-        }
-        Ok(())
-    }
 
-    pub(super) fn is_older_copy(&self) -> bool {
-        let queues = self.queues.of_journal(&self.queue.journal);
-        queues.iter().any(|it| it.report.lock().was_ahead_of_directory)
-    }
 
-    /// After a start, the journal's other queues may still show that this directory is outdated.
-    fn awaits_other_queues(&self) -> bool {
-        if self.queue.mode() == Mode::Forced || self.report(|it| it.has_been_owned) {
-            return false;
-        }
-        let is_read = |queue: &Arc<Queue>| {
-            let report = queue.report.lock();
-            report.has_been_owned || report.has_been_read || report.role == Role::Retired
-        };
-        let is_being_read = |queue: &Arc<Queue>| {
-            self.context.parts.cluster.master(&queue.broker).is_some()
-                && !is_read(queue)
-                && queue.report.lock().problem.is_none()
-        };
-        let mut queues = self.queues.all();
-        queues.retain(|it| it.is_own() || it.journal == self.queue.journal);
-        !queues.iter().any(is_read) || queues.iter().any(is_being_read)
-    }
 
     /// Sets the messages aside that a later owner may have completed. Unless their delivery
     /// `is_forced` or the queue has left the roster, they wait for the broker to tell.
@@ -165,11 +128,7 @@ impl Worker {
             Some(Listing::Ended | Listing::Dropped) => true,
             None => false,
         };
-        let is_outdated = is_forced && claim.state.may_be_outdated;
-        let until_ms = match is_outdated {
-            true => Some(EpochMs::MAX),
-            false => overrides.listing_ms(journal, broker).filter(|_| has_successor),
-        };
+        let until_ms = overrides.listing_ms(journal, broker).filter(|_| has_successor);
         let checked_until_ms = self.report(|it| it.checked_until_ms);
         let Some(until_ms) = until_ms.filter(|it| Some(*it) > checked_until_ms) else {
             return Ok(());
@@ -181,17 +140,11 @@ impl Worker {
             || self.report(|it| it.has_been_owned);
         let is_dropped_in_use = was_running
             && overrides.dropped_owner(journal, broker) == Some(&self.context.settings.name);
-        if is_outdated || (until_ms > last_entry_ms && !is_dropped_in_use) {
+        if until_ms > last_entry_ms && !is_dropped_in_use {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;
             // Until the next count, the old one would list the queue again.
             self.report(|it| it.totals = BrokerTotals::default());
-        }
-        if is_outdated {
-            // The messages that were accepted after the copy are missing.
-            self.record_loss().await?;
-            claim.state.may_be_outdated = false;
-            self.save(claim).await?;
         }
         self.report(|it| it.checked_until_ms = Some(until_ms));
         Ok(())

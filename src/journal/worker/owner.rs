@@ -54,7 +54,6 @@ impl Worker {
     ) -> anyhow::Result<ClaimStatus> {
         let was_retired = self.view.header().is_some_and(|it| it.kind == EntryKind::Retire);
         claim.state.needs_reset |= was_retired | std::mem::take(&mut claim.may_have_lost_cancels);
-        claim.state.may_be_outdated = false;
         self.missed_changes = None;
         self.report(|it| it.checked_until_ms = None);
         self.register_process(claim).await?;

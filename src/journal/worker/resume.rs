@@ -105,9 +105,6 @@ impl Worker {
                 if self.may_have_delivered_since_start(claim) {
                     return self.give_up(claim, connection).await;
                 }
-                if self.would_refill_from_backup(claim) {
-                    self.record_loss().await?;
-                }
                 claim.successor = None;
                 if claim.load.is_none() && claim.next_standby.take().is_some() {
                     self.release_copies();

@@ -13,8 +13,6 @@ use crate::journal::view::LastEntry;
 enum LaterOwner {
     Listed(String),
     Unknown,
-    /// This proxy, on a later state of its directory.
-    NewerDirectory,
 }
 
 /// Whether another proxy has written the entries that are gone.
@@ -47,12 +45,7 @@ impl Worker {
             Successor::Likely => Ok(Some(LaterOwner::Unknown)),
             Successor::Possible => self.later_owner().await,
         };
-        let outdated =
-            self.would_refill_from_backup(claim).then_some(Ok(LaterOwner::NewerDirectory));
-        let cause = match owner.transpose().or(outdated)? {
-            Ok(LaterOwner::NewerDirectory) => "another queue shows that this data directory is an \
-                older copy: start the proxy on its latest one"
-                .to_owned(),
+        let cause = match owner.transpose()? {
             Ok(LaterOwner::Unknown) => {
                 "it is possible that another proxy has owned the queue after this \
                 one: if so, start it on its directory, and force the takeover there"
@@ -69,9 +62,6 @@ impl Worker {
         Some(format!("the broker has deleted or lost all entries, and {cause}. {hint}"))
     }
 
-    pub(super) fn would_refill_from_backup(&self, claim: &Claim) -> bool {
-        claim.successor.is_some() && !self.report(|it| it.has_been_owned) && self.is_older_copy()
-    }
 
     /// Why this proxy must not start a queue without entries anew. Every former owner would then set
     /// its messages aside. An unknown queue may be new, so no silent peer blocks it.

@@ -39,22 +39,6 @@ impl Test {
         assert!(log.lines().any(|it| it.contains("are set aside") && it.contains(&text)), "{log}");
     }
 
-    /// Leaves `a` down, on a copy of its directory whose only message has been cancelled since.
-    fn restore_outdated_copy(&mut self) -> Model {
-        let other = self.start_with_two_brokers();
-        let cancelled = self.hold();
-        self.group.crash(A);
-        let dir = self.group.data_dir(A);
-        copy_dir(&dir, &dir.with_extension("backup"));
-        self.start_owner();
-        self.await_messages(A, "broker-b", 0);
-        assert_eq!(self.producer.cancel(A, By::Id, cancelled), "never");
-        self.hold();
-        self.group.stop(A);
-        self.group.lose(A);
-        std::fs::rename(dir.with_extension("backup"), dir).unwrap();
-        other
-    }
 }
 
 #[test]
@@ -94,30 +78,6 @@ fn a_former_owner_does_not_refill_a_queue_that_has_ended_since() {
     test.group.await_owner(A, A);
     test.await_set_aside(A, 1);
     assert_eq!(test.pending(A), 0);
-}
-
-#[test]
-fn a_forced_redirect_sets_the_messages_of_an_outdated_directory_aside() {
-    let mut test = Test::quick();
-    let _other = test.restore_outdated_copy();
-    test.remove_first_broker();
-    test.group.start(A);
-    test.await_messages(A, "broker-c", 0);
-    assert_eq!(test.group.api(A, "PUT", FORCED, "").status, 200);
-    test.await_set_aside(A, 1);
-    test.await_queue(A, "broker-a", |it| it["role"] == "forced" && it["messages"] == 0);
-    test.await_problem(A, "broker-a", "journal --acknowledge-loss a");
-}
-
-#[test]
-fn an_outdated_directory_refills_an_expired_queue_only_if_that_is_forced() {
-    let mut test = Test::quick();
-    let _other = test.restore_outdated_copy();
-    test.broker.expire(JOURNAL_A, test.broker.end_offset(JOURNAL_A));
-    test.group.start(A);
-    test.await_problem(A, "broker-a", "is an older copy");
-    test.force_takeover();
-    test.await_queue(A, "broker-a", |it| it["role"] == "owner" && it["incomplete"] == true);
 }
 
 #[test]
