@@ -5,11 +5,10 @@ use serde_json::{Value, json};
 
 use super::bad_input::set_aside;
 use super::roster::await_entry;
-use super::{JOURNAL_A, Test};
+use super::Test;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
-use crate::journal::{A, B, Side, copy_dir};
-use crate::model::Model;
+use crate::journal::{A, B, Side};
 use crate::runner::TIMEOUT;
 
 pub(super) const FORCED: &str = "redirects?from=broker-a&to=broker-c&force=true";
@@ -38,7 +37,6 @@ impl Test {
         let log = self.group.process(at).log();
         assert!(log.lines().any(|it| it.contains("are set aside") && it.contains(&text)), "{log}");
     }
-
 }
 
 #[test]
