@@ -63,7 +63,6 @@ impl Shares {
 }
 
 impl Journal {
-
     /// Whether the directory is known to be current on some broker, and outdated on none.
     pub(super) fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
         let own = || queues.iter().filter(|queue| queue.is_own());

@@ -111,9 +111,6 @@ impl Worker {
         }
     }
 
-
-
-
     /// Sets the messages aside that a later owner may have completed. Unless their delivery
     /// `is_forced` or the queue has left the roster, they wait for the broker to tell.
     pub(super) async fn set_outdated_messages_aside(

@@ -160,7 +160,6 @@ impl Worker {
         age_ms >= Some(MIN_CONTINUATION_MS) || self.queue.wants_compaction.load(Ordering::Acquire)
     }
 
-
     /// Whether the entry belongs to this journal's queue under another known broker name.
     pub(super) fn is_of_other_queue(
         &self,

@@ -62,7 +62,6 @@ impl Worker {
         Some(format!("the broker has deleted or lost all entries, and {cause}. {hint}"))
     }
 
-
     /// Why this proxy must not start a queue without entries anew. Every former owner would then set
     /// its messages aside. An unknown queue may be new, so no silent peer blocks it.
     pub(super) async fn explain_listed_owner(&self) -> Option<String> {
