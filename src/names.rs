@@ -16,8 +16,7 @@ mod table;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::{join, join3};
-use tokio::sync::SetOnce;
+use futures_util::future::join;
 
 use self::open_withdrawals::OpenWithdrawals;
 use self::rounds::RoundQueue;
@@ -37,8 +36,6 @@ pub(crate) struct NameService {
     metrics: NameMetrics,
     table: Arc<NameTable>,
     open: OpenWithdrawals,
-    /// Set once the store knows which withdrawn messages of earlier processes may still arrive.
-    has_unanswered_names: SetOnce<()>,
     send_rounds: RoundQueue,
     /// Separate, because the search of a send waits for commits.
     commit_rounds: RoundQueue,
@@ -63,13 +60,11 @@ impl NameService {
             open: OpenWithdrawals::new(metrics.open_withdrawals.clone()),
             metrics,
             table: Arc::default(),
-            has_unanswered_names: SetOnce::new(),
             send_rounds,
             commit_rounds,
         });
         let rounds = join(sends.run(Arc::clone(&service)), commits.run(Arc::clone(&service)));
-        let load = Arc::clone(&service).load_unanswered_names();
-        let task = join3(rounds, load, Arc::clone(&service).retry_withdrawals());
+        let task = join(rounds, Arc::clone(&service).retry_withdrawals());
         (service, task.map(|_| ()))
     }
 

@@ -375,10 +375,6 @@ impl RunningLoads {
         Some(loads).filter(|loads| !loads.is_empty())
     }
 
-    pub(super) fn lacks_cancels(&self) -> bool {
-        self.0.load().iter().any(|load| !load.has_cancels.load(Ordering::Acquire))
-    }
-
     pub(super) fn searchable(&self, extent: Extent) -> Vec<SearchableLoad> {
         let observe = |load: &Arc<RunningLoad>| {
             Some(SearchableLoad { load: Arc::clone(load), extent, misses: load.misses(extent)? })

@@ -101,16 +101,6 @@ impl Journal {
         confirmation.is_some_and(|it| it != Confirmation::Missing)
     }
 
-    /// Whether a forced redirect keeps the changes of some lanes from their queue.
-    pub(crate) fn has_bypassed_queue(&self) -> bool {
-        self.queues.all().iter().any(|queue| queue.mode() == Mode::Forced)
-    }
-
-    /// Whether a takeover has not given the store all cancel records of its queue yet.
-    pub(crate) fn is_loading_cancels(&self) -> bool {
-        self.queues.loads.lacks_cancels()
-    }
-
     /// Like [`Self::confirm`], but a message that has completed needs no copy.
     pub(crate) async fn confirm_pending(&self, record: &Found) -> Result<(), String> {
         let Err(cause) = self.confirm(&record.held.hold.lane, record.lsn).await else {

@@ -1,11 +1,9 @@
 //! Finds and withdraws the messages of a name in this proxy's store.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use crate::api::names::{
@@ -18,7 +16,6 @@ use crate::remoting::message_id;
 use crate::store::KeyRequest;
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
-use crate::util::backoff::Backoff;
 use crate::util::slowdown::RequestTimeout;
 
 /// Less than a peer waits for the response.
@@ -27,13 +24,6 @@ const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 const MAX_KEY_HASHES: usize = 16;
 /// A round is over by then.
 const TRANSFER_MARGIN_MS: i64 = 5_000;
-const BYPASSED: &str =
-    "a forced redirect bypasses the journal, so a takeover can undo the withdrawal";
-const UNANSWERED_ATTEMPT: &str = "a message of this name may still arrive: it was withdrawn after \
-    a delivery attempt without a response, or under a forced redirect";
-const DAMAGED: &str =
-    "a cancel file is damaged, so a withdrawn message of this name may still arrive";
-const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The word by which lookups find the messages of a name.
 fn mark_of(of: &TopicAndName) -> String {
@@ -259,7 +249,6 @@ impl NameService {
             result.undecided =
                 self.timers.explain_unreplicated(history_query_of(of), deadline).await;
         }
-        result.include(self.check_earlier_withdrawals(of, cause.is_cancel(), deadline).await);
         // The others have a history entry, because another request or a delivery came first.
         let is_own = |it: &&Timer| {
             matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
@@ -270,49 +259,6 @@ impl NameService {
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.explain_incomplete(of, false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
-    }
-
-    /// A withdrawal that bypasses the journal completes like an unanswered attempt. That matters to
-    /// a replace too, because a takeover makes the message pending again.
-    async fn check_earlier_withdrawals(
-        &self,
-        of: &TopicAndName,
-        is_cancel: bool,
-        deadline: Instant,
-    ) -> NameResult {
-        let journal = self.journal.as_ref();
-        let is_bypassed = journal.is_some_and(|it| it.has_bypassed_queue());
-        if !is_cancel && !is_bypassed {
-            return NameResult::default();
-        }
-        let is_loaded = timeout_at(deadline, self.has_unanswered_names.wait()).await.is_ok();
-        if !is_loaded || journal.is_some_and(|it| it.is_loading_cancels()) {
-            return NameResult::undecided("the cancel records are still being read");
-        }
-        let store = &self.timers.store;
-        let cause = if store.has_unanswered_attempt(of.topic.as_bytes(), &mark_of(of)) {
-            Some(if is_cancel { UNANSWERED_ATTEMPT } else { BYPASSED })
-        } else {
-            store.may_lack_unanswered_names(is_bypassed).then_some(DAMAGED)
-        };
-        match cause.map(str::to_owned) {
-            late if is_cancel => NameResult { late, ..NameResult::default() },
-            undecided => NameResult { undecided, ..NameResult::default() },
-        }
-    }
-
-    /// Retries until it succeeds.
-    pub(super) async fn load_unanswered_names(self: Arc<Self>) {
-        self.timers.store.wait_recovered().await;
-        let mut backoff = LOAD_BACKOFF;
-        let mut is_logged = false;
-        while let Err(err) = self.timers.store.load_unanswered_names().await {
-            if matches!(err, LookupError::Io(_)) && !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!(%err, "cannot read the cancel records, so cancels by name wait");
-            }
-            sleep(backoff.next()).await;
-        }
-        let _was_set = self.has_unanswered_names.set(());
     }
 
     fn empty_result(&self) -> NameResult {

@@ -5,7 +5,7 @@
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
 //! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 zero
-//! 48 u64 hash of the unique key, or of the name of a message that may still arrive, or zero
+//! 48 u64 hash of the unique key, or zero; release bbe34d13 also wrote that of a name
 //! ```
 
 use std::collections::HashSet;
@@ -29,9 +29,6 @@ pub(super) const CANCEL_RECORD_LEN: usize = 56;
 /// minutes, but one that was down does so until it deletes the half message, by default after 72
 /// hours. The records are in different files, so either may be lost.
 pub(super) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
-
-/// How long a broker is assumed to be able to store an attempt that it has not answered.
-pub(super) const UNANSWERED_RETENTION_MS: i64 = 72 * 3_600_000;
 
 /// The year 2100. A fixed time keeps all such records in one file.
 const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
@@ -82,7 +79,6 @@ pub(crate) struct CancelRecord {
     pub(crate) origins: u8,
     pub(crate) cause: CancelCause,
     /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
-    /// See also [`Self::for_unanswered_name`].
     pub(crate) unique_key_hash: Option<NonZeroU64>,
     /// Lets a later process finish an unconfirmed withdrawal as what it was.
     pub(crate) ended_as: Option<EndedAs>,
@@ -95,8 +91,6 @@ pub(super) enum CancelSearch {
     Key(MessageKey),
     /// The unconfirmed cancels, and the records that settle them.
     Unconfirmed,
-    /// See [`CancelRecord::may_arrive`].
-    MayArrive,
     /// Those that say which records may be missing.
     Gaps,
 }
@@ -106,7 +100,6 @@ impl CancelSearch {
         match self {
             Self::Key(key) => xxh3_64_with_seed(&key.id.0.to_le_bytes(), key.hash),
             Self::Unconfirmed => 1,
-            Self::MayArrive => 2,
             Self::Gaps => 3,
         }
     }
@@ -121,7 +114,6 @@ impl CancelRecord {
         let searches = [
             (self.key != NO_KEY).then_some(CancelSearch::Key(self.key)),
             is_unconfirmed.then_some(CancelSearch::Unconfirmed),
-            self.may_arrive().then_some(CancelSearch::MayArrive),
             is_gap.then_some(CancelSearch::Gaps),
         ];
         searches.into_iter().flatten()
@@ -310,7 +302,7 @@ impl CancelRecord {
     }
 
     /// Whether it is a cancel that may have come too late.
-    pub(super) fn may_arrive(&self) -> bool {
+    fn may_arrive(&self) -> bool {
         self.as_requested_cancel() == Some(Completion::MaybeDelivered)
     }
 
@@ -321,13 +313,6 @@ impl CancelRecord {
     /// A copy that is kept until `extra_ms` after `from_ms` or after this one, whichever is later.
     pub(super) fn kept_longer(self, from_ms: EpochMs, extra_ms: i64) -> Self {
         Self { latest_due_ms: self.latest_due_ms.max(from_ms).saturating_add(extra_ms), ..self }
-    }
-
-    /// For a named message that [`Self::may_arrive`]: a copy by which the cancels of its name know
-    /// that. No other record of such a message has a hash.
-    pub(super) fn for_unanswered_name(self, name_hash: u64, completed_ms: EpochMs) -> Self {
-        let record = Self { unique_key_hash: NonZeroU64::new(name_hash), ..self };
-        record.kept_longer(completed_ms, UNANSWERED_RETENTION_MS)
     }
 
     /// Whether a store passes the record on to its journal and to the target of an evacuation.

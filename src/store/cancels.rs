@@ -4,15 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-use super::cancel_record::{
-    CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch, UNANSWERED_RETENTION_MS,
-};
+use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, CancelSearch};
 use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
 use super::far::tombstones::{self, Tombstone};
 use super::handle::Store;
-use super::key_hash::key_hash;
 use super::marks::Origin;
 use super::message::{Lsn, TimerId};
 use super::message_key::MessageKey;
@@ -130,34 +127,6 @@ impl Store {
         // A result replaces the unconfirmed cancel.
         records.sort_by_key(|record| !record.is_unconfirmed());
         Ok(records.iter().map(|record| (record.place.1, record.cause)).collect())
-    }
-
-    /// Finds the names of the messages that earlier processes have withdrawn, and that may arrive.
-    pub(crate) async fn load_unanswered_names(&self) -> Result<(), LookupError> {
-        let now_ms = self.shared.history.now_ms();
-        let attempts_end_ms = now_ms.saturating_add(UNANSWERED_RETENTION_MS);
-        let scan = |due_ms| {
-            self.scan_cancels(Some(vec![CancelSearch::MayArrive]), due_ms, CancelRecord::may_arrive)
-        };
-        let (attempts, near) = scan(now_ms..attempts_end_ms).await?;
-        let (later, far) = scan(attempts_end_ms..EpochMs::MAX).await?;
-        let names = &self.shared.queue.unanswered_names;
-        attempts.iter().chain(&later).for_each(|record| names.add(record));
-        names.set_damage(near.damaged_ms.min(attempts_end_ms), near.damaged_ms.max(far.damaged_ms));
-        Ok(())
-    }
-
-    /// Whether a withdrawn message with this mark of a name may still arrive. Call it after
-    /// [`Self::load_unanswered_names`].
-    pub(crate) fn has_unanswered_attempt(&self, topic: &[u8], mark: &str) -> bool {
-        let hash = key_hash(topic, mark.as_bytes());
-        self.shared.queue.unanswered_names.may_contain(hash, self.shared.history.now_ms())
-    }
-
-    /// Whether a damaged cancel file may hide such a message.
-    pub(crate) fn may_lack_unanswered_names(&self, is_bypassed: bool) -> bool {
-        let names = &self.shared.queue.unanswered_names;
-        names.damaged_until_ms(is_bypassed) > self.shared.history.now_ms()
     }
 
     /// Whether a release without cancel records may have held messages in this store.

@@ -6,4 +6,3 @@ pub(super) mod recent_cancels;
 pub(super) mod to_far;
 pub(super) mod to_wheel;
 pub(super) mod to_writer;
-pub(super) mod unanswered_names;

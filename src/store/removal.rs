@@ -4,7 +4,6 @@
 //! A cancel does not wait long for the journal. It then completes the message on disk as
 //! unconfirmed, and adds its result and its history when the journal has responded.
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use super::cancel_record::{CancelCause, CancelRecord};
@@ -34,8 +33,6 @@ pub(super) struct Removal {
     /// Their cause is set when they are written. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
-    /// That of an earlier record, for a resumed cancel whose message is gone.
-    name_hash: Option<u64>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
     withdrawn: Arc<WithdrawnSet>,
@@ -87,19 +84,14 @@ impl Store {
 
     pub(super) fn removal_of(
         &self,
-        mut identity: Identity,
+        identity: Identity,
         cancels: Vec<CancelRecord>,
         lane: &LaneKey,
     ) -> Removal {
         let shared = &self.shared;
-        let of_name = cancels.iter().filter(|it| it.may_arrive()).find_map(|it| it.unique_key_hash);
-        if let Some(hash) = of_name {
-            identity.set_record_hash(hash.get());
-        }
         Removal {
             identity,
             cancels,
-            name_hash: of_name.map(NonZeroU64::get),
             transaction: None,
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
@@ -214,15 +206,8 @@ impl Removal {
     fn records(&self, cause: CancelCause) -> Vec<CancelRecord> {
         let now_ms = self.history.now_ms();
         let transaction = self.transaction.map(|it| it.with_short_lived_copy(now_ms));
-        let mut cancels: Vec<_> = self.cancels.iter().map(|it| it.with_cause(cause)).collect();
-        if let Some(last) = cancels.last().copied().filter(CancelRecord::may_arrive) {
-            cancels.iter_mut().for_each(|record| record.unique_key_hash = None);
-            if let Some(hash) = self.name_hash.or_else(|| self.identity.name_hash()) {
-                cancels.insert(0, last.for_unanswered_name(hash, now_ms));
-            }
-        }
-        cancels.splice(..0, transaction.into_iter().flatten());
-        cancels
+        let cancels = self.cancels.iter().map(|it| it.with_cause(cause));
+        transaction.into_iter().flatten().chain(cancels).collect()
     }
 
     fn history_record(&self, completion: Completion) -> (MessageKey, HistoryRecord) {

@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
-use super::unanswered_names::UnansweredNames;
 use crate::clock::Clock;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
@@ -166,7 +165,6 @@ pub(crate) struct CommitQueue {
     stall: Duration,
     clock: Arc<dyn Clock>,
     pub(crate) exports: ExportTracker,
-    pub(in crate::store) unanswered_names: UnansweredNames,
 }
 
 impl CommitQueue {
@@ -185,8 +183,7 @@ impl CommitQueue {
         let failed = watch::Sender::new(false);
         let exports = ExportTracker::new(Arc::clone(&clock));
         let state = Mutex::new(state);
-        let unanswered_names = UnansweredNames::default();
-        Self { state, work, watchdog, failed, stall, clock, exports, unanswered_names }
+        Self { state, work, watchdog, failed, stall, clock, exports }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -248,7 +245,6 @@ impl CommitQueue {
         cancels: impl IntoIterator<Item = QueuedCancel>,
         on_durable: DurableCallback,
     ) {
-        let cancels = cancels.into_iter().inspect(|it| self.unanswered_names.add(&it.record));
         let mut state = self.lock();
         state.work.cancels.extend(cancels);
         state.work.on_durable.push(on_durable);

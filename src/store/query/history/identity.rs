@@ -65,17 +65,8 @@ impl Identity {
         Self { id: key.foreign_id(), key, keys, details }
     }
 
-    /// For [`Self::of_key`]: passes the hash of a cancel record on to the journal.
-    pub(in crate::store) fn set_record_hash(&mut self, hash: u64) {
-        self.keys.insert(0, hash);
-    }
-
     pub(in crate::store) fn id(&self) -> TimerId {
         self.id
-    }
-
-    pub(in crate::store) fn name_hash(&self) -> Option<u64> {
-        self.details.name_hash()
     }
 
     /// Those of its id and keys, and of the empty key in its topic.

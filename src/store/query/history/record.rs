@@ -24,8 +24,6 @@ use crate::clock::EpochMs;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
-use crate::store::key_hash::key_hash;
-use crate::store::marks::Mark;
 use crate::store::message::TimerId;
 use crate::store::message_key::MessageKey;
 
@@ -95,15 +93,6 @@ impl HistoryRecord {
         self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
     }
 
-    /// False for a repeated tombstone, and for a message whose record is gone.
-    fn has_topic(&self) -> bool {
-        self.details.as_ref().is_some_and(|details| !details.topic.is_empty())
-    }
-
-    fn name_hash(&self) -> Option<u64> {
-        self.details.as_ref()?.name_hash()
-    }
-
     /// The latest due time that the message has had. `None` for version 1 records.
     pub(crate) fn latest_due_ms(&self) -> Option<EpochMs> {
         match self.keys[..] {
@@ -126,14 +115,7 @@ impl HistoryRecord {
         let mut record =
             record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
         record.ended_as = ended_as;
-        // Without a topic, its only hash is that of its cancel record.
-        if !self.has_topic() || !record.may_arrive() {
-            return Some(record);
-        }
-        record.unique_key_hash = None;
-        Some(
-            self.name_hash().map_or(record, |it| record.for_unanswered_name(it, self.ending.at_ms)),
-        )
+        Some(record)
     }
 
     /// Prepares a record from another store for this one, where its local id may name a different
@@ -164,14 +146,6 @@ pub(crate) struct HistoryDetails {
     /// How many times a broker rejected the message.
     pub(crate) rejections: u32,
     pub(crate) labels: EncodedLabels,
-}
-
-impl HistoryDetails {
-    /// The key hash of the message's name, if it has one.
-    pub(super) fn name_hash(&self) -> Option<u64> {
-        let name = std::str::from_utf8(self.labels.decode()?.name?).ok()?;
-        Some(key_hash(&self.topic, Mark::Name(name).to_string().as_bytes()))
-    }
 }
 
 /// A block of records under construction.

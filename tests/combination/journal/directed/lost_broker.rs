@@ -3,9 +3,9 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::Test;
 use super::bad_input::set_aside;
 use super::roster::await_entry;
-use super::Test;
 use crate::child_guard::poll_until;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Side};

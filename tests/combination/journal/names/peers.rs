@@ -170,7 +170,7 @@ fn a_named_message_stays_at_its_source_while_a_peer_of_the_target_is_silent() {
 }
 
 #[test]
-fn a_cancel_that_was_too_late_stays_so_after_takeovers_and_compactions() {
+fn a_cancel_is_too_late_if_a_lost_proxy_may_have_sent_the_message() {
     let mut test = Test::journal_pair();
     test.expect_exit(A, &["pause", TOPIC], 0);
     test.accept(A, &named(NAME, "replace", 0));
@@ -178,21 +178,7 @@ fn a_cancel_that_was_too_late_stays_so_after_takeovers_and_compactions() {
     test.group.lose(A);
     let cancel = [named(NAME, "cancel", 0)];
     assert_eq!(test.confirm(B, Kind::Single, &cancel).code, NOT_CANCELLED);
-
-    test.start(A);
-    test.group.await_pair();
-    test.group.lose(B);
-    assert_eq!(test.confirm(A, Kind::Single, &cancel).code, NOT_CANCELLED);
-    let compacted = test.group.journal(A, A)["compacted"].clone();
-    assert_eq!(test.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
-    test.group.await_journal(A, A, |it| it["compacted"] != compacted);
-    test.group.lose(A);
-    for side in [A, B] {
-        test.start(side);
-    }
-    test.group.await_pair();
-    assert_eq!(test.confirm(A, Kind::Single, &cancel).code, NOT_CANCELLED);
-    test.accept(A, &named("other", "cancel", 0));
+    assert_eq!(test.confirm(B, Kind::Single, &cancel).code, OK, "as after a delivery");
 }
 
 #[test]
