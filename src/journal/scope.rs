@@ -89,6 +89,7 @@ impl Journal {
         for queue in queues {
             let journal = queue.journal.clone();
             let lease_period = queue.outbox.lock().lease_period();
+            let has_lapsed = queue.outbox.lock().has_lapsed();
             let load = searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next();
             // The dispatcher cannot tell that an unloaded message is late.
             let is_paused = queue.report.lock().load_problem.is_some();
@@ -100,6 +101,9 @@ impl Journal {
                 state = QueueState::Stored;
             } else if state == QueueState::Unread && extent == Extent::Names {
                 state = self.state_of_unread(&queue);
+            } else if state == QueueState::Owned && !queue.is_own() && has_lapsed {
+                // A frozen broker fails the worker's request only much later.
+                state = QueueState::Stored;
             }
             scope.load = scope.load.max(self.load_state(&queue));
             if let Some(load) =

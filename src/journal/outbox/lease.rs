@@ -16,9 +16,14 @@ impl Outbox {
         self.lease.filter(|_| is_caught_up)
     }
 
-    /// Identifies the current period of ownership, even if the lease has just run out.
+    /// Identifies the current period of ownership, which ends when the lease runs out.
     pub(in crate::journal) fn lease_period(&self) -> Option<u64> {
-        self.lease.map(|_| self.revocations)
+        self.lease.filter(|_| !self.has_lapsed()).map(|_| self.revocations)
+    }
+
+    /// Whether the lease has run out while the worker waits for the broker.
+    pub(in crate::journal) fn has_lapsed(&self) -> bool {
+        self.lease.is_some_and(|end| end <= since_boot())
     }
 
     /// When the last lease of this process ends or has ended, on the wall clock.
