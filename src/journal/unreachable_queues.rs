@@ -5,18 +5,20 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::copies::Copies;
-use super::last_holds::LastHolds;
+use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::Mode;
 use super::queue::{Queue, Queues};
 use super::record::put_last_holds;
 use super::service::Journal;
+use crate::clock::since_boot;
 use crate::store::{Held, LookupNames, PageOrder};
 use crate::util::slowdown::RequestTimeout;
 
@@ -24,6 +26,10 @@ use crate::util::slowdown::RequestTimeout;
 const MAX_LAG_BYTES: u64 = 8 << 20;
 /// A broker that confirms no entry within this time counts as down.
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
+/// A standby reads an entry within this time, unless it is behind.
+const STANDBY_DELAY: Duration = Duration::from_millis(200);
+/// A standby that has not reached a queue's end for this long is not about to claim it.
+const UNREAD_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// The most ids and key hashes in one list. Each takes about 20 bytes.
 const MAX_NAMES: usize = 500_000;
 
@@ -39,8 +45,12 @@ pub(super) struct UnreachableQueue {
 }
 
 impl UnreachableQueue {
-    /// `None` unless the copies and the list have all messages between them.
+    /// `None` if the queue can be read, or unless the copies and the list have all its messages.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
+        let read_at = queue.report.lock().caught_up_at;
+        if read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get()) {
+            return None;
+        }
         let copies = queue.latest_copies()?;
         let is_complete =
             queue.mode() == Mode::Local && copies.position()?.has_reached(last_holds.from);
@@ -101,6 +111,16 @@ async fn responds(queue: &Queue) -> bool {
     is_writable && timeout(PROBE_TIMEOUT.get(), queue.append(Vec::new())).await.is_ok()
 }
 
+/// Returns the queue's position if the broker has stayed up long enough for a standby to reach it.
+async fn readable_position(queue: &Queue) -> Option<OwnerPosition> {
+    if !responds(queue).await {
+        return None;
+    }
+    let position = queue.report.lock().position?;
+    sleep(STANDBY_DELAY).await;
+    responds(queue).await.then_some(position)
+}
+
 fn publish(queue: &Queue, last_holds: &LastHolds) {
     let mut record = Vec::new();
     put_last_holds(&mut record, last_holds);
@@ -123,11 +143,19 @@ impl Journal {
         if queues.len() < 2 || !self.context.host.has_peers {
             return;
         }
-        let probes = join_all(queues.iter().map(|queue| responds(queue))).await;
-        let (writable, stalled): (Vec<_>, Vec<_>) = queues.iter().zip(probes).partition(|it| it.1);
-        for (queue, _) in stalled.into_iter().filter(|_| !writable.is_empty()) {
-            match self.list_last_holds(queue).await {
-                Ok(list) => writable.iter().for_each(|(other, _)| publish(other, &list)),
+        let positions = join_all(queues.iter().map(|queue| readable_position(queue))).await;
+        let queues: Vec<_> = queues.into_iter().zip(positions).collect();
+        let writable = || queues.iter().filter(|it| it.1.is_some()).map(|it| &it.0);
+        for (queue, position) in queues.iter().filter(|_| writable().next().is_some()) {
+            let broker = queue.broker.clone();
+            let list = match *position {
+                // The broker may still fail before a standby has claimed the queue.
+                Some(from) => Ok(LastHolds { broker, process, from, names: BTreeSet::new() }),
+                None => self.list_last_holds(queue).await,
+            };
+            let others = writable().filter(|other| !Arc::ptr_eq(other, queue));
+            match list {
+                Ok(list) => others.for_each(|other| publish(other, &list)),
                 Err(err) => {
                     tracing::warn!(broker = queue.broker, %err, "cannot list the last messages");
                 }

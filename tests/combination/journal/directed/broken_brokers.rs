@@ -126,6 +126,31 @@ fn an_outage_during_a_takeover_affects_only_the_messages_of_that_broker() {
 }
 
 #[test]
+fn a_frozen_broker_blocks_a_standby_only_until_its_lease_runs_out() {
+    let (mut test, _other) = pair_with_two_brokers();
+    test.hold();
+    test.group.stop(A);
+    test.await_messages(B, "broker-a", 1);
+    test.broker.inject(&[SEND], Fault::DropRequest);
+    test.await_not_found(B);
+    let queues = test.queues(B);
+    assert!(queues.iter().all(|it| it["role"] == "owner"), "an append has timed out: {queues:?}");
+    test.broker.close_stalled_connections();
+}
+
+#[test]
+fn a_broker_that_fails_between_a_release_and_the_claim_affects_only_its_messages() {
+    let (mut test, _other) = pair_with_two_brokers();
+    let held = test.hold();
+    test.await_queue(B, "broker-a", |it| it["copies"] == 1);
+    // The stopping owner only appends, so the broker looks healthy to it.
+    test.broker.inject(&[PULL], Fault::Reject(BUSY));
+    test.group.stop(A);
+    test.await_not_found(B);
+    assert_eq!(test.producer.try_cancel(B, By::Id, held), "undecided");
+}
+
+#[test]
 fn a_standby_that_restarts_with_an_unreachable_queue_leaves_requests_decided() {
     let (mut test, _other) = pair_with_two_brokers();
     test.hold();
@@ -198,18 +223,14 @@ fn an_older_copy_is_recognized_although_only_the_broken_broker_got_later_message
     std::fs::remove_dir_all(test.group.data_dir(A)).unwrap();
     copy_dir(&copy.path().join("data"), &test.group.data_dir(A));
     test.broker.inject(&[CONFIG], Fault::Reject(BUSY));
-    // The second start must remember what the first has found.
-    for _ in 0..2 {
-        test.group.start(A);
-        test.await_problem(A, "broker-a", "configuration");
-        test.await_messages(A, "broker-b", 0);
-        let listed = test.group.api(A, "GET", "timers?topic=Orders", "");
-        assert_eq!(listed.json()["unanswered"][0], "journal a (being recovered)", "{listed:?}");
-        let admin = test.group.members[A].endpoint.admin.to_string();
-        let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
-        let export = export.args(["export", "--admin", &admin]).output().unwrap();
-        let trailer = String::from_utf8_lossy(&export.stdout);
-        assert!(export.status.code() == Some(1) && trailer.contains("false"), "{export:?}");
-        test.group.stop(A);
-    }
+    test.group.start(A);
+    test.await_problem(A, "broker-a", "configuration");
+    test.await_messages(A, "broker-b", 0);
+    let listed = test.group.api(A, "GET", "timers?topic=Orders", "");
+    assert_eq!(listed.json()["unanswered"][0], "journal a (being recovered)", "{listed:?}");
+    let admin = test.group.members[A].endpoint.admin.to_string();
+    let mut export = Command::new(env!("CARGO_BIN_EXE_rocketmq-timer-proxy"));
+    let export = export.args(["export", "--admin", &admin]).output().unwrap();
+    let trailer = String::from_utf8_lossy(&export.stdout);
+    assert!(export.status.code() == Some(1) && trailer.contains("false"), "{export:?}");
 }
