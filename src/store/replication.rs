@@ -1,8 +1,9 @@
 //! The interface through which a journal follows the store's changes.
 //!
-//! Holds and reschedules are reported after their sync. Completions are reported before they are
-//! written. So every message that is pending in the journal is also pending in the store, or has an
-//! unconfirmed cancel there.
+//! Holds are reported before their sync, and reschedules after it. Completions are reported before
+//! they are written. So every message that is pending in the journal is also pending in the store, or
+//! has an unconfirmed cancel there. A power failure can break that: it leaves an older copy of the
+//! directory, which the journal recognizes by the end of its log.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use super::query::scan::Filter;
 use super::topic_counts::DueHistogram;
 use crate::clock::EpochMs;
 
-/// A synced HOLD or RESCHEDULE record.
+/// A written HOLD record, or a synced RESCHEDULE record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredRecord<'a> {
     pub(crate) lsn: Lsn,

@@ -264,6 +264,12 @@ impl Writer {
         if encoded.is_empty() {
             return Ok(());
         }
+        // The journal's append overlaps the sync. The acknowledgment waits for both.
+        self.replicate(encoded.iter().map(|EncodedHold { hold, lsn, .. }| StoredRecord {
+            lsn: *lsn,
+            id: TimerId(lsn.0),
+            hold,
+        }));
         let synced = match self.flush {
             Flush::Sync => self.sync_log(),
             Flush::Async => Ok(()),
@@ -277,11 +283,6 @@ impl Writer {
             let why = HoldError::Poisoned(err.to_string());
             self.queue.finish_holds(|id| Outcome::Unconfirmed { id, why: why.clone() });
         } else {
-            self.replicate(encoded.iter().map(|EncodedHold { hold, lsn, .. }| StoredRecord {
-                lsn: *lsn,
-                id: TimerId(lsn.0),
-                hold,
-            }));
             self.metrics.store_accepted.inc_by(self.queue.finish_holds(Outcome::Held));
         }
         self.timer.insert(near);
@@ -307,9 +308,9 @@ impl Writer {
         }
     }
 
-    fn replicate<'a>(&self, synced: impl Iterator<Item = StoredRecord<'a>>) {
+    fn replicate<'a>(&self, written: impl Iterator<Item = StoredRecord<'a>>) {
         if let Some(replicator) = &self.replicator {
-            replicator.on_stored(&synced.collect::<Vec<_>>());
+            replicator.on_stored(&written.collect::<Vec<_>>());
         }
     }
 

@@ -1,5 +1,5 @@
 //! A store in memory. Like the real one, it writes in the order of the requests, and a crash loses
-//! those that it has not synced.
+//! those that it has not synced. It reports a hold to the journal before the sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,36 @@ const RECORD_BYTES: u64 = 256;
 /// Small, so that most listings have several pages.
 const PAGE_MESSAGES: usize = 5;
 
-type Write = Box<dyn FnOnce() + Send>;
+enum Write {
+    Hold(Box<Hold>, HoldCallback),
+    Other(Box<dyn FnOnce() + Send>),
+}
+
+/// Writes the requests, syncs, and only then changes the directory.
+async fn commit(requests: Vec<Write>, disk: &MemoryDisk, replicator: &dyn Replicator) {
+    let mut log_end = disk.directory.lock().log_end;
+    let mut holds = Vec::new();
+    let mut others = Vec::new();
+    for request in requests {
+        match request {
+            Write::Hold(hold, callback) => {
+                let (lsn, id) = (Lsn(log_end), TimerId(log_end));
+                log_end += RECORD_BYTES;
+                replicator.on_stored(&[StoredRecord { lsn, id, hold: &hold }]);
+                holds.push((Found { lsn, held: Held { id, hold: *hold } }, callback));
+            }
+            Write::Other(write) => others.push(write),
+        }
+    }
+    disk.sync().await;
+    disk.directory.lock().log_end = log_end;
+    for (found, callback) in holds {
+        let id = found.held.id;
+        disk.directory.lock().messages.insert(id, found);
+        callback(Outcome::Held(id));
+    }
+    others.into_iter().for_each(|write| write());
+}
 
 /// Clones share the store.
 #[derive(Clone)]
@@ -41,13 +70,11 @@ impl MemoryStore {
     pub(super) fn open(disk: MemoryDisk, replicator: Arc<dyn Replicator>) -> Self {
         let (writes, mut queued) = mpsc::unbounded_channel::<Write>();
         let writer_disk = disk.clone();
+        let writer_replicator = Arc::clone(&replicator);
         tokio::spawn(async move {
-            let mut commit = Vec::new();
-            while queued.recv_many(&mut commit, usize::MAX).await > 0 {
-                writer_disk.sync().await;
-                for write in commit.drain(..) {
-                    write();
-                }
+            let mut requests = Vec::new();
+            while queued.recv_many(&mut requests, usize::MAX).await > 0 {
+                commit(std::mem::take(&mut requests), &writer_disk, &*writer_replicator).await;
             }
         });
         let recovered_end = Lsn(disk.directory.lock().log_end);
@@ -63,7 +90,7 @@ impl MemoryStore {
         let (sender, receiver) = oneshot::channel();
         let store = self.clone();
         // The writer is gone while the process ends.
-        drop(self.writes.send(Box::new(move || drop(sender.send(write(&store))))));
+        drop(self.writes.send(Write::Other(Box::new(move || drop(sender.send(write(&store)))))));
         Box::pin(async { receiver.await.unwrap() })
     }
 
@@ -85,29 +112,22 @@ impl MemoryStore {
         is_current && self.withdrawn.lock().insert(id)
     }
 
-    /// `id`: that of a rescheduled message.
-    fn append(&self, id: Option<TimerId>, hold: Hold) -> TimerId {
-        let mut directory = self.disk.directory.lock();
-        let lsn = Lsn(directory.log_end);
-        let id = id.unwrap_or(TimerId(lsn.0));
-        directory.log_end += RECORD_BYTES;
-        directory.messages.insert(id, Found { lsn, held: Held { id, hold: hold.clone() } });
-        drop(directory);
-        self.replicator.on_stored(&[StoredRecord { lsn, id, hold: &hold }]);
-        id
-    }
-
     pub(super) fn hold(&self, hold: Hold, callback: HoldCallback) {
         match self.rejection() {
             Some(cause) => callback(Outcome::Refused(cause)),
-            None => drop(self.write(|store| callback(Outcome::Held(store.append(None, hold))))),
+            None => drop(self.writes.send(Write::Hold(Box::new(hold), callback))),
         }
     }
 
     /// The message must be withdrawn.
     pub(super) fn reschedule(&self, held: Held) -> BoxFuture<'static, ()> {
         self.write(move |store| {
-            store.append(Some(held.id), held.hold);
+            let mut directory = store.disk.directory.lock();
+            let lsn = Lsn(directory.log_end);
+            directory.log_end += RECORD_BYTES;
+            directory.messages.insert(held.id, Found { lsn, held: held.clone() });
+            drop(directory);
+            store.replicator.on_stored(&[StoredRecord { lsn, id: held.id, hold: &held.hold }]);
             store.withdrawn.lock().remove(&held.id);
         })
     }
