@@ -36,6 +36,8 @@ pub(super) struct LastHolds {
     /// The process that has stopped. The list is outdated once a later one has written.
     pub(super) process: u64,
     pub(super) from: OwnerPosition,
+    /// The broker was up, so the queue is released too, and a standby usually claims it at once.
+    pub(super) was_writable: bool,
     /// Their ids, and the hashes of their lookup keys.
     pub(super) names: BTreeSet<u64>,
 }

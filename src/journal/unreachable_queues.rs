@@ -45,10 +45,11 @@ pub(super) struct UnreachableQueue {
 }
 
 impl UnreachableQueue {
-    /// `None` if the queue can be read, or unless the copies and the list have all its messages.
+    /// `None` if a claim is about to follow, or unless the copies and the list have all its messages.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let read_at = queue.report.lock().caught_up_at;
-        if read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get()) {
+        let is_readable = read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get());
+        if last_holds.was_writable && is_readable {
             return None;
         }
         let copies = queue.latest_copies()?;
@@ -150,7 +151,13 @@ impl Journal {
             let broker = queue.broker.clone();
             let list = match *position {
                 // The broker may still fail before a standby has claimed the queue.
-                Some(from) => Ok(LastHolds { broker, process, from, names: BTreeSet::new() }),
+                Some(from) => Ok(LastHolds {
+                    broker,
+                    process,
+                    from,
+                    was_writable: true,
+                    names: BTreeSet::new(),
+                }),
                 None => self.list_last_holds(queue).await,
             };
             let others = writable().filter(|other| !Arc::ptr_eq(other, queue));
@@ -182,6 +189,6 @@ impl Journal {
         let ids = queue.outbox.lock().changed_ids();
         names.extend(store.find_by_ids(&ids).await?.iter().flat_map(|it| names_of(&it.held)));
         let process = self.context.process.id;
-        Ok(LastHolds { broker: queue.broker.clone(), process, from, names })
+        Ok(LastHolds { broker: queue.broker.clone(), process, from, was_writable: false, names })
     }
 }
