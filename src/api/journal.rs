@@ -182,6 +182,10 @@ pub(crate) enum LoadState {
 pub(crate) struct SharedJournal {
     pub(crate) owned: BTreeSet<u64>,
     pub(crate) others: BTreeSet<u64>,
+    /// Those of `others` whose messages this proxy has, but whose broker is down. They count only
+    /// beside another proxy's lease, which shows that the journal's proxy has not returned.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) stored: BTreeSet<u64>,
 }
 
 impl JournalScope {
@@ -193,9 +197,11 @@ impl JournalScope {
         let mut scopes = scopes.into_iter();
         let all = scopes.clone();
         let shares = || all.clone().filter_map(|scope| scope.shared.get(journal));
-        let has_owner = |queue| shares().any(|share| share.owned.contains(queue));
+        let has_owner =
+            |queue| shares().any(|it| it.owned.contains(queue) || it.stored.contains(queue));
         scopes.any(|scope| scope.owned.contains(journal))
-            || (shares().next().is_some() && shares().flat_map(|it| &it.others).all(has_owner))
+            || (shares().any(|it| !it.owned.is_empty())
+                && shares().flat_map(|it| &it.others).all(has_owner))
     }
 
     /// A journal of which the proxy's store may lack messages that no other proxy has.
@@ -210,7 +216,8 @@ mod tests {
 
     fn share(owned: &[u64], others: &[u64]) -> JournalScope {
         let set = |queues: &[u64]| queues.iter().copied().collect();
-        let share = SharedJournal { owned: set(owned), others: set(others) };
+        let share =
+            SharedJournal { owned: set(owned), others: set(others), ..SharedJournal::default() };
         JournalScope { shared: [("a".to_owned(), share)].into(), ..JournalScope::default() }
     }
 
@@ -221,5 +228,14 @@ mod tests {
         assert!(!is_owned(&[share(&[1], &[2]), share(&[2], &[1, 3])]));
         assert!(!is_owned(&[share(&[1], &[2])]));
         assert!(!is_owned(&[JournalScope::default()]));
+    }
+
+    #[test]
+    fn a_stored_queue_counts_only_beside_a_lease() {
+        let is_owned = |scopes: &[JournalScope]| JournalScope::is_owned_among(scopes, "a");
+        let mut stored = share(&[], &[2]);
+        stored.shared.values_mut().for_each(|it| it.stored = [2].into());
+        assert!(is_owned(&[share(&[1], &[2]), stored.clone()]));
+        assert!(!is_owned(&[stored]));
     }
 }

@@ -51,6 +51,11 @@ impl Shares {
     /// A lease on one queue shows that the journal's proxy has not returned.
     fn add_to(mut self, journal: String, scope: &mut JournalScope) {
         if self.queues.owned.is_empty() {
+            if !self.unwritable.is_empty() {
+                self.queues.others.extend(&self.unwritable);
+                self.queues.stored = self.unwritable;
+                scope.shared.insert(journal, self.queues);
+            }
             return;
         }
         self.queues.owned.append(&mut self.unwritable);
