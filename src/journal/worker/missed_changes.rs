@@ -63,16 +63,17 @@ impl MissedChanges {
         }
     }
 
-    /// No takeover precedes `owned_until_ms`.
+    /// No takeover precedes `owned_until_ms`, and the change certainly precedes `changed_by_ms`.
     fn select(
         &self,
         change: KeyChange,
-        owned_until_ms: EpochMs,
+        (owned_until_ms, changed_by_ms): (EpochMs, EpochMs),
         actions: &mut BTreeMap<TimerId, Action>,
     ) {
         for message in self.messages.get(&change.request.selector_hash).into_iter().flatten() {
             let action = match self.is_ordered || message.accepted_ms <= owned_until_ms {
                 true => change.new_due_ms.map_or(Action::Cancel, Action::Reschedule),
+                false if message.accepted_ms > changed_by_ms => continue,
                 false => Action::SetAside,
             };
             let latest = actions.entry(message.id).or_insert(action);
@@ -204,11 +205,12 @@ impl Worker {
                 }
                 follows_own = self.is_writer(header);
                 let lacks_changes = !header.records_changes && !self.is_writer(header);
+                let changed_by_ms = header.wall_ms.saturating_add(header.lease_ms.into());
                 let records = decode_all(observed.records);
                 pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
-                        missed.select(change, owned_until_ms, &mut pass.actions);
+                        missed.select(change, (owned_until_ms, changed_by_ms), &mut pass.actions);
                     }
                 }
                 if header.is_last_part {
