@@ -26,6 +26,8 @@ const SEEDS: u64 = 9;
 const GROUP_SEEDS: u64 = 14;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
+/// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
+const FIRST_FREEZE_SEED: u64 = 68;
 
 #[test]
 fn random_faults_keep_the_guarantees() {
@@ -72,10 +74,21 @@ fn a_group_stays_safe_and_available_through_each_event() {
 }
 
 #[test]
+fn restarts_during_an_outage_that_have_found_faults_stay_available() {
+    // A message from after a selector, a queue with a standby that cannot record, queues with two
+    // standbys, and a broker that returns while the queue's proxy is stopped.
+    for seed in [181, 195, 335, 9_100_363] {
+        let outcome = group::run(seed, group::Event::RestartsDuringOutage, None);
+        assert_eq!(outcome.violation, None, "{seed}");
+    }
+}
+
+#[test]
 fn a_freeze_needs_the_record_the_fence_and_the_replay() {
     for defect in [Defect::NoRecord, Defect::NoFence, Defect::NoReplay] {
         let run = |seed| group::run(seed, group::Event::Freeze, Some(defect)).violation;
-        let is_detected = (0..MAX_DEFECT_SEEDS).filter_map(run).any(|violation| {
+        let seeds = FIRST_FREEZE_SEED..FIRST_FREEZE_SEED + MAX_DEFECT_SEEDS;
+        let is_detected = seeds.filter_map(run).any(|violation| {
             matches!(
                 violation,
                 Violation::CancelledButDelivered { .. } | Violation::ChangedLaterMessage { .. }

@@ -207,14 +207,14 @@ impl Run {
             shared.state.lock().cut_until[machine] = self.world.now() + stall;
             self.run_for(stall);
         }
-        let process = self.world.machines[machine].process.as_mut().unwrap();
+        let process = self.world.machines[machine].process.as_mut();
         match self.event {
             Event::Restart | Event::RestartOnEmptyDisk => self.begin_shutdown(machine),
             Event::Crash => self.world.kill(machine),
             Event::LostDisk => self.world.replace_directory(machine, None),
-            Event::Freeze => process.frozen_until = until,
+            Event::Freeze => process.unwrap().frozen_until = until,
             Event::Isolation => {
-                let token = process.enter(|app| app.journal.fence().token());
+                let token = process.unwrap().enter(|app| app.journal.fence().token());
                 self.network.isolate(machine, until, token);
                 shared.state.lock().cut_until[machine] = until;
             }
