@@ -13,6 +13,7 @@ use futures_util::future::try_join_all;
 use super::read::QueueTail;
 use super::{Claim, Worker};
 use crate::clock::{EpochMs, since_boot};
+use crate::journal::header::EntryKind;
 use crate::journal::host::Connection;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
@@ -63,7 +64,7 @@ impl MissedChanges {
         }
     }
 
-    /// No takeover precedes `owned_until_ms`, and the change certainly precedes `changed_by_ms`.
+    /// No takeover precedes `owned_until_ms`, and the change covers no message after `changed_by_ms`.
     fn select(
         &self,
         change: KeyChange,
@@ -190,6 +191,7 @@ impl Worker {
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
         let own = view.header().filter(|header| self.is_writer(header));
+        let was_released = own.is_some_and(|header| header.kind == EntryKind::Release);
         let mut follows_own = own.is_some();
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(connection, view.next).await? {
@@ -205,7 +207,11 @@ impl Worker {
                 }
                 follows_own = self.is_writer(header);
                 let lacks_changes = !header.records_changes && !self.is_writer(header);
-                let changed_by_ms = header.wall_ms.saturating_add(header.lease_ms.into());
+                let changed_by_ms = match was_released {
+                    // A later process has accepted the rest, and has applied changes itself.
+                    true => owned_until_ms,
+                    false => header.wall_ms.saturating_add(header.lease_ms.into()),
+                };
                 let records = decode_all(observed.records);
                 pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
