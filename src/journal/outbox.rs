@@ -167,6 +167,13 @@ impl Outbox {
         self.changes.iter().flat_map(|change| &change.keys).map(|key| key.id).collect()
     }
 
+    /// Those of them that are cancelled.
+    pub(super) fn cancelled_ids(&self) -> Vec<TimerId> {
+        let is_cancel =
+            |it: &&Change| matches!(it.kind, ChangeKind::Completion { cancelled_ms: Some(_), .. });
+        self.changes.iter().filter(is_cancel).flat_map(|it| &it.keys).map(|key| key.id).collect()
+    }
+
     /// How long the oldest change has been waiting.
     pub(super) fn lag(&self) -> Duration {
         self.changes.front().map_or(Duration::ZERO, |it| since_boot().saturating_sub(it.since))

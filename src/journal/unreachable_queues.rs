@@ -186,8 +186,15 @@ impl Journal {
             next = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
         // A message with an unconfirmed cancel has left the store, but is pending in the queue.
+        let cancelled = queue.outbox.lock().cancelled_ids();
         let ids = queue.outbox.lock().changed_ids();
-        names.extend(store.find_by_ids(&ids).await?.iter().flat_map(|it| names_of(&it.held)));
+        let found = store.find_by_ids(&ids).await?;
+        let known: HashSet<_> = found.iter().map(|it| it.held.public_id()).collect();
+        ensure!(
+            cancelled.iter().all(|id| known.contains(id)),
+            "a cancelled message's record is gone"
+        );
+        names.extend(found.iter().flat_map(|it| names_of(&it.held)));
         let process = self.context.process.id;
         Ok(LastHolds { broker: queue.broker.clone(), process, from, was_writable: false, names })
     }

@@ -272,8 +272,14 @@ impl JournalStore for MemoryStore {
 
     fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
         let is_wanted = |it: &&Found| ids.iter().any(|id| it.held.has_id(*id));
+        let keeps_cancelled = self.disk.shared.defect != Some(Defect::EarlyReclaim);
         let found = self.read(|it| {
-            it.messages.values().chain(&it.completed).filter(is_wanted).cloned().collect()
+            let is_kept = |held: &&Held| keeps_cancelled && it.record(held.id).is_none();
+            let cancelled = it.unconfirmed.values().map(|(held, _)| held).filter(is_kept);
+            let record_of = |held: &Held| Found { lsn: Lsn(held.id.0), held: held.clone() };
+            let cancelled: Vec<_> = cancelled.map(record_of).collect();
+            let all = it.messages.values().chain(&it.completed).chain(&cancelled);
+            all.filter(is_wanted).cloned().collect()
         });
         Box::pin(async move {
             // The messages may change while they are read.
