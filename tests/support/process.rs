@@ -219,6 +219,14 @@ impl ProxyProcess {
         rustix::process::kill_process(pid, signal).expect("signal the proxy");
     }
 
+    /// Sends SIGSTOP, and returns once every thread has stopped.
+    pub fn freeze(&self) {
+        use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
+        self.signal(Signal::STOP);
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(Pid::from_child(&self.child)), options).expect("wait for the proxy");
+    }
+
     /// Waits for the process to exit, which is detected by its stdout closing.
     pub fn exit_within(&mut self, limit: Duration) -> ExitStatus {
         match self.stdout.recv_timeout(limit) {

@@ -137,7 +137,7 @@ fn an_abandoned_cancel_does_not_reach_a_later_message() {
 fn no_change_starts_for_a_caller_that_has_hung_up() {
     let mut test = Test::single();
     test.hold();
-    test.group.process(A).signal(Signal::STOP);
+    test.group.process(A).freeze();
     (0..20).for_each(|_| drop(write_cancel(&test)));
     test.group.process(A).signal(Signal::CONT);
     let later = test.hold();
