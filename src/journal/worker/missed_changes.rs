@@ -13,7 +13,6 @@ use futures_util::future::try_join_all;
 use super::read::QueueTail;
 use super::{Claim, Worker};
 use crate::clock::{EpochMs, since_boot};
-use crate::journal::header::EntryKind;
 use crate::journal::host::Connection;
 use crate::journal::record::{Record, decode_all};
 use crate::journal::view::{LastEntry, QueueView};
@@ -33,7 +32,7 @@ struct Unjournaled {
 enum Action {
     Cancel,
     Reschedule(EpochMs),
-    /// The journal does not show whether the message precedes the change.
+    /// The journal lacks changes that may concern the message.
     SetAside,
 }
 
@@ -64,19 +63,17 @@ impl MissedChanges {
         }
     }
 
-    /// No takeover precedes `owned_until_ms`, and the change covers no message after `changed_by_ms`.
+    /// The messages that were accepted until `covers_until_ms` precede the change.
     fn select(
         &self,
         change: KeyChange,
-        (owned_until_ms, changed_by_ms): (EpochMs, EpochMs),
+        covers_until_ms: EpochMs,
         actions: &mut BTreeMap<TimerId, Action>,
     ) {
-        for message in self.messages.get(&change.request.selector_hash).into_iter().flatten() {
-            let action = match self.is_ordered || message.accepted_ms <= owned_until_ms {
-                true => change.new_due_ms.map_or(Action::Cancel, Action::Reschedule),
-                false if message.accepted_ms > changed_by_ms => continue,
-                false => Action::SetAside,
-            };
+        let action = change.new_due_ms.map_or(Action::Cancel, Action::Reschedule);
+        let matches = self.messages.get(&change.request.selector_hash).into_iter().flatten();
+        // A later message may have been sent after the change, and it has not got code 0.
+        for message in matches.filter(|it| self.is_ordered || it.accepted_ms <= covers_until_ms) {
             let latest = actions.entry(message.id).or_insert(action);
             if matches!(latest, Action::Reschedule(_)) {
                 *latest = action;
@@ -191,8 +188,6 @@ impl Worker {
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
         let own = view.header().filter(|header| self.is_writer(header));
-        let was_released = own.is_some_and(|header| header.kind == EntryKind::Release);
-        let mut follows_own = own.is_some();
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(connection, view.next).await? {
             for entry in page.entries {
@@ -200,23 +195,16 @@ impl Worker {
                 let Some((observed, header)) = observed.zip(view.header()) else { continue };
                 if self.is_writer(header) {
                     owned_until_ms = header.delivered_until_ms();
-                } else if follows_own {
-                    // The broker may have been down until shortly before this claim.
-                    let claimed_ms = header.wall_ms.saturating_sub(header.lease_ms.into());
-                    owned_until_ms = owned_until_ms.max(claimed_ms);
                 }
-                follows_own = self.is_writer(header);
                 let lacks_changes = !header.records_changes && !self.is_writer(header);
-                let changed_by_ms = match was_released {
-                    // A later process has accepted the rest, and has applied changes itself.
-                    true => owned_until_ms,
-                    false => header.wall_ms.saturating_add(header.lease_ms.into()),
-                };
+                // The proxies' clocks differ by less than a lease.
+                let written_after_ms = header.wall_ms.saturating_sub(header.lease_ms.into());
+                let covers_until_ms = owned_until_ms.max(written_after_ms);
                 let records = decode_all(observed.records);
                 pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
-                        missed.select(change, (owned_until_ms, changed_by_ms), &mut pass.actions);
+                        missed.select(change, covers_until_ms, &mut pass.actions);
                     }
                 }
                 if header.is_last_part {
