@@ -34,6 +34,9 @@ impl App {
     /// Shuts down gracefully: stops serving routes, stops reading frames, then closes everything.
     /// Accepted requests get their response, and the store is synced.
     pub async fn stop(mut self) {
+        if let Some(journal) = &self.final_steps.journal {
+            journal.finish_handovers().await;
+        }
         self.stop.enter(Stage::LameDuck);
         tokio::time::sleep(self.lame_duck).await;
         self.stop.enter(Stage::Draining);

@@ -133,6 +133,8 @@ pub(super) struct Report {
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
     pub(super) is_abandoned: bool,
+    /// When this process requested a handback or appended a claim, until it has journaled its store.
+    pub(super) handover_since: Option<Duration>,
     /// When this process last recorded a change for the queue's proxy.
     pub(super) last_change_at: Option<Duration>,
     /// The former owner had not journaled all messages that have got code 0.

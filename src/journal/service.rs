@@ -25,6 +25,8 @@ use crate::util::slowdown::RequestTimeout;
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A handover that takes longer does not delay a shutdown.
+const HANDOVER_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 /// Requests wait 1.5 s for the release, which follows the list.
 const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_300);
 /// How long a check-back waits for the copies to be current.
@@ -293,6 +295,12 @@ impl Journal {
         self.wait_while(self.context.settings.wait, is_behind).await;
     }
 
+    /// Call it before a shutdown begins. If that interrupted a handback or a claim, the queue would
+    /// have no owner until the takeover timeout.
+    pub(crate) async fn finish_handovers(&self) {
+        self.wait_while(HANDOVER_TIMEOUT.get(), is_in_handover).await;
+    }
+
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
     pub(crate) async fn stop(&self) {
         if timeout(LIST_TIMEOUT.get(), self.publish_last_holds()).await.is_err() {
@@ -337,6 +345,11 @@ impl Journal {
         }
         true
     }
+}
+
+pub(super) fn is_in_handover(queue: &Queue) -> bool {
+    let since = queue.report.lock().handover_since;
+    since.is_some_and(|since| since_boot() < since + HANDOVER_TIMEOUT.get())
 }
 
 /// After an error, the next process reads more entries.

@@ -157,6 +157,7 @@ impl Worker {
     pub(super) async fn request_handback(&mut self, connection: &Connection) -> anyhow::Result<()> {
         let Some(last) = self.view.header() else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
+        self.report(|it| it.handover_since = Some(since_boot()));
         self.stamp(&mut header, &[]);
         let body = self.codec.seal(ANY_OFFSET, (&header, &[]), &self.owners_key(), &mut self.rng);
         connection.append(body.context("cannot encrypt an entry")?, false).await.map(drop)

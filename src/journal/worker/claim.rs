@@ -8,7 +8,7 @@ use rand::Rng;
 use super::copy_before_removal::NextStandby;
 use super::load::LoadSource;
 use super::{Claim, Standby, Worker};
-use crate::clock::EpochMs;
+use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Listing;
 use crate::journal::coverage::Coverage;
 use crate::journal::header::{EntryHeader, EntryKind};
@@ -96,6 +96,7 @@ impl Worker {
         header.part = 0;
         header.is_last_part = true;
         self.unfinished_claim = Some(header.owner);
+        self.report(|it| it.handover_since = Some(since_boot()));
         let appended = self.append(connection, (header, &[]), &self.owners_key(), true).await?;
         let entry = appended.zip(self.view.last.clone());
         Ok(entry.map(|(appended, last)| ClaimEntry { last, is_replicated: appended.code == 0 }))

@@ -258,6 +258,7 @@ impl Worker {
             it.has_been_owned |= is_loaded;
             it.overrides_version = session.overrides_version.unwrap_or_default();
             it.follow(header);
+            it.handover_since.take_if(|_| header.coverage.is_backfilled());
             it.compacted_ms = Some(header.base.wall_ms);
             it.is_compacting = session.rewriter.is_compacting();
             it.has_expired_base &= !is_compacted;

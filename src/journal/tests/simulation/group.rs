@@ -17,6 +17,7 @@ use self::requests::{Change, SendRequest};
 use super::ledger::{Outcome, Violation};
 use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
 use crate::api::journal::Replication;
+use crate::journal::service::is_in_handover;
 use crate::journal::view::takeover_timeout;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -188,8 +189,16 @@ impl Run {
     fn begin_shutdown(&mut self, machine: usize) {
         self.network.is_leaving[machine] = true;
         self.run_for(10 * TICK);
+        while self.is_in_handover(machine) && !self.world.has_failed() {
+            self.run_for(TICK);
+        }
         self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
         self.network.is_leaving[machine] = false;
+    }
+
+    fn is_in_handover(&self, machine: usize) -> bool {
+        let process = self.world.machines[machine].process.as_ref().unwrap();
+        process.enter(|app| app.journal.queues.all().iter().any(|queue| is_in_handover(queue)))
     }
 
     fn await_exit(&mut self, machine: usize) {
