@@ -100,7 +100,7 @@ pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{
-    ChangeConfirmation, DelayCallback, PageCheck, Replicated, ReplicatedCallback, Replicator,
+    CancelFallback, ChangeConfirmation, PageCheck, Replicated, ReplicatedCallback, Replicator,
     StoredRecord, UnreplicatedCancels,
 };
 pub(crate) use self::topic_counts::{DueHistogram, TopicCount, TopicCounter};

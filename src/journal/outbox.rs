@@ -16,7 +16,7 @@ use super::waiting_cancels::WaitingCancels;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::permit::DeliveryPermit;
 use crate::store::{
-    CancelRecord, Completion, DelayCallback, HistoryRecord, MessageKey, Replicated,
+    CancelFallback, CancelRecord, Completion, HistoryRecord, MessageKey, Replicated,
     ReplicatedCallback, StoredRecord, TimerId,
 };
 
@@ -111,8 +111,8 @@ pub(super) struct Outbox {
     pub(super) mode_changes: u64,
     pub(super) permit: Arc<DeliveryPermit>,
     lease: Option<Duration>,
-    /// Counts the ends of the lease.
-    revocations: u64,
+    /// Counts the leases that were revoked or have run out.
+    ended_leases: u64,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
     /// The messages that have completed without a tombstone while the queue is followed. It still
@@ -165,13 +165,6 @@ impl Outbox {
     /// The messages whose changes are not in the queue yet.
     pub(super) fn changed_ids(&self) -> Vec<TimerId> {
         self.changes.iter().flat_map(|change| &change.keys).map(|key| key.id).collect()
-    }
-
-    /// Those of them that are cancelled.
-    pub(super) fn cancelled_ids(&self) -> Vec<TimerId> {
-        let is_cancel =
-            |it: &&Change| matches!(it.kind, ChangeKind::Completion { cancelled_ms: Some(_), .. });
-        self.changes.iter().filter(is_cancel).flat_map(|it| &it.keys).map(|key| key.id).collect()
     }
 
     /// How long the oldest change has been waiting.
@@ -264,18 +257,18 @@ impl Outbox {
         &mut self,
         tombstone: (MessageKey, HistoryRecord),
         transaction: Option<CancelRecord>,
-        on_delay: DelayCallback,
+        fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
         match self.mode {
             Mode::Journaled => {
-                self.cancels.push(self.last_number + 1, on_delay, since_boot());
+                self.cancels.push(self.last_number + 1, fallback, since_boot());
                 if !self.is_writable() {
                     self.cancels.delay_all();
                 }
             }
             // A handback finds the record of an unconfirmed cancel, and applies it.
-            Mode::Removing(_) => on_delay(),
+            Mode::Removing(_) => (fallback.on_delay)(),
             Mode::Local | Mode::Forced | Mode::Retired => {}
         }
         self.add_completion(tombstone, transaction, then);

@@ -22,7 +22,7 @@ use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
 use crate::store::{
-    BrokerTotals, CancelRecord, ChangeConfirmation, DelayCallback, DueHistogram, Filter, Held,
+    BrokerTotals, CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held,
     HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, Replicated, ReplicatedCallback,
     Replicator, StoredRecord, UnreplicatedCancels,
 };
@@ -389,11 +389,11 @@ impl Replicator for Queues {
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
         transaction: Option<CancelRecord>,
-        on_delay: DelayCallback,
+        fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_cancel(completion, transaction, on_delay, then);
+        queue.outbox.lock().add_cancel(completion, transaction, fallback, then);
         queue.wakeup.notify_one();
     }
 

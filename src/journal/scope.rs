@@ -93,8 +93,10 @@ impl Journal {
             if extent == Extent::Names { self.queues.unreachable() } else { Vec::new() };
         for queue in queues {
             let journal = queue.journal.clone();
-            let lease_period = queue.outbox.lock().lease_period();
-            let has_lapsed = queue.outbox.lock().has_lapsed();
+            let (lease_period, has_lapsed) = {
+                let outbox = queue.outbox.lock();
+                (outbox.lease_period(), outbox.has_lapsed())
+            };
             let load = searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next();
             // The dispatcher cannot tell that an unloaded message is late.
             let is_paused = queue.report.lock().load_problem.is_some();

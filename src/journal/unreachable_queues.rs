@@ -19,7 +19,7 @@ use super::queue::{Queue, Queues};
 use super::record::put_last_holds;
 use super::service::Journal;
 use crate::clock::since_boot;
-use crate::store::{Held, LookupNames, PageOrder};
+use crate::store::{LookupNames, PageOrder};
 use crate::util::slowdown::RequestTimeout;
 
 /// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
@@ -33,10 +33,6 @@ const UNREAD_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// The most ids and key hashes in one list. Each takes about 20 bytes.
 const MAX_NAMES: usize = 500_000;
 
-fn names_of(held: &Held) -> impl Iterator<Item = u64> {
-    LookupNames::hashes_of(&held.hold).chain([held.public_id().0])
-}
-
 /// What this proxy knows of a queue that nobody can write.
 pub(super) struct UnreachableQueue {
     pub(super) queue: Arc<Queue>,
@@ -45,7 +41,7 @@ pub(super) struct UnreachableQueue {
 }
 
 impl UnreachableQueue {
-    /// `None` if a claim is about to follow, or unless the copies and the list have all its messages.
+    /// `None` if the queue can be claimed instead, or if the copies end before the list begins.
     fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
         let read_at = queue.report.lock().caught_up_at;
         let is_readable = read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get());
@@ -145,9 +141,12 @@ impl Journal {
             return;
         }
         let positions = join_all(queues.iter().map(|queue| readable_position(queue))).await;
-        let queues: Vec<_> = queues.into_iter().zip(positions).collect();
-        let writable = || queues.iter().filter(|it| it.1.is_some()).map(|it| &it.0);
-        for (queue, position) in queues.iter().filter(|_| writable().next().is_some()) {
+        let queues: Vec<_> = queues.iter().zip(positions).collect();
+        let writable: Vec<_> = queues.iter().filter(|it| it.1.is_some()).map(|it| it.0).collect();
+        if writable.is_empty() {
+            return;
+        }
+        for (queue, position) in &queues {
             let broker = queue.broker.clone();
             let list = match *position {
                 // The broker may still fail before a standby has claimed the queue.
@@ -160,7 +159,7 @@ impl Journal {
                 }),
                 None => self.list_last_holds(queue).await,
             };
-            let others = writable().filter(|other| !Arc::ptr_eq(other, queue));
+            let others = writable.iter().filter(|other| !Arc::ptr_eq(other, queue));
             match list {
                 Ok(list) => others.for_each(|other| publish(other, &list)),
                 Err(err) => {
@@ -181,20 +180,18 @@ impl Journal {
         while let Some(start) = next {
             let order = PageOrder::Lsn(start..u64::MAX);
             let page = store.list(&queue.lane_broker, order, false).await?;
-            names.extend(page.messages.iter().flat_map(|(_, held)| names_of(held)));
+            names.extend(page.messages.iter().flat_map(|(_, held)| LookupNames::of_message(held)));
             ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
             next = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
-        // A message with an unconfirmed cancel has left the store, but is pending in the queue.
-        let cancelled = queue.outbox.lock().cancelled_ids();
-        let ids = queue.outbox.lock().changed_ids();
-        let found = store.find_by_ids(&ids).await?;
-        let known: HashSet<_> = found.iter().map(|it| it.held.public_id()).collect();
-        ensure!(
-            cancelled.iter().all(|id| known.contains(id)),
-            "a cancelled message's record is gone"
-        );
-        names.extend(found.iter().flat_map(|it| names_of(&it.held)));
+        // These have left the store, but are pending in the queue.
+        let (ids, cancelled) = {
+            let outbox = queue.outbox.lock();
+            (outbox.changed_ids(), outbox.cancels.names())
+        };
+        names.extend(cancelled.context("the keys of a cancel from before the start are unknown")?);
+        let completed = store.find_by_ids(&ids).await?;
+        names.extend(completed.iter().flat_map(|it| LookupNames::of_message(&it.held)));
         let process = self.context.process.id;
         Ok(LastHolds { broker: queue.broker.clone(), process, from, was_writable: false, names })
     }

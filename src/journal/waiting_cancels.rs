@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::store::DelayCallback;
+use crate::store::CancelFallback;
 use crate::util::slowdown::RequestTimeout;
 
 /// Shorter than the time after which a request reports a cancel as undecided.
@@ -14,7 +14,8 @@ struct WaitingCancel {
     /// That of its change in the outbox.
     number: u64,
     since: Duration,
-    on_delay: Option<DelayCallback>,
+    on_delay: Option<Box<dyn FnOnce() + Send>>,
+    names: Option<Vec<u64>>,
 }
 
 #[derive(Default)]
@@ -26,8 +27,15 @@ pub(super) struct WaitingCancels {
 }
 
 impl WaitingCancels {
-    pub(super) fn push(&mut self, number: u64, on_delay: DelayCallback, now: Duration) {
-        self.all.push_back(WaitingCancel { number, since: now, on_delay: Some(on_delay) });
+    pub(super) fn push(&mut self, number: u64, fallback: CancelFallback, now: Duration) {
+        let CancelFallback { on_delay, names } = fallback;
+        self.all.push_back(WaitingCancel { number, since: now, on_delay: Some(on_delay), names });
+    }
+
+    /// The ids and key hashes of their messages. `None` unless all are known.
+    pub(super) fn names(&self) -> Option<Vec<u64>> {
+        let all: Option<Vec<_>> = self.all.iter().map(|cancel| cancel.names.as_deref()).collect();
+        Some(all?.concat())
     }
 
     pub(super) fn delay_all(&mut self) {

@@ -1,7 +1,7 @@
 //! The names that a lookup has a journal search for, while its messages are not all in the store.
 
 use super::key_hash::{split_keys, unique_key_hash};
-use super::message::{Hold, TimerId};
+use super::message::{Held, Hold, TimerId};
 
 /// What a lookup searches for, in any topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,6 +18,11 @@ impl LookupNames {
     ) -> Self {
         let hashes = keys.into_iter().map(unique_key_hash).collect();
         Self { ids: ids.into_iter().collect(), hashes }
+    }
+
+    /// The id and the hashes that lead to a message.
+    pub(crate) fn of_message(held: &Held) -> impl Iterator<Item = u64> {
+        Self::hashes_of(&held.hold).chain([held.public_id().0])
     }
 
     /// The hashes that lead to a message.

@@ -10,11 +10,12 @@ use super::cancel_record::{CancelCause, CancelRecord};
 use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
+use super::lookup_names::LookupNames;
 use super::message::{Due, Held, LaneKey, Lsn};
 use super::message_key::{KeyFields, MessageKey};
 use super::query::history::{History, HistoryRecord, Identity, TagReader};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedCancel};
-use super::replication::{Replicated, Replicator};
+use super::replication::{CancelFallback, Replicated, Replicator};
 use super::withdrawn::{UnconfirmedGuard, WithdrawnSet};
 use crate::api::messages::EndedAs;
 use crate::sync::Mutex;
@@ -33,6 +34,8 @@ pub(super) struct Removal {
     /// Their cause is set when they are written. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
+    /// See [`CancelFallback::names`].
+    names: Option<Vec<u64>>,
     queue: Arc<CommitQueue>,
     history: Arc<History>,
     withdrawn: Arc<WithdrawnSet>,
@@ -78,6 +81,11 @@ impl Store {
         let now_ms = self.shared.history.now_ms();
         Removal {
             transaction: CancelRecord::of_transaction(message, &hold.lane.broker, now_ms),
+            names: self
+                .shared
+                .replicator
+                .is_some()
+                .then(|| LookupNames::of_message(held).collect()),
             ..self.removal_of(self.shared.history.identity_of(held), cancels.collect(), &hold.lane)
         }
     }
@@ -93,6 +101,7 @@ impl Store {
             identity,
             cancels,
             transaction: None,
+            names: None,
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
             withdrawn: Arc::clone(&shared.withdrawn),
@@ -222,6 +231,7 @@ impl WaitingCancel {
         };
         let tombstone = self.removal.history_record(self.completion);
         let transaction = self.removal.transaction;
+        let names = self.removal.names.take();
         let waiting = Arc::new(Mutex::new(Some(self)));
         let delayed = Arc::clone(&waiting);
         let on_delay = move || delayed.lock().iter_mut().for_each(Self::complete_unconfirmed);
@@ -230,7 +240,8 @@ impl WaitingCancel {
                 cancel.finish(replicated);
             }
         };
-        replicator.on_cancel(&lane, tombstone, transaction, Box::new(on_delay), Box::new(then));
+        let fallback = CancelFallback { on_delay: Box::new(on_delay), names };
+        replicator.on_cancel(&lane, tombstone, transaction, fallback, Box::new(then));
     }
 
     fn complete_unconfirmed(&mut self) {

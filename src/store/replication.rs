@@ -54,8 +54,13 @@ pub(crate) struct UnreplicatedCancels {
 /// Writes a completion to the store. Must not block.
 pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
 
-/// Writes a cancel to the store before the journal has it. Must not block.
-pub(crate) type DelayCallback = Box<dyn FnOnce() + Send>;
+/// What a journal needs if it cannot take a cancel promptly.
+pub(crate) struct CancelFallback {
+    /// Writes the cancel to the store before the journal has it. Must not block.
+    pub(crate) on_delay: Box<dyn FnOnce() + Send>,
+    /// See [`LookupNames::of_message`]. `None` if the message's record has been reclaimed.
+    pub(crate) names: Option<Vec<u64>>,
+}
 
 /// Resolves once the changes that were stored before its first poll are replicated.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
@@ -79,14 +84,14 @@ pub(crate) trait Replicator: Send + Sync {
         then: ReplicatedCallback,
     );
 
-    /// Like [`Self::on_completion`]. If the journal cannot take the tombstone promptly, `on_delay`
-    /// is called first.
+    /// Like [`Self::on_completion`]. If the journal cannot take the tombstone promptly, it uses
+    /// `fallback` first.
     fn on_cancel(
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
         transaction: Option<CancelRecord>,
-        on_delay: DelayCallback,
+        fallback: CancelFallback,
         then: ReplicatedCallback,
     );
 

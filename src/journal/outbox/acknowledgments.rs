@@ -90,7 +90,7 @@ impl Outbox {
             self.replicated = Coverage::default();
         }
         self.coverage = ack.coverage;
-        self.revocations += u64::from(self.has_lapsed());
+        self.ended_leases += u64::from(self.has_lapsed());
         self.lease = ack.lease;
         self.is_stalled = false;
         self.code = ack.code.unwrap_or(self.code);

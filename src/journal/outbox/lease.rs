@@ -18,7 +18,7 @@ impl Outbox {
 
     /// Identifies the current period of ownership, which ends when the lease runs out.
     pub(in crate::journal) fn lease_period(&self) -> Option<u64> {
-        self.lease.filter(|_| !self.has_lapsed()).map(|_| self.revocations)
+        self.lease.filter(|_| !self.has_lapsed()).map(|_| self.ended_leases)
     }
 
     /// Whether the lease has run out while the worker waits for the broker.
@@ -33,7 +33,7 @@ impl Outbox {
 
     pub(in crate::journal) fn revoke_lease(&mut self) {
         self.lease = None;
-        self.revocations += 1;
+        self.ended_leases += 1;
         self.update_permit();
     }
 

@@ -7,6 +7,7 @@ use super::*;
 use crate::clock::since_boot;
 use crate::journal::outbox::Confirmation::{self, Missing, Unreplicated};
 use crate::journal::outbox::{Acknowledgment, Batch, Mode, Outbox};
+use crate::store::CancelFallback;
 use crate::store::{Lsn, Replicated, StoredRecord};
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -324,15 +325,33 @@ fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
 
 /// Returns the calls to the store, in order.
 fn cancel(outbox: &mut Outbox, id: u64) -> Receiver<Option<Replicated>> {
+    cancel_with_names(outbox, id, Some(vec![id]))
+}
+
+fn cancel_with_names(
+    outbox: &mut Outbox,
+    id: u64,
+    names: Option<Vec<u64>>,
+) -> Receiver<Option<Replicated>> {
     let (sender, receiver) = channel();
     let delayed = sender.clone();
     outbox.add_cancel(
         (key(id), completion(Completion::Cancelled)),
         None,
-        Box::new(move || drop(delayed.send(None))),
+        CancelFallback { on_delay: Box::new(move || drop(delayed.send(None))), names },
         Box::new(move |it| drop(sender.send(Some(it)))),
     );
     receiver
+}
+
+#[test]
+fn the_names_of_waiting_cancels_are_reported_only_if_all_are_known() {
+    let mut outbox = owner();
+    cancel(&mut outbox, 1);
+    cancel(&mut outbox, 2);
+    assert_eq!(outbox.cancels.names(), Some(vec![1, 2]));
+    cancel_with_names(&mut outbox, 3, None);
+    assert_eq!(outbox.cancels.names(), None);
 }
 
 #[test]

@@ -75,20 +75,13 @@ fn a_group_stays_safe_and_available_through_each_event() {
 
 #[test]
 fn restarts_during_an_outage_that_have_found_faults_stay_available() {
-    // Messages from after a selector, a standby that cannot record, queues with two standbys, and a
-    // broker that returns while the queue's proxy is stopped.
-    for seed in [181, 685, 195, 335, 9_100_363] {
+    // Messages from after a selector, a standby that cannot record, queues with two standbys, a
+    // broker that returns while the queue's proxy is stopped, a cancelled message whose record is
+    // reclaimed, a stop during a handback, and a stop between a removal and the handback.
+    for seed in [181, 685, 195, 335, 9_100_363, 9_103_065, 517, 69] {
         let outcome = group::run(seed, group::Event::RestartsDuringOutage, None);
         assert_eq!(outcome.violation, None, "{seed}");
     }
-}
-
-#[test]
-fn a_list_of_last_holds_is_not_published_without_a_cancelled_message() {
-    // Its record is reclaimed before the stop, so its keys are unknown, and requests must wait.
-    let outcome =
-        group::run(9_103_065, group::Event::RestartsDuringOutage, Some(Defect::EarlyReclaim));
-    assert!(matches!(outcome.violation, Some(Violation::Unavailable { .. })), "{outcome:?}");
 }
 
 #[test]

@@ -31,10 +31,10 @@ impl Replicator for BlockedJournal {
         _: &LaneKey,
         (key, record): (MessageKey, HistoryRecord),
         _: Option<CancelRecord>,
-        on_delay: DelayCallback,
+        fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
-        on_delay();
+        (fallback.on_delay)();
         self.0.lock().push((key, record, then));
     }
 

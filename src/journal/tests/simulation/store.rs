@@ -14,9 +14,10 @@ use super::world::Defect;
 use crate::clock::EpochMs;
 use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::store::{
-    BrokerTotals, CancelCause, CancelRecord, Changed, Completion, Found, Held, HistoryRecord, Hold,
-    HoldCallback, HoldError, Identity, LookupError, Lsn, MessageKey, MessagePage, Outcome,
-    PageOrder, Place, Replicated, Replicator, StoredRecord, TimerId,
+    BrokerTotals, CancelCause, CancelFallback, CancelRecord, Changed, Completion, Found, Held,
+    HistoryRecord, Hold, HoldCallback, HoldError, Identity, LookupError, LookupNames, Lsn,
+    MessageKey, MessagePage, Outcome, PageOrder, Place, Replicated, Replicator, StoredRecord,
+    TimerId,
 };
 use crate::sync::Mutex;
 
@@ -154,6 +155,7 @@ impl MemoryStore {
         let lane = held.hold.lane.clone();
         let store = self.clone();
         let delayed = held.clone();
+        let names = Some(LookupNames::of_message(&held).collect());
         let on_delay = move || store.complete_unconfirmed(delayed, completion);
         let store = self.clone();
         let then = move |replicated| {
@@ -168,7 +170,8 @@ impl MemoryStore {
                 drop(store.write(move |it| it.disk.shared.ledger.lock().confirm_cancel(index)));
             }
         };
-        self.replicator.on_cancel(&lane, tombstone, None, Box::new(on_delay), Box::new(then));
+        let fallback = CancelFallback { on_delay: Box::new(on_delay), names };
+        self.replicator.on_cancel(&lane, tombstone, None, fallback, Box::new(then));
     }
 
     fn complete_unconfirmed(&self, held: Held, completion: Completion) {
@@ -272,14 +275,8 @@ impl JournalStore for MemoryStore {
 
     fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
         let is_wanted = |it: &&Found| ids.iter().any(|id| it.held.has_id(*id));
-        let keeps_cancelled = self.disk.shared.defect != Some(Defect::EarlyReclaim);
         let found = self.read(|it| {
-            let is_kept = |held: &&Held| keeps_cancelled && it.record(held.id).is_none();
-            let cancelled = it.unconfirmed.values().map(|(held, _)| held).filter(is_kept);
-            let record_of = |held: &Held| Found { lsn: Lsn(held.id.0), held: held.clone() };
-            let cancelled: Vec<_> = cancelled.map(record_of).collect();
-            let all = it.messages.values().chain(&it.completed).chain(&cancelled);
-            all.filter(is_wanted).cloned().collect()
+            it.messages.values().chain(&it.completed).filter(is_wanted).cloned().collect()
         });
         Box::pin(async move {
             // The messages may change while they are read.

@@ -30,8 +30,6 @@ pub(super) const BROKERS: [&str; 2] = ["broker-1", "broker-2"];
 /// A fault that the protocol does not tolerate, and that the checks must therefore detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Defect {
-    /// The record of an unconfirmed cancel is reclaimed as soon as any other.
-    EarlyReclaim,
     /// The third machine's takeover timeout is shorter than the others' lease.
     FastClock,
     ClockStopsWhileFrozen,
