@@ -80,15 +80,9 @@ impl AuditLogger {
         }
     }
 
-    /// Buffers an entry and schedules a flush. An operator's entry also goes to the process log,
-    /// which has the only copy if the write fails.
+    /// Buffers an entry and schedules a flush.
     pub(crate) fn record(&self, kind: AuditKind, mut entry: Entry) {
         entry.at = stamp(self.clock.wall_ms());
-        let Entry { who, request, body, status, forwarded, .. } = &entry;
-        if kind == AuditKind::Operators {
-            // Fields are escaped, so a request cannot inject log lines.
-            tracing::info!(principal = who, request, body, status, forwarded, "admin request");
-        }
         let mut buffer = lock(&self.files(kind).buffer);
         if buffer.len() > MAX_BUFFER_BYTES {
             let file = kind.file_name();

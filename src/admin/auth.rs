@@ -180,6 +180,12 @@ pub(super) async fn authorize(
             forwarded,
             ..AuditEntry::default()
         };
+        // Applications make thousands of requests a second, also with an operator's token.
+        if audit_kind == AuditKind::Operators && !route.allows_applications {
+            let AuditEntry { who, request, body, status, .. } = &entry;
+            // Fields are escaped, so a request cannot inject log lines.
+            tracing::info!(principal = who, request, body, status, forwarded, "admin request");
+        }
         auth.audit.record(audit_kind, entry);
         response
     });
