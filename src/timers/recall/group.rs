@@ -38,7 +38,8 @@ impl TimerService {
         if peers.has_peers() {
             Box::pin(self.recall_with_peers(recall, peers)).await
         } else {
-            peers.change(&request(recall, None)?, local).await
+            // Nothing is sent, so the request needs no body.
+            peers.change(&Request::new(Method::POST, path::RECALL), local).await
         }
     }
 
