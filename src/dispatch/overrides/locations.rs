@@ -43,17 +43,6 @@ impl Overrides {
         self.moves.entry(broker.to_owned()).or_default().insert(journal.to_owned(), next);
     }
 
-    pub(super) fn merge_moves(&mut self, other: &Self) {
-        for (broker, moves) in &other.moves {
-            for (journal, other) in moves {
-                if Some(other) > self.last_move(journal, broker) {
-                    let own = self.moves.entry(broker.clone()).or_default();
-                    own.insert(journal.clone(), other.clone());
-                }
-            }
-        }
-    }
-
     /// The names under which the store with this queue is known to have run.
     pub(crate) fn recorded_locations(&self, journal: &str, broker: &str) -> Vec<&String> {
         let moved_to = self.last_move(journal, broker).map(|it| &it.to);

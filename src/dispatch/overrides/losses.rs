@@ -31,7 +31,12 @@ impl Overrides {
     }
 
     pub(crate) fn record_loss(&mut self, journal: &str, broker: &str, now_ms: EpochMs) {
-        let loss = self.loss_mut(journal, broker);
+        let loss = self
+            .losses
+            .entry(journal.to_owned())
+            .or_default()
+            .entry(broker.to_owned())
+            .or_default();
         let found_ms = now_ms.max(loss.found_ms.saturating_add(1));
         *loss = QueueLoss { found_ms, acknowledged: false };
     }
@@ -40,19 +45,6 @@ impl Overrides {
         for loss in self.losses.get_mut(journal).into_iter().flat_map(|it| it.values_mut()) {
             loss.acknowledged = true;
         }
-    }
-
-    pub(super) fn merge_losses(&mut self, other: &Self) {
-        for (journal, queues) in &other.losses {
-            for (broker, loss) in queues {
-                let own = self.loss_mut(journal, broker);
-                *own = QueueLoss::max(*own, *loss);
-            }
-        }
-    }
-
-    fn loss_mut(&mut self, journal: &str, broker: &str) -> &mut QueueLoss {
-        self.losses.entry(journal.to_owned()).or_default().entry(broker.to_owned()).or_default()
     }
 }
 

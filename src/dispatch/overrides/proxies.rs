@@ -40,13 +40,6 @@ impl Overrides {
         self.proxies.insert(name.to_owned(), ProxyEntry { at_ms, membership });
     }
 
-    pub(super) fn merge_proxies(&mut self, other: &Self) {
-        for (name, entry) in &other.proxies {
-            let own = self.proxies.entry(name.clone()).or_insert(*entry);
-            *own = ProxyEntry::max(*own, *entry);
-        }
-    }
-
     pub(super) fn forget_unlisted_proxies(&mut self, oldest_ms: EpochMs) {
         self.proxies.retain(|name, it| it.at_ms > oldest_ms || self.roster.contains_key(name));
     }

@@ -12,6 +12,8 @@ use crate::clock::EpochMs;
 const REMOVAL_RETENTION_MS: i64 = 30 * 86_400_000;
 
 type VersionMap = BTreeMap<String, EpochMs>;
+/// By the two names of a journal queue.
+type ByQueue<T> = BTreeMap<String, BTreeMap<String, T>>;
 
 /// When each override was last set or removed. Those of release 89519ed have no entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -72,10 +74,10 @@ impl Overrides {
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
         let name_targets = (&mut self.name_targets, &mut own.name_targets);
         merge(name_targets, &other.name_targets, &versions.name_targets);
-        self.merge_moves(other);
-        self.merge_roster(other);
-        self.merge_proxies(other);
-        self.merge_losses(other);
+        keep_latest(&mut self.proxies, &other.proxies);
+        keep_latest_by_queue(&mut self.moves, &other.moves);
+        keep_latest_by_queue(&mut self.roster, &other.roster);
+        keep_latest_by_queue(&mut self.losses, &other.losses);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
@@ -86,7 +88,6 @@ impl Overrides {
             moves: self.moves.clone(),
             roster: self.roster.clone(),
             proxies: self.proxies.clone(),
-            saved_files: BTreeMap::new(),
             losses: self.losses.clone(),
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
@@ -117,16 +118,13 @@ impl Overrides {
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {
         let oldest_ms = now_ms.saturating_sub(REMOVAL_RETENTION_MS);
-        self.versions.paused.retain(|name, at| *at > oldest_ms || self.paused.contains_key(name));
-        self.versions.rates.retain(|name, at| *at > oldest_ms || self.rates.contains_key(name));
-        self.versions
-            .redirects
-            .retain(|name, at| *at > oldest_ms || self.redirects.contains_key(name));
-        self.versions.forced.retain(|name, at| *at > oldest_ms || self.forced.contains_key(name));
-        self.versions.renamed.retain(|name, at| *at > oldest_ms || self.renamed.contains_key(name));
-        self.versions
-            .name_targets
-            .retain(|name, at| *at > oldest_ms || self.name_targets.contains_key(name));
+        let versions = &mut self.versions;
+        forget_removals((&self.paused, &mut versions.paused), oldest_ms);
+        forget_removals((&self.rates, &mut versions.rates), oldest_ms);
+        forget_removals((&self.redirects, &mut versions.redirects), oldest_ms);
+        forget_removals((&self.forced, &mut versions.forced), oldest_ms);
+        forget_removals((&self.renamed, &mut versions.renamed), oldest_ms);
+        forget_removals((&self.name_targets, &mut versions.name_targets), oldest_ms);
         self.forget_queues_that_left_before(oldest_ms);
         self.forget_unlisted_proxies(oldest_ms);
         self.saved_files.clear();
@@ -159,6 +157,28 @@ fn merge<T: Ord + Clone>(
             versions.remove(name);
             set((values, versions), name, other.1.cloned(), other.0);
         }
+    }
+}
+
+fn forget_removals<T>(
+    (values, versions): (&BTreeMap<String, T>, &mut VersionMap),
+    oldest_ms: EpochMs,
+) {
+    versions.retain(|name, at_ms| *at_ms > oldest_ms || values.contains_key(name));
+}
+
+/// For values that are ordered by the time of their change.
+fn keep_latest<T: Ord + Clone>(own: &mut BTreeMap<String, T>, others: &BTreeMap<String, T>) {
+    for (name, other) in others {
+        if Some(other) > own.get(name) {
+            own.insert(name.clone(), other.clone());
+        }
+    }
+}
+
+fn keep_latest_by_queue<T: Ord + Clone>(own: &mut ByQueue<T>, others: &ByQueue<T>) {
+    for (name, others) in others.iter().filter(|(_, others)| !others.is_empty()) {
+        keep_latest(own.entry(name.clone()).or_default(), others);
     }
 }
 

@@ -109,17 +109,6 @@ impl Overrides {
         self.roster.entry(journal.to_owned()).or_default().insert(broker.to_owned(), entry);
     }
 
-    pub(super) fn merge_roster(&mut self, other: &Self) {
-        for (journal, queues) in &other.roster {
-            for (broker, entry) in queues {
-                if Some(entry) > self.roster_entry(journal, broker) {
-                    let own = self.roster.entry(journal.clone()).or_default();
-                    own.insert(broker.clone(), entry.clone());
-                }
-            }
-        }
-    }
-
     pub(super) fn forget_queues_that_left_before(&mut self, oldest_ms: EpochMs) {
         self.roster.retain(|_, queues| {
             queues.retain(|_, entry| entry.owner.is_some() || entry.at_ms > oldest_ms);
