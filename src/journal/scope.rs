@@ -67,6 +67,26 @@ impl Shares {
     }
 }
 
+/// Tells whether the queue has left this state during a request.
+fn check_of(
+    queue: &Arc<Queue>,
+    state: QueueState,
+    (lease_period, mode_changes): (Option<u64>, u64),
+) -> Option<MissCheck> {
+    let queue = Arc::clone(queue);
+    match state {
+        // A change is recorded only during the lease.
+        QueueState::Owned if !queue.is_own() => Some(Box::new(move || {
+            lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
+        })),
+        // The broker may return and show another owner.
+        QueueState::Stored => {
+            Some(Box::new(move || queue.outbox.lock().mode_changes != mode_changes))
+        }
+        _ => None,
+    }
+}
+
 impl Journal {
     /// Whether the directory is known to be current on some broker, and outdated on none.
     pub(super) fn is_directory_current(queues: &[Arc<Queue>]) -> bool {
@@ -93,9 +113,9 @@ impl Journal {
             if extent == Extent::Names { self.queues.unreachable() } else { Vec::new() };
         for queue in queues {
             let journal = queue.journal.clone();
-            let (lease_period, has_lapsed) = {
+            let (lease_period, has_lapsed, mode_changes) = {
                 let outbox = queue.outbox.lock();
-                (outbox.lease_period(), outbox.has_lapsed())
+                (outbox.lease_period(), outbox.has_lapsed(), outbox.mode_changes)
             };
             let load = searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next();
             // The dispatcher cannot tell that an unloaded message is late.
@@ -118,13 +138,8 @@ impl Journal {
             {
                 checks.push((journal.clone(), Box::new(move || load.has_missed())));
             }
-            if state == QueueState::Owned && !queue.is_own() {
-                // A change is recorded only during the lease.
-                let queue = Arc::clone(&queue);
-                let has_ended = move || {
-                    lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
-                };
-                checks.push((journal.clone(), Box::new(has_ended)));
+            if let Some(check) = check_of(&queue, state, (lease_period, mode_changes)) {
+                checks.push((journal.clone(), check));
             }
             journals.entry(journal.clone()).or_default().add(&queue, state);
             match state {

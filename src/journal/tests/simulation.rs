@@ -77,8 +77,9 @@ fn a_group_stays_safe_and_available_through_each_event() {
 fn restarts_during_an_outage_that_have_found_faults_stay_available() {
     // Messages from after a selector, a standby that cannot record, queues with two standbys, a
     // broker that returns while the queue's proxy is stopped, a cancelled message whose record is
-    // reclaimed, a stop during a handback, and a stop between a removal and the handback.
-    for seed in [181, 685, 195, 335, 9_100_363, 9_103_065, 517, 69] {
+    // reclaimed, a stop during a handback, a stop between a removal and the handback, a standby
+    // that has stopped with the queue of a running proxy, and a removal during a cancel.
+    for seed in [181, 685, 195, 335, 9_100_363, 9_103_065, 517, 69, 31_000_297, 31_003_013] {
         let outcome = group::run(seed, group::Event::RestartsDuringOutage, None);
         assert_eq!(outcome.violation, None, "{seed}");
     }
