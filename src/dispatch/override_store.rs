@@ -20,9 +20,6 @@ use crate::upstream::broker_names::BrokerNames;
 /// Maximum number of overrides, including removals that are remembered for peers.
 const MAX_ENTRIES: usize = 10_000;
 
-/// Gets the overrides before and after a change.
-type Observer = Box<dyn Fn(&Overrides, &Overrides) + Send + Sync>;
-
 /// What an [`OverrideStore`] needs from the data directory.
 pub(crate) trait OverrideStorage: Send + Sync {
     fn save(&self, overrides: Overrides) -> BoxFuture<'_, io::Result<()>>;
@@ -51,8 +48,6 @@ pub(crate) struct OverrideStore {
     clock: Arc<dyn Clock>,
     /// Set once the dispatcher has started.
     pub(crate) controls: Arc<OnceLock<Controls>>,
-    /// Called before a change reaches the dispatcher.
-    pub(crate) observer: OnceLock<Observer>,
     current: ArcSwap<Overrides>,
     version: AtomicU64,
     save_error: ArcSwapOption<String>,
@@ -82,7 +77,6 @@ impl OverrideStore {
             storage,
             clock,
             controls: Arc::default(),
-            observer: OnceLock::new(),
             current: ArcSwap::from_pointee(saved),
             version: AtomicU64::new(0),
             save_error: ArcSwapOption::empty(),
@@ -186,10 +180,7 @@ impl OverrideStore {
             )));
         }
         self.save(overrides.clone()).await?;
-        let before = self.current.swap(Arc::new(overrides.clone()));
-        if let Some(observer) = self.observer.get() {
-            observer(&before, &overrides);
-        }
+        self.current.store(Arc::new(overrides.clone()));
         self.version.fetch_add(1, Ordering::AcqRel);
         let Some(controls) = self.controls.get() else { return Ok(()) };
         controls.set_overrides(overrides.clone()).await;

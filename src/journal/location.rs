@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use super::context::JournalContext;
-use super::queue::{Location, Queue, Queues};
+use super::queue::{Location, Queue};
 use super::service::Journal;
-use crate::dispatch::overrides::Overrides;
 
 impl JournalContext {
     /// `None` if the queue's own broker has a master, or no other candidate has one.
@@ -30,20 +29,6 @@ impl JournalContext {
         let location = self.other_location(queue)?;
         let is_ruled_out = queue.report.lock().ruled_out.contains(&location);
         (!is_ruled_out).then_some(location.broker)
-    }
-}
-
-impl Queues {
-    /// Stops the deliveries from each queue that has moved, until its worker has checked the move.
-    /// A proxy that was down hears of it from its peers, just before its deliveries start.
-    pub(super) fn revoke_moved(&self, before: &Overrides, after: &Overrides) {
-        for queue in self.all() {
-            let Queue { journal, broker, .. } = &*queue;
-            if before.last_move(journal, broker) != after.last_move(journal, broker) {
-                queue.outbox.lock().revoke_lease();
-                queue.wakeup.notify_one();
-            }
-        }
     }
 }
 

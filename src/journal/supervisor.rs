@@ -54,10 +54,6 @@ impl Supervisor {
             drop(outbox);
             queue.report.lock().last_entry_ms = Some(state.last.header.wall_ms);
         }
-        let observed = Arc::clone(&queues);
-        let observer = move |before: &_, after: &_| observed.revoke_moved(before, after);
-        // Only the journal sets it, and a proxy has one.
-        drop(context.parts.overrides.observer.set(Box::new(observer)));
         let context = Arc::new(context);
         let journal = Arc::new(Journal::new(context, queues));
         let scope_of = Arc::downgrade(&journal);

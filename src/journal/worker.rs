@@ -72,8 +72,6 @@ pub(super) struct Worker {
     queues: Arc<Queues>,
     /// Set while the queue is looked for or continued on a broker with another name.
     location: Option<Location>,
-    /// Only a redirect has led to the entries, so they may be those of a clone.
-    may_be_clone: bool,
     metrics: QueueMetrics,
     codec: EntryCodec,
     rng: StdRng,
@@ -221,7 +219,6 @@ impl Worker {
             unfinished_claim: None,
             backoff: RECONNECT_BACKOFF,
             location: None,
-            may_be_clone: false,
             context,
             queue,
             queues,
@@ -291,7 +288,6 @@ impl Worker {
 
     async fn run_connection(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
         self.location = self.context.other_location(&self.queue);
-        self.may_be_clone &= self.location.as_ref().is_some_and(|it| !it.is_recorded);
         self.report(|it| {
             it.is_on_other_broker = self.location.is_some();
             it.is_empty = false;

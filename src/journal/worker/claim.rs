@@ -36,8 +36,7 @@ impl Worker {
         let copied_until = self.view.last.clone();
         let previous = self.view.header().cloned();
         let has_gap = self.view.unreadable.is_some()
-            || standby.replay.iter().any(|it| it.gap.is_some() || it.is_refilling)
-            || self.missed_move(standby).is_some();
+            || standby.replay.iter().any(|it| it.gap.is_some() || it.is_refilling);
         let is_complete = !has_gap && standby.is_complete();
         let owner = self.rng.random();
         let coverage = Coverage::starting_at(self.queue.outbox.lock().stored_end());

@@ -101,7 +101,6 @@ impl Worker {
         self.apply_missed_changes(connection).await?;
         changed.move_due(release.delivered_until_ms()).await?;
         self.context.parts.overrides.merge(std::slice::from_ref(&changed.overrides)).await?;
-        ensure!(self.move_by_successor(claim).is_none(), "the queue has moved");
         let (completed, start) = {
             let mut outbox = self.queue.outbox.lock();
             let completed = outbox.end_following();

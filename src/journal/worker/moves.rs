@@ -1,11 +1,6 @@
-//! Keeps an outdated copy of a queue from restoring completed messages.
-//!
-//! A slave or a snapshot can pass for a renamed broker, and the original may return later. So an
-//! owner records a move in the overrides before it continues a queue under another broker name.
-//! Its next entry has the overrides: a copy of the queue without that move is outdated.
+//! Records and shares under which broker name a queue was last continued.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 
@@ -19,16 +14,11 @@ impl Worker {
         overrides.last_move(&self.queue.journal, &self.queue.broker).cloned()
     }
 
-    /// Records a move if the queue was last written under another broker name, or if an operator
-    /// has chosen this copy over the one that another owner has continued.
+    /// Records a move if the queue was last written under another broker name.
     pub(super) async fn record_move(&self, claim: &Claim) -> anyhow::Result<()> {
         let to = self.connected_broker().to_owned();
         let from = self.last_move().map_or_else(|| self.queue.broker.clone(), |it| it.to);
-        let has_moved = match self.move_by_successor(claim) {
-            Some(_) => self.queue.skips_unreadable.load(Ordering::Acquire),
-            None => from != to,
-        };
-        if !has_moved {
+        if from == to {
             return Ok(());
         }
         let next = QueueMove { at_ms: self.context.wall_ms(), to, owner: claim.state.owner() };
@@ -36,19 +26,6 @@ impl Worker {
         let broker = self.queue.broker.clone();
         let change = move |all: &mut Overrides| all.record_move(&journal, &broker, next);
         self.context.parts.overrides.change(change).await.context("cannot write steering.json")
-    }
-
-    /// The move of an owner that has taken the queue from this directory.
-    pub(super) fn move_by_successor(&self, claim: &Claim) -> Option<QueueMove> {
-        let own = &claim.state.last.header;
-        self.last_move().filter(|it| it.at_ms > own.wall_ms && own.coverage_of(it.owner).is_none())
-    }
-
-    /// A move that a standby's copies lack. Without a pending message, they restore nothing.
-    pub(super) fn missed_move(&self, standby: &Standby) -> Option<QueueMove> {
-        let replay = standby.replay.as_ref().filter(|replay| replay.copies.len() > 0)?;
-        let copied = replay.overrides.last_move(&self.queue.journal, &self.queue.broker);
-        self.last_move().filter(|known| Some(known) > copied)
     }
 
     /// Shares what the queue says about renames with the other queues. Call it at the queue's end.
@@ -82,14 +59,5 @@ impl Worker {
         }
         names.remove(broker);
         names
-    }
-
-    pub(super) fn explain_outdated(&self, missed: &QueueMove) -> String {
-        format!(
-            "this copy of the queue is outdated: it was continued on {}, where its messages may \
-             have been delivered or cancelled. To restore them anyway, run `journal \
-             --force-takeover {}`; pause their topics first to review them",
-            missed.to, self.queue.journal
-        )
     }
 }

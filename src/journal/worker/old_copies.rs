@@ -71,7 +71,7 @@ impl Worker {
         let Some((old, header)) = standby.old_copies.as_ref().zip(self.view.header()) else {
             return Ok(());
         };
-        if self.is_truncated(standby) || self.missed_move(standby).is_some() {
+        if self.is_truncated(standby) {
             return Ok(());
         } else if old.may_be_missing_from(header) {
             return self.set_old_copies_aside(standby).await;

@@ -113,9 +113,6 @@ impl Worker {
         session: &mut Session,
     ) -> anyhow::Result<bool> {
         self.poll_load(claim).await?;
-        if self.move_by_successor(claim).is_some() {
-            return Ok(false);
-        }
         let Some(last) = self.view.header() else {
             return Ok(false);
         };
@@ -232,13 +229,12 @@ impl Worker {
             }
             let until_ms = self.view.header().map_or(EpochMs::MIN, EntryHeader::delivered_until_ms);
             let mut outbox = self.queue.outbox.lock();
-            let may_deliver = session.release.is_none() && self.move_by_successor(claim).is_none();
             outbox.limit_due_times(until_ms);
             outbox.confirm(&Acknowledgment {
                 coverage: state.coverage,
                 last_number,
                 code,
-                lease: may_deliver.then_some(appended.sent + lease),
+                lease: session.release.is_none().then_some(appended.sent + lease),
             });
             drop(outbox);
             self.extend_fence(appended.sent);

@@ -1,8 +1,8 @@
 //! Continues a queue on a broker that has returned under a new name.
 //!
 //! The topic then has the entries of two queues. Each entry's tag covers its broker name, so each
-//! queue skips the other's, and keeps its own owner and lease. A clone has such entries too, so the
-//! proof of the same store is the last known entry, or a recorded rename.
+//! queue skips the other's, and keeps its own owner and lease. A clone has such entries too, so a
+//! proxy that knows the queue needs its last entry there, or a recorded rename.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,7 +50,6 @@ impl Worker {
         let Some(used) = &self.location else { return true };
         let latest = self.context.other_location(&self.queue);
         let Some(latest) = latest.filter(|it| it.broker == used.broker) else { return false };
-        self.may_be_clone &= !latest.is_recorded;
         self.location = Some(latest);
         true
     }
@@ -76,21 +75,8 @@ impl Worker {
         self.report(|it| it.ruled_out.retain(|other| other.broker != location.broker));
         if is_unknown {
             self.clear_warnings_of(&location.broker);
-            self.may_be_clone = !location.is_recorded;
         }
         Ok(true)
-    }
-
-    /// Why a standby must not load entries that only a redirect has led to.
-    pub(super) fn explain_possible_clone(&self) -> Option<String> {
-        let other = &self.location.as_ref().filter(|_| self.may_be_clone)?.broker;
-        let broker = &self.queue.broker;
-        Some(format!(
-            "{other} has entries of this queue, but may be a clone that lacks later cancels and \
-             deliveries. Start {broker} or the queue's owner. If {other} is {broker} under a new \
-             name, run `journal --force-takeover {}`",
-            self.queue.journal
-        ))
     }
 
     /// Until this queue was known, the other queues in its topic took its entries for foreign ones.

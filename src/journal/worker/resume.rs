@@ -92,9 +92,6 @@ impl Worker {
             if let Some(why) = self.view.unreadable.filter(|_| !self.may_skip_unreadable()) {
                 self.skip_or_fail(claim, &self.explain(why))?;
             }
-            if let Some(missed) = self.move_by_successor(claim) {
-                self.skip_or_fail(claim, &self.explain_outdated(&missed))?;
-            }
             if let Some(cause) = self.explain_successor(claim).await {
                 self.skip_or_fail(claim, &cause)?;
             }

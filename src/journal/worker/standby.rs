@@ -18,7 +18,7 @@ use crate::shutdown::Stage;
 const MAX_SKEW_MS: i64 = 100;
 /// Skew is reported once this many consecutive entries show it.
 const SKEW_SAMPLES: u32 = 5;
-/// How often a claim that waits for another broker is checked, which may read its whole topic.
+/// How often the peers are asked while the roster blocks a claim.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The owner's activity, as seen between two reads at the end of the queue.
@@ -76,13 +76,11 @@ impl Worker {
             }
             self.expire_forced_takeover(standby, &watch);
             let obstacle = self.obstacle(standby);
-            // Decided once, so that no claim skips the check of the other brokers.
+            // Decided once, so that no claim skips the check of the roster.
             let may_claim = obstacle.is_none()
                 && self.could_owner_have_written(standby, connection, &mut watch).await?
                 && self.may_claim(standby);
-            let blockage =
-                if may_claim { self.check_other_brokers(standby, &watch).await } else { None };
-            if let Some(problem) = blockage {
+            if may_claim && let Some(problem) = self.explain_listed_owner().await {
                 self.set_obstacle(problem);
                 sleep(BLOCKED_INTERVAL).await;
                 continue;
@@ -186,15 +184,6 @@ impl Worker {
         self.view.silent_for(now) >= self.context.settings.lease * 2 / 5
     }
 
-    /// An owner that has written during this connection has shown that this copy is current.
-    async fn check_other_brokers(&self, standby: &Standby, watch: &OwnerWatch) -> Option<String> {
-        if watch.is_alive {
-            return None;
-        }
-        // Another queue may have recorded a move since the caller looked for an obstacle.
-        self.explain_listed_owner().await.or_else(|| self.obstacle(standby))
-    }
-
     /// A new entry was written between the previous read and this one, which bounds the skew.
     fn watch_owner(&self, watch: &mut OwnerWatch, started_ms: EpochMs) {
         let Some(header) = self.view.header() else { return };
@@ -249,15 +238,9 @@ impl Worker {
         let replay = standby.replay.as_ref()?;
         let cause = match (replay.gap, self.view.unreadable) {
             (Some((_, Some(why))), _) | (_, Some(why)) => self.explain(why),
-            (None, None) if !self.is_truncated(standby) && !replay.is_refilling => match self
-                .missed_move(standby)
-            {
-                Some(missed) => self.explain_outdated(&missed),
-                None => {
-                    let clone = self.explain_possible_clone().filter(|_| replay.copies.len() > 0);
-                    clone.or_else(|| self.explain_expired_base(standby))?
-                }
-            },
+            (None, None) if !self.is_truncated(standby) && !replay.is_refilling => {
+                self.explain_expired_base(standby)?
+            }
             _ => format!(
                 "the broker has lost entries, or they are corrupt; a running owner writes them \
                  again. {}",

@@ -287,11 +287,9 @@ pub(crate) enum AdminSubcommand {
         /// Write the pending messages of this name again now, which shortens a recovery.
         #[arg(long, value_name = "NAME", group = "action")]
         compact: Option<String>,
-        /// Take a silent journal over although entries are missing or unreadable, the copy may be
-        /// outdated or a clone's, or another broker cannot be read. This can lose messages or
-        /// restore cancelled ones. Until the next restart, cancels and lookups also ignore the
-        /// messages of former broker names that are not recovered. A proxy on a new directory also
-        /// stops waiting for that journal's copies and for saved files, and becomes ready.
+        /// Take a silent journal over although entries are missing or unreadable. This can lose
+        /// messages or restore cancelled ones. A proxy on a new directory also stops waiting for that
+        /// journal's copies, and becomes ready.
         #[arg(long, value_name = "NAME", group = "action")]
         force_takeover: Option<String>,
         /// Stop reporting that this name's messages may be missing, at every proxy.

@@ -147,13 +147,11 @@ fn a_former_name_that_returns_is_journaled_again() {
 }
 
 #[test]
-fn a_redirect_and_a_forced_takeover_recover_a_former_name_on_an_empty_directory() {
+fn a_redirect_recovers_a_former_name_on_an_empty_directory() {
     let mut test = Test::single();
     let message = test.hold();
     test.lose_disk_and_rename("broker-c");
     test.redirect("broker-a", "broker-c");
-    test.await_problem(A, "broker-a", "may be a clone");
-    test.force_takeover();
     test.await_messages(A, "broker-a", 1);
     test.await_messages(A, "broker-c", 0);
     test.deliver(A, message);
@@ -251,54 +249,9 @@ fn an_open_commit_completes_on_the_renamed_broker_without_a_check_back() {
 }
 
 #[test]
-fn the_original_of_a_renamed_copy_does_not_restore_its_messages() {
-    let mut test = Test::single();
-    let cancelled = test.hold();
-    let restore_original = test.broker.snapshot(JOURNAL_A);
-    test.rename_and_await("broker-c");
-    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
-    test.end_former_queue(A, "broker-c");
-    test.group.stop(A);
-    restore_original(&test.broker);
-    test.rename("broker-a");
-    test.group.start(A);
-    let queue = test.await_problem(A, "broker-a", "outdated: it was continued on broker-c");
-    assert_eq!((&queue["role"], &queue["copies"]), (&"standby".into(), &1.into()));
-
-    test.force_takeover();
-    let queue = test.await_queue(A, "broker-a", |it| it["role"] == "owner");
-    assert_eq!(queue["incomplete"], true);
-}
-
-#[test]
-fn a_former_owner_does_not_resume_on_the_original_of_a_renamed_copy() {
-    let mut test = Test::pair();
-    let cancelled = test.hold();
-    test.await_queue(B, "broker-a", |it| it["copies"] == 1);
-    test.group.crash(A);
-    let restore_original = test.broker.snapshot(JOURNAL_A);
-    test.rename("broker-c");
-    test.await_queue(B, "broker-c", |_| true);
-    test.await_messages(B, "broker-a", 1);
-    // It applies here, although the silent peer leaves it undecided.
-    test.producer.try_cancel(B, By::Id, cancelled);
-    let has_ended = || {
-        test.group.api(B, "POST", "journal/compact?name=a", "");
-        test.queues(B).iter().all(|it| it["broker"] != "broker-a").then_some(())
-    };
-    poll_until(TIMEOUT, || format!("{:?}", test.queues(B)), has_ended);
-    restore_original(&test.broker);
-    test.rename("broker-a");
-    test.await_problem(B, "broker-a", "outdated");
-    test.group.start(A);
-    assert_eq!(test.await_problem(A, "broker-a", "outdated")["role"], "waiting");
-}
-
-#[test]
-fn a_redirect_to_a_clone_grants_no_lease_and_blocks_imports() {
+fn a_redirect_to_a_clone_grants_no_lease() {
     let mut test = Test::single();
     let [cancelled, _kept] = [(); 2].map(|()| test.hold());
-    let export = test.group.api(A, "GET", "export", "").body;
     let restore_clone = test.broker.snapshot(JOURNAL_A);
     assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
     test.group.stop(A);
@@ -308,19 +261,6 @@ fn a_redirect_to_a_clone_grants_no_lease_and_blocks_imports() {
     test.await_queue(A, "broker-c", |it| it["role"] == "owner");
     test.redirect("broker-a", "broker-c");
     test.await_problem(A, "broker-a", "broker-c does not have its journal");
-
-    test.group.lose(A);
-    test.group.start(A);
-    test.await_problem(A, "broker-a", "may be a clone");
-    let import = test.group.api(A, "POST", "import", &export);
-    assert!(import.status == 409 && import.body.contains("may be a clone"), "{}", import.body);
-    assert_eq!(test.pending(A), 0);
-
-    test.broker.replace_broker();
-    test.broker.restart_as_clone("broker-d");
-    let status = || test.group.api(A, "GET", "status", "").body;
-    let summary = "a cannot load the messages of its journal on broker-a";
-    poll_until(TIMEOUT, status, || status().contains(summary).then_some(()));
 }
 
 #[test]
