@@ -212,7 +212,7 @@ impl Store {
         })
     }
 
-    /// Like [`Store::is_pending`], but false during a delivery attempt, and after an unanswered one.
+    /// Like [`Store::is_pending`], but false if the message is parked, or a broker may have it.
     pub(crate) fn is_unsent(&self, found: &Found) -> BoxFuture<'static, Result<bool, HoldError>> {
         self.request(|reply| {
             let position = (found.held.hold.due_ms, found.lsn);

@@ -30,7 +30,8 @@ impl<S: Source> Dispatcher<S> {
             let is_pending = self.in_flight.contains(lsn)
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
             let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(lsn);
-            let is_excluded = withdrawal.is_for_unsent && may_be_sent;
+            let is_parked = || self.lanes.values().any(|state| state.lane.is_parked(lsn));
+            let is_excluded = withdrawal.is_for_unsent && (may_be_sent || is_parked());
             return withdrawal.reply_to_probe(is_pending && !is_excluded);
         }
         let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Attempt, Lane, RejectionHistory};
-use crate::store::{Due, Place};
+use crate::store::{Due, Lsn, Place};
 
 impl Lane {
     /// Removes a message that is not in flight. Also returns whether it was parked.
@@ -37,6 +37,10 @@ impl Lane {
     pub(crate) fn contains(&self, position: Place) -> bool {
         self.waiting.binary_search_by_key(&position, |due| (due.due_ms, due.lsn)).is_ok()
             || self.rejected.keys().any(|(_, due)| due.lsn == position.1)
-            || self.parked.iter().any(|(due, _)| due.lsn == position.1)
+            || self.is_parked(position.1)
+    }
+
+    pub(crate) fn is_parked(&self, lsn: Lsn) -> bool {
+        self.parked.iter().any(|(due, _)| due.lsn == lsn)
     }
 }

@@ -70,6 +70,19 @@ fn keep_returns_the_pending_message_until_that_completes() {
 }
 
 #[test]
+fn keep_replaces_a_parked_message() {
+    let mut test = Test::single(&["--park-after=1s"]);
+    test.apply(A, "replace");
+    test.broker.inject(ALL_SENDS, Fault::Reject(ILLEGAL));
+    let parked = named(NAME, "replace", 0);
+    test.accept(A, &parked);
+    test.await_state(A, &parked, "parked");
+    test.broker.heal();
+    let next = test.apply(A, "keep");
+    test.finish(&[&next]);
+}
+
+#[test]
 fn a_cancel_frees_the_name_and_is_never_delivered() {
     let mut test = Test::single(&[]);
     test.apply(A, "cancel");
