@@ -1,4 +1,4 @@
-//! The bulk cancel: the request has one id or key per line, the response one outcome per line.
+//! The bulk cancel: the request has one id, key or name per line, the response one outcome per line.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -16,7 +16,9 @@ use crate::api::client::Request;
 use crate::api::messages::KeyQuery;
 use crate::api::problem::Problem;
 use crate::api::{Merged, header, path};
+use crate::intercept::schedule::check_name;
 use crate::remoting::message_id;
+use crate::store::Mark;
 use crate::timers::{Operation, Originals, Selector};
 use crate::util::background::run_in_background;
 
@@ -37,17 +39,12 @@ pub(crate) async fn cancel(
     }
     let list = read_list(body, query.clone()).await?;
     let names: Vec<_> = list.iter().map(|name| name.text.as_str()).collect();
-    // Peers of every release read plain lines.
-    let plain = CancelListQuery { topic: query.topic.clone(), ..CancelListQuery::default() };
-    let request = call.request.clone().query(&plain).body(names.join("\n"));
-    let attempt = |call| cancel_everywhere(&api, topic, &names, &request, call);
-    let is_decided = |(merged, _): &(Merged<BulkResults>, ApiCall)| {
-        let mut results = merged.body.0.iter().flat_map(|it| &it.results.messages);
-        !merged.is_partial() && results.all(|it| it.outcome != Outcome::Undecided)
-    };
-    let (mut merged, mut call) = call.across_handover(&api, is_decided, attempt).await?;
+    let (mut merged, mut call) = cancel_lines(&api, topic, &names, call).await?;
     if call.caller == Caller::Peer {
         return Ok(Json(merged.body).into_response());
+    }
+    if topic.is_some() && !call.is_forwarded() && !merged.is_partial() {
+        call = Box::pin(cancel_unmatched_by_name(&api, topic, &names, &mut merged, call)).await?;
     }
     let text = result_lines(&names, &mut merged, &call);
     if !call.is_forwarded() && !merged.is_partial() && query.format != Some(ListFormat::Lines) {
@@ -56,6 +53,49 @@ pub(crate) async fn cancel(
     let unanswered =
         (!merged.unanswered.is_empty()).then(|| [(header::EXCLUDES, merged.unanswered.join(", "))]);
     Ok((unanswered, text).into_response())
+}
+
+async fn cancel_lines(
+    api: &AdminServices,
+    topic: Option<&str>,
+    lines: &[&str],
+    call: ApiCall,
+) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
+    // Peers of every release read plain lines.
+    let plain = CancelListQuery { topic: topic.map(Into::into), ..CancelListQuery::default() };
+    let request = call.request.clone().query(&plain).body(lines.join("\n"));
+    let attempt = |call| cancel_everywhere(api, topic, lines, &request, call);
+    let is_decided = |(merged, _): &(Merged<BulkResults>, ApiCall)| {
+        let mut results = merged.body.0.iter().flat_map(|it| &it.results.messages);
+        !merged.is_partial() && results.all(|it| it.outcome != Outcome::Undecided)
+    };
+    call.across_handover(api, is_decided, attempt).await
+}
+
+/// A line that is neither an id nor a key may be a `SCHEDULE_NAME`.
+async fn cancel_unmatched_by_name(
+    api: &AdminServices,
+    topic: Option<&str>,
+    lines: &[&str],
+    merged: &mut Merged<BulkResults>,
+    call: ApiCall,
+) -> Result<ApiCall, Problem> {
+    let all = lines.iter().zip(&mut merged.body.0);
+    let (marks, unmatched): (Vec<_>, Vec<_>) = all
+        .filter(|(line, it)| {
+            it.results.is_empty() && !it.many && check_name(line.as_bytes()).is_ok()
+        })
+        .map(|(line, result)| (Mark::Name(line).to_string(), result))
+        .unzip();
+    if marks.is_empty() {
+        return Ok(call);
+    }
+    let marks: Vec<_> = marks.iter().map(String::as_str).collect();
+    let (Merged { body, unanswered, problems }, call) =
+        cancel_lines(api, topic, &marks, call).await?;
+    unmatched.into_iter().zip(body.0).for_each(|(result, by_name)| *result = by_name);
+    merged.add_missing(Merged { body: (), unanswered, problems });
+    Ok(call)
 }
 
 async fn cancel_everywhere(

@@ -38,20 +38,23 @@ pub(crate) struct AdminCommand {
     request: Request,
     /// Sent if the first request finds nothing.
     pub(crate) fallback: Option<Request>,
+    pub(crate) is_lookup_by_id: bool,
     render: fn(&Response, &Method) -> Rendered,
 }
 
 impl AdminCommand {
     pub(crate) fn new<T: Render>(request: Request) -> Self {
-        Self { request, fallback: None, render: render::<T> }
+        Self { request, fallback: None, is_lookup_by_id: false, render: render::<T> }
     }
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
     let mut response = proxy.send(command.request.clone()).await?;
-    // 503 means that a peer did not respond, so the name may still be a key.
+    // 503 means that a peer did not respond, so what is not an id may still be a key.
+    let may_be_key =
+        response.0.status() == StatusCode::SERVICE_UNAVAILABLE && command.is_lookup_by_id;
     if let Some(fallback) = &command.fallback
-        && matches!(response.0.status(), StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE)
+        && (response.0.status() == StatusCode::NOT_FOUND || may_be_key)
     {
         response = proxy.send(fallback.clone()).await?;
     }

@@ -3,7 +3,7 @@
 use super::sender::named;
 use super::{NAME, Test};
 use crate::backend::Backend;
-use crate::journal::{A, TOPIC};
+use crate::journal::{A, B, TOPIC};
 use crate::scenario::{HOUR, Kind};
 use crate::wire::response::OK;
 
@@ -34,6 +34,23 @@ fn the_commands_send_find_and_cancel_by_name() {
     assert!(test.by_name("send", &["--mode=cancel"], 0).contains("no message of this name"));
     test.expect_exit(A, &["cancel", "--name", NAME], 64);
     test.expect_exit(A, &["reschedule", "--name", NAME, "--due=1h"], 64);
+    test.finish(&[]);
+}
+
+#[test]
+fn what_matches_no_key_is_taken_as_a_name() {
+    let mut test = Test::journal_pair();
+    test.apply(B, "replace");
+    test.accept(B, &named("listed", "replace", HOUR));
+    test.expect_exit(A, &["find", NAME, "--topic", TOPIC], 0);
+    test.expect_exit(A, &["reschedule", NAME, "--topic", TOPIC, "--due=2h"], 0);
+    for _ in 0..2 {
+        assert!(test.expect_exit(A, &["cancel", NAME, "--topic", TOPIC], 0).contains("never"));
+        let list =
+            test.group.api(A, "POST", &format!("timers/cancel?topic={TOPIC}"), "listed\nnone\n");
+        assert_eq!(list.body, "never listed\nunknown none\n");
+    }
+    test.expect_exit(A, &["cancel", "none", "--topic", TOPIC], 4);
     test.finish(&[]);
 }
 

@@ -19,6 +19,7 @@ use crate::api::status::{Brokers, Forecast, ForecastQuery, Live, Observations, S
 use crate::api::transfer::{HandoffResolved, HandoffStatus, Owner, ResolveQuery};
 use crate::cli::commands::admin::{AdminCommand, AdminOptions, Render};
 use crate::cli::value_parsers::Rate;
+use crate::intercept::schedule::check_name;
 
 type Prepared = (AdminOptions, AdminCommand);
 
@@ -34,7 +35,7 @@ impl AdminSubcommand {
                 if id_or_key.is_some() || name.is_some() =>
             {
                 let selector = SelectorArgs { id_or_key, name, topic, tag };
-                common.send::<Changed>(selector.change(Method::DELETE, expect))
+                common.change(selector.change(Method::DELETE, expect))
             }
             Self::Cancel { topic, from, to, confirm, common: reach, .. } => {
                 let query =
@@ -43,7 +44,8 @@ impl AdminSubcommand {
             }
             Self::Reschedule { selector: which, due, expect, common: reach } => {
                 let body = Reschedule { due: Time::Text(due) };
-                reach.send::<Changed>(which.change(Method::PATCH, expect).json(&body))
+                let (request, fallback) = which.change(Method::PATCH, expect);
+                reach.change((request.json(&body), fallback.map(|it| it.json(&body))))
             }
             Self::Health { common: reach } => reach.send::<Live>(Request::get(path::LIVE)),
             Self::Status { common: reach } => reach.send::<Status>(Request::get(path::STATUS)),
@@ -103,10 +105,25 @@ impl CommonArgs {
         // Clap requires it unless --name is given.
         let key = id_or_key.unwrap_or_default();
         let by_id = topic.is_none().then(|| Request::get(&path::of_message(&key)));
+        let by_name = may_be_name(&key, tag.as_ref()).then(|| {
+            let query = NameQuery { topic: topic.clone(), name: key.clone(), body: None };
+            Request::get(path::TIMERS).query(&query)
+        });
         let by_key = Request::get(path::TIMERS).query(&KeyQuery { topic, key, tag, body: None });
-        let Some(by_id) = by_id else { return self.send::<Messages>(by_key) };
-        let (proxy, mut command) = self.send::<Messages>(by_id);
-        command.fallback = Some(by_key);
+        let is_lookup_by_id = by_id.is_some();
+        let (first, fallback) = match by_id {
+            Some(by_id) => (by_id, Some(by_key)),
+            None => (by_key, by_name),
+        };
+        let (proxy, mut command) = self.send::<Messages>(first);
+        command.fallback = fallback;
+        command.is_lookup_by_id = is_lookup_by_id;
+        (proxy, command)
+    }
+
+    fn change(self, (request, fallback): (Request, Option<Request>)) -> Prepared {
+        let (proxy, mut command) = self.send::<Changed>(request);
+        command.fallback = fallback;
         (proxy, command)
     }
 
@@ -144,15 +161,26 @@ impl CommonArgs {
 }
 
 impl SelectorArgs {
-    fn change(self, method: Method, expect: Option<usize>) -> Request {
+    /// Also returns the request to send if that one matches nothing.
+    fn change(self, method: Method, expect: Option<usize>) -> (Request, Option<Request>) {
         let key = self.id_or_key.unwrap_or_default();
-        let Some(topic) = self.topic else { return Request::new(method, &path::of_message(&key)) };
+        let Some(topic) = self.topic else {
+            return (Request::new(method, &path::of_message(&key)), None);
+        };
         let request = Request::new(method, path::TIMERS);
-        match self.name {
-            Some(name) => request.query(&ChangeByNameQuery { topic, name, expect }),
-            None => request.query(&ChangeByKeyQuery { topic, key, tag: self.tag, expect }),
+        let by_name =
+            |name| request.clone().query(&ChangeByNameQuery { topic: topic.clone(), name, expect });
+        if let Some(name) = self.name {
+            return (by_name(name), None);
         }
+        let fallback = may_be_name(&key, self.tag.as_ref()).then(|| by_name(key.clone()));
+        (request.query(&ChangeByKeyQuery { topic, key, tag: self.tag, expect }), fallback)
     }
+}
+
+/// A request by name has no tag.
+fn may_be_name(key: &str, tag: Option<&String>) -> bool {
+    tag.is_none() && check_name(key.as_bytes()).is_ok()
 }
 
 fn put(path: &str) -> Request {
