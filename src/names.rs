@@ -20,7 +20,7 @@ use futures_util::future::join;
 
 use self::open_withdrawals::OpenWithdrawals;
 use self::rounds::RoundQueue;
-pub(crate) use self::send::{Applied, Member, Sender};
+pub(crate) use self::send::{Applied, Member, NamedSend, Sender};
 use self::table::NameTable;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;

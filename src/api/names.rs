@@ -58,8 +58,8 @@ pub(crate) struct NameSearch {
 pub(crate) struct NameWithdrawal {
     pub(crate) below: Stamp,
     pub(crate) cause: WithdrawalCause,
-    /// Of the unique keys of the messages that the search has found. Another attempt of such a send
-    /// may still be on its way.
+    /// Of the unique keys of the messages that the search has found, and for a cancel of the name.
+    /// A send with one of them may still be on its way.
     pub(crate) key_hashes: Vec<u64>,
 }
 

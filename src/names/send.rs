@@ -15,9 +15,10 @@ use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
-use crate::clock::since_boot;
+use crate::clock::{EpochMs, since_boot};
+use crate::intercept::schedule::name_in_topic;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
+use crate::store::{Found, Hold, Lsn, Outcome, TimerId, unique_key_hash};
 use crate::util::slowdown::RequestTimeout;
 
 /// A later send is rejected: its producer may have given up, and sent a newer message.
@@ -47,9 +48,13 @@ pub(crate) enum Sender {
 pub(crate) struct NamedSend {
     sender: Sender,
     broker: String,
+    /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
     names: Vec<NameUse>,
+    /// [`NameUse::observed`] for each of them, at the request's arrival.
+    observed: Vec<Stamp>,
+    arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
     started: Instant,
@@ -119,6 +124,20 @@ impl NamedSend {
         self.members.iter().any(|member| matches!(member, Member::Keep(..)))
     }
 
+    /// Fails if a peer has applied a later request of a name while this one waited for admission.
+    /// Later requests at this proxy, which has the id `store`, wait for their turn instead.
+    fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
+        let is_overtaken = |(name, before): (&NameUse, &Stamp)| {
+            let stamp = name.observed();
+            let is_later = i64::try_from(stamp.time / 1_000).is_ok_and(|ms| ms > self.arrival_ms);
+            stamp != *before && stamp.store != store && is_later
+        };
+        match self.names.iter().zip(&self.observed).any(is_overtaken) {
+            true => Err("another proxy has applied a later request with this name".to_owned()),
+            false => Ok(()),
+        }
+    }
+
     /// A `keep` must not replace a message that an incomplete search has missed.
     fn check_keeps(&self, found: &[NameResult]) -> Result<(), String> {
         for (name, found) in self.names.iter().zip(found) {
@@ -179,7 +198,12 @@ impl NamedSend {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
             let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
-                let key_hashes = found.key_hashes.clone();
+                let mut key_hashes = found.key_hashes.clone();
+                if cause == WithdrawalCause::Cancel {
+                    // A stalled attempt has another unique key if the message was built again.
+                    let word = name_in_topic(&name.of.name, name.of.topic.as_bytes());
+                    key_hashes.push(unique_key_hash(&word));
+                }
                 let withdrawal = NameWithdrawal { below, cause, key_hashes };
                 let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })
@@ -222,26 +246,34 @@ impl NamePlan {
 }
 
 impl NameService {
-    /// Call it in the order in which the requests have arrived.
+    /// Call it when a request arrives, before it waits for anything.
     pub(crate) fn begin(
         &self,
         sender: Sender,
         broker: &str,
         topic: &str,
-        members: Vec<Member>,
+        names: BTreeSet<&str>,
     ) -> NamedSend {
-        let names: BTreeSet<_> = members.iter().filter_map(Member::name).collect();
         let names =
-            names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.clone() });
+            names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.into() });
         let progress = Arc::default();
-        let (names, earlier) = match sender {
+        let (names, earlier): (Vec<_>, _) = match sender {
             Sender::Producer => self.table.enqueue(names, &progress),
             // Sends wait for it, so it must not wait for them.
             Sender::Commit { .. } => (names.map(|of| self.table.enter(of)).collect(), Vec::new()),
         };
-        let broker = broker.to_owned();
-        let (started, since) = (Instant::now(), since_boot());
-        NamedSend { sender, broker, members, names, earlier, progress, started, since }
+        NamedSend {
+            sender,
+            broker: broker.to_owned(),
+            members: Vec::new(),
+            observed: names.iter().map(NameUse::observed).collect(),
+            arrival_ms: self.timers.now_ms(),
+            names,
+            earlier,
+            progress,
+            started: Instant::now(),
+            since: since_boot(),
+        }
     }
 
     /// `submit` passes the messages to the store as one group before it returns. Its future gives
@@ -249,14 +281,17 @@ impl NameService {
     pub(crate) async fn apply<F: Future<Output = Vec<Outcome>>>(
         &self,
         mut send: NamedSend,
+        members: Vec<Member>,
         submit: impl FnOnce(Vec<Hold>) -> F,
     ) -> Result<Applied, String> {
+        let store = self.timers.store.store_id();
+        send.check_not_overtaken(store)?;
+        send.members = members;
         let deadline = send.started + SUBMIT_TIMEOUT.get();
         let search = timeout_at(deadline, self.search(&send)).await;
         let (found, records) = search.map_err(|_| TIMED_OUT)??;
         self.check_may_submit(&send.broker, deadline)?;
-        let store = self.timers.store.store_id();
-        let planned = self.table.stamp(self.timers.now_ms(), store, |stamper| {
+        let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
             let mut plan = send.plan(&found, stamper)?;
             let stored = submit(std::mem::take(&mut plan.holds));
             Some((plan, stored))

@@ -20,6 +20,8 @@ struct Entry {
     total_users: u64,
     /// Later stamps must be higher.
     highest: Stamp,
+    /// The last stamp that a withdrawal has named.
+    observed: Stamp,
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
@@ -118,7 +120,15 @@ impl NameUse {
 
     /// Makes later stamps higher than this one.
     pub(super) fn observe(&self, stamp: Stamp) {
-        self.with_entry(|entry| entry.highest = entry.highest.max(stamp));
+        self.with_entry(|entry| {
+            entry.highest = entry.highest.max(stamp);
+            entry.observed = stamp;
+        });
+    }
+
+    /// The last stamp that was passed to [`Self::observe`].
+    pub(super) fn observed(&self) -> Stamp {
+        self.with_entry(|entry| entry.observed)
     }
 
     /// Lets whichever replace runs next withdraw the messages below this stamp too. Returns the

@@ -1,5 +1,6 @@
 //! Turns a send or a batch into records, and submits them to the store once it is admitted.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::SessionShared;
@@ -17,7 +18,7 @@ use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::validate::{self, StoredSize};
 use crate::metrics::{Why, why};
-use crate::names::Member;
+use crate::names::{Member, NamedSend, Sender};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
@@ -33,6 +34,8 @@ pub(super) struct ValidatedMessages {
     contents: SendContents,
     /// Set if cancels wait for these messages.
     pub(super) announced: Vec<PendingCommit>,
+    /// Its place among the requests with its names, if it has any.
+    named: Option<Box<NamedSend>>,
 }
 
 enum SendContents {
@@ -51,7 +54,7 @@ enum SendContents {
 
 impl ValidatedMessages {
     fn new(arrival: EpochMs, largest: StoredSize, contents: SendContents) -> Self {
-        Self { arrival, largest, contents, announced: Vec::new() }
+        Self { arrival, largest, contents, announced: Vec::new(), named: None }
     }
 
     /// Each message of `request` that is to be held.
@@ -137,15 +140,28 @@ impl RequestContext {
             let remark = "a batch cannot have both SCHEDULE_MODE=keep and TIMER_DEL_UNIQKEY";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
         }
-        let messages =
+        let mut messages =
             ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels });
-        let is_supported =
-            self.shared.requests.is_some() && std::str::from_utf8(topic_of(send)).is_ok();
-        if !is_supported && messages.namings().next().is_some() {
+        messages.named = self.begin_named(send, &messages)?.map(Box::new);
+        Ok(messages)
+    }
+
+    /// Requests with the same name take effect in the order of these calls.
+    fn begin_named(
+        &self,
+        send: &Command,
+        messages: &ValidatedMessages,
+    ) -> Result<Option<NamedSend>, Rejection> {
+        let names: BTreeSet<_> = messages.namings().map(|it| it.name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let topic = std::str::from_utf8(topic_of(send)).ok();
+        let Some((requests, topic)) = self.shared.requests.as_ref().zip(topic) else {
             let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
-        }
-        Ok(messages)
+        };
+        Ok(Some(requests.names().begin(Sender::Producer, &self.port.broker.name, topic, names)))
     }
 
     pub(super) fn hold(
@@ -178,7 +194,6 @@ impl RequestContext {
             hold
         };
         let pending = self.pending_response(request, &admitted.config);
-        let has_names = messages.namings().next().is_some();
         let (held, cancels) = match messages.contents {
             SendContents::Batch { held, cancels } => (held, cancels),
             SendContents::Single { due_ms, kind, expire_ms } => {
@@ -196,14 +211,14 @@ impl RequestContext {
         let record = |it: &BatchMember| record(&it.send, it.due_ms, it.kind, it.schedule.expire_ms);
         let (positions, recalls): (_, Vec<_>) = cancels.into_iter().unzip();
         let mut pending = pending.with_placeholders(positions);
-        if let Some(requests) = shared.requests.as_ref().filter(|_| has_names) {
+        if let Some((requests, send)) = shared.requests.as_ref().zip(messages.named) {
             let members: Vec<_> = held.iter().map(|it| to_member(it, record)).collect();
             let is_single = Send::of(&request.header).is_some_and(|view| !view.is_batch());
             if let Some(hold) = members.first().and_then(Member::hold).filter(|_| is_single) {
                 pending = pending.with_recall_handle(hold);
             }
-            let named = NamedRequest { members, recalls, pending };
-            return self.hold_named(requests, request, named, reservation);
+            let named = NamedRequest { send: *send, members, recalls, pending };
+            return self.hold_named(requests, named, reservation);
         }
         let is_mixed = !recalls.is_empty() || held.iter().any(|member| member.kind.is_none());
         let holds: Vec<_> = held.iter().map(record).collect();

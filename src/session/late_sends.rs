@@ -1,4 +1,4 @@
-//! Rejects a send if a cancel or reschedule has named one of its keys since the send was made.
+//! Rejects a send if a cancel or reschedule has named one of its keys, or its name, since the send was made.
 //!
 //! It may be the first attempt of a message whose retry has been cancelled. Only the changes at
 //! this proxy count, so this is best effort.
@@ -9,10 +9,12 @@ use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
+use crate::intercept::schedule::{Naming, name_in_topic};
 use crate::intercept::transaction_marks::without_marks;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
+use crate::store::unique_key_hash;
 use crate::timers::NOTHING_STORED;
 
 /// A change that follows a send sooner than this is concurrent with it. Producers wait much longer
@@ -60,6 +62,12 @@ impl RequestContext {
     ) -> Result<(), Rejection> {
         let Some(requests) = &self.shared.requests else { return Ok(()) };
         let timers = requests.timers();
+        let overtaken = || Rejection::unavailable(format!("{OVERTAKEN}{NOTHING_STORED}"));
+        let word = |it: &Naming| unique_key_hash(&name_in_topic(&it.name, topic_of(request)));
+        let names: Vec<_> = messages.namings().map(word).collect();
+        if !names.is_empty() && timers.recent_changes.may_include(&names, time.covered_from) {
+            return Err(overtaken());
+        }
         let mut announced = Vec::new();
         for command in messages.held(request) {
             let Some(send) = Send::of(&command.header) else { continue };
@@ -69,7 +77,7 @@ impl RequestContext {
             // A change takes these two steps in the other order, so one side sees the other.
             let pending = timers.commits.begin_with_keys(unique_key, &keys);
             if timers.recent_changes.may_include(pending.key_hashes(), time.covered_from) {
-                return Err(Rejection::unavailable(format!("{OVERTAKEN}{NOTHING_STORED}")));
+                return Err(overtaken());
             }
             announced.push(pending);
         }

@@ -13,7 +13,7 @@ use crate::api::names::TopicAndName;
 use crate::intercept::hold::PendingResponse;
 use crate::intercept::schedule::{KEPT_REMARK, NameMode, Naming};
 use crate::metrics::why;
-use crate::names::{Applied, Member, Sender};
+use crate::names::{Applied, Member, NamedSend};
 use crate::remoting::code::response::{
     FLUSH_DISK_TIMEOUT, ILLEGAL_OPERATION, MESSAGE_ILLEGAL, SUCCESS, SYSTEM_BUSY,
 };
@@ -24,6 +24,7 @@ use crate::timers::{NOTHING_STORED, text};
 
 /// The contents of a request that has names.
 pub(super) struct NamedRequest {
+    pub(super) send: NamedSend,
     pub(super) members: Vec<Member>,
     /// The members with `TIMER_DEL_UNIQKEY`.
     pub(super) recalls: Vec<Recall>,
@@ -34,8 +35,7 @@ impl RequestContext {
     pub(super) fn hold_named(
         self: &Arc<Self>,
         requests: &Arc<LocalRequests>,
-        request: &Command,
-        NamedRequest { members, recalls, pending }: NamedRequest,
+        NamedRequest { send, members, recalls, pending }: NamedRequest,
         reservation: Reservation,
     ) {
         // Until the messages are in the store's queue, cancels by key find them only here.
@@ -45,9 +45,6 @@ impl RequestContext {
             Some(commits.begin_with_keys(&hold.unique_key, producer_keys(&hold.keys)))
         };
         let announced: Vec<_> = members.iter().filter_map(announce).collect();
-        let topic = text(topic_of(request));
-        let send =
-            requests.names().begin(Sender::Producer, &self.port.broker.name, &topic, members);
         let deadline = Instant::now() + CONFIRM_TIMEOUT.get();
         let this = Arc::clone(self);
         let requests = Arc::clone(requests);
@@ -59,7 +56,7 @@ impl RequestContext {
                 drop(announced);
                 outcomes
             };
-            let applied = requests.names().apply(send, submit).await;
+            let applied = requests.names().apply(send, members, submit).await;
             let Reservation { budget: spent, permit } = reservation;
             drop(spent);
             let applied = match applied {

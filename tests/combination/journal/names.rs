@@ -5,6 +5,7 @@ mod audit;
 mod commands;
 mod expiry;
 mod modes;
+mod order;
 mod peers;
 mod saved_files;
 mod seeded;

@@ -181,7 +181,7 @@ impl LocalRequests {
         let broker = hold.lane.broker.clone();
         let topic = text(&hold.lane.topic);
         let members = vec![Member::Replace(name.to_owned(), hold)];
-        let send = parts.names.begin(Sender::Commit { number }, &broker, &topic, members);
+        let send = parts.names.begin(Sender::Commit { number }, &broker, &topic, [name].into());
         let submit = |holds: Vec<Hold>| {
             let (sender, outcome) = oneshot::channel();
             let mut callback: HoldCallback = Box::new(|outcome| drop(sender.send(outcome)));
@@ -191,7 +191,8 @@ impl LocalRequests {
             parts.store.submit_all(holds.into_iter().zip([callback]).collect());
             async { vec![outcome.await.unwrap_or(Outcome::Refused(HoldError::Closed))] }
         };
-        let mut applied = parts.names.apply(send, submit).await.map_err(CommitError::Retry)?;
+        let mut applied =
+            parts.names.apply(send, members, submit).await.map_err(CommitError::Retry)?;
         Ok(applied.outcomes.pop())
     }
 }

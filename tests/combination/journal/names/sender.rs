@@ -94,7 +94,12 @@ impl NamedSender {
                 message.set("PGROUP", GROUP);
             }
         }
-        self.call(at, send_request(GROUP, &Send::new(kind, &[]), &messages))
+        self.send_as_born(at, kind, &messages)
+    }
+
+    /// Like an attempt that has been on its way since its born time.
+    pub(super) fn send_as_born(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
+        self.call(at, send_request(GROUP, &Send::new(kind, &[]), messages))
     }
 
     /// Reports the decision for the half message that got `response`.
