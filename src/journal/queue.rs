@@ -133,8 +133,6 @@ pub(super) struct Report {
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
     pub(super) is_abandoned: bool,
-    /// The last entry that a standby has read is older than its lease.
-    pub(super) is_owner_silent: bool,
     /// When this process requested a handback or appended a claim, until it has journaled its store.
     pub(super) handover_since: Option<Duration>,
     /// When this process last recorded a change for the queue's proxy.
@@ -335,12 +333,6 @@ impl Queues {
         let mut queues = self.all();
         queues.retain(|queue| queue.journal == journal);
         queues
-    }
-
-    /// This proxy's queues that it follows or loads.
-    pub(super) fn own_with_copies(&self) -> Vec<Arc<Queue>> {
-        let own = self.by_lane.iter().filter(|it| it.is_own() && it.copies.load().is_some());
-        own.map(|queue| Arc::clone(&queue)).collect()
     }
 
     /// The queues of other proxies on which this one has a lease.

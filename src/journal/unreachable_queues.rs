@@ -2,7 +2,6 @@
 //!
 //! Its copies have the queue's messages, except for those in the last entries. A proxy that stops
 //! lists these in its other queues. A lookup that matches neither is complete without that proxy.
-//! A proxy that waits for its own queue, whose owner is silent, needs only its copies.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -34,35 +33,30 @@ const UNREAD_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// The most ids and key hashes in one list. Each takes about 20 bytes.
 const MAX_NAMES: usize = 500_000;
 
-/// What this proxy knows of a queue that no running proxy owns.
+/// What this proxy knows of a queue that nobody can write.
 pub(super) struct UnreachableQueue {
     pub(super) queue: Arc<Queue>,
     copies: Arc<Copies>,
-    /// `None` for this proxy's queue, to which no other proxy adds messages.
-    last_holds: Option<Arc<LastHolds>>,
+    last_holds: Arc<LastHolds>,
 }
 
 impl UnreachableQueue {
-    /// `None` if the queue has an owner or is about to get one, or if a message may be missing.
-    fn new(queue: Arc<Queue>, last_holds: Option<Arc<LastHolds>>) -> Option<Self> {
-        let copies = queue.latest_copies().filter(|_| queue.mode() == Mode::Local)?;
-        let position = copies.position()?;
-        let report = queue.report.lock();
-        let is_usable = match &last_holds {
-            Some(list) => {
-                let is_recent = |at| since_boot() < at + UNREAD_TIMEOUT.get();
-                let is_claimable = list.was_writable && report.caught_up_at.is_some_and(is_recent);
-                !is_claimable && position.has_reached(list.from)
-            }
-            None => report.is_owner_silent && report.caught_up_at.is_some() && !report.lacks_copies,
-        };
-        drop(report);
-        is_usable.then_some(Self { queue, copies, last_holds })
+    /// `None` if the queue can be claimed instead, or if the copies end before the list begins.
+    fn new(queue: Arc<Queue>, last_holds: Arc<LastHolds>) -> Option<Self> {
+        let read_at = queue.report.lock().caught_up_at;
+        let is_readable = read_at.is_some_and(|at| since_boot() < at + UNREAD_TIMEOUT.get());
+        if last_holds.was_writable && is_readable {
+            return None;
+        }
+        let copies = queue.latest_copies()?;
+        let is_complete =
+            queue.mode() == Mode::Local && copies.position()?.has_reached(last_holds.from);
+        is_complete.then_some(Self { queue, copies, last_holds })
     }
 
     /// Whether a lookup may have gone on without these copies.
     pub(super) fn has_changed(&self) -> bool {
-        let current = Self::new(Arc::clone(&self.queue), self.last_holds.clone());
+        let current = Self::new(Arc::clone(&self.queue), Arc::clone(&self.last_holds));
         current.is_none_or(|it| !Arc::ptr_eq(&it.copies, &self.copies))
     }
 
@@ -72,8 +66,7 @@ impl UnreachableQueue {
         let copied = self.copies.run(move |copies| copies.names_in_use(&wanted)).await;
         let is_copied = |name: &u64| copied.as_ref().map_or(true, |found| found.contains(name));
         let all = names.ids.iter().map(|id| id.0).chain(names.hashes.iter().copied());
-        let is_listed = |name: &u64| self.last_holds.iter().any(|it| it.names.contains(name));
-        all.filter(|name| is_listed(name) || is_copied(name)).collect()
+        all.filter(|name| self.last_holds.names.contains(name) || is_copied(name)).collect()
     }
 }
 
@@ -81,15 +74,13 @@ impl Queues {
     /// A list is current during the lease on the queue that it was read from. Its proxy resumes no
     /// queue before it has that one back; see `worker/resume.rs`.
     pub(super) fn unreachable(&self) -> Vec<UnreachableQueue> {
-        let own = self.own_with_copies().into_iter();
-        let mut unreachable: Vec<_> =
-            own.filter_map(|it| UnreachableQueue::new(it, None)).collect();
+        let mut unreachable = Vec::<UnreachableQueue>::new();
         for taken_over in self.taken_over() {
             let lists = taken_over.last_holds.lock().clone();
             for last_holds in lists {
                 let queue = self.get(&taken_over.journal, &last_holds.broker);
                 if !unreachable.iter().any(|it| Arc::ptr_eq(&it.queue, &queue)) {
-                    unreachable.extend(UnreachableQueue::new(queue, Some(last_holds)));
+                    unreachable.extend(UnreachableQueue::new(queue, last_holds));
                 }
             }
         }

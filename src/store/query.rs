@@ -58,7 +58,7 @@ pub(crate) enum LookupError {
         "a message that may match is withdrawn, but its journal has not confirmed the cancel yet"
     )]
     Unconfirmed,
-    #[error("a message that may match is in a journal queue whose owner has stopped")]
+    #[error("a message that may match is on a broker that is down, and its proxy has stopped")]
     Unreachable,
 }
 

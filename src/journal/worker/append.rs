@@ -13,6 +13,7 @@ use crate::journal::entry::{ANY_OFFSET, Entry, ValidEntry, digest};
 use crate::journal::header::{Base, EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::keys::JournalKey;
+use crate::shutdown::Stage;
 
 /// Reading an entry costs a broker about as much as this many bytes.
 const MIN_ENTRY_COST: u64 = 1_024;
@@ -155,7 +156,8 @@ impl Worker {
 
     /// The owner finds the request when its next entry is misplaced.
     pub(super) async fn request_handback(&mut self, connection: &Connection) -> anyhow::Result<()> {
-        let Some(last) = self.view.header() else { return Ok(()) };
+        let is_running = self.context.parts.stopping.stage() == Stage::Running;
+        let Some(last) = self.view.header().filter(|_| is_running) else { return Ok(()) };
         let mut header = EntryHeader { kind: EntryKind::HandbackRequest, ..last.clone() };
         self.report(|it| it.handover_since = Some(since_boot()));
         self.stamp(&mut header, &[]);

@@ -1,29 +1,30 @@
 //! Gets this proxy's queue back from a standby without reloading it. The store has the queue as of
 //! this directory's last entry, so only the messages in the later entries are replaced.
 //!
-//! This needs an unbroken history and a running owner. Otherwise, and after any interruption, the
-//! messages are removed and read again.
+//! This needs an unbroken history. Otherwise, and after any interruption, the messages
+//! are removed and read again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::load::LoadSource;
-use super::{Claim, ClaimStatus, Worker};
+use super::{Claim, ClaimStatus, POLL_INTERVAL, Worker};
 use crate::api::journal::Role;
 use crate::clock::{EpochMs, since_boot};
 use crate::dispatch::overrides::Overrides;
 use crate::journal::changed_copies::ChangedCopies;
 use crate::journal::copies::Copies;
 use crate::journal::coverage::Coverage;
-use crate::journal::entry::Entry;
+use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::record::decode_all;
-use crate::journal::view::QueueView;
+use crate::journal::view::{QueueView, takeover_timeout};
 use crate::shutdown::Stage;
 use crate::store::TimerId;
 
@@ -90,13 +91,15 @@ impl Worker {
         connection: &Connection,
         own: &EntryHeader,
     ) -> anyhow::Result<Claim> {
-        let mut changed = self.begin_following(claim, connection, own).await?;
+        let (owner, is_abandoned) = self.await_owner(connection, own).await?;
+        let abandoned_at = is_abandoned.then_some(owner.sequence);
+        let mut changed = self.begin_following(claim, connection, own, owner).await?;
         self.read_changes(&mut changed, connection, own).await?;
         let latest = self.view.header().context("the queue is empty")?.clone();
         self.report_if_outdated(claim, &latest);
         changed.move_due(latest.wall_ms).await?;
         changed.check_tail().await?;
-        let release = self.await_release(&mut changed, connection, own).await?;
+        let release = self.await_release(&mut changed, connection, own, abandoned_at).await?;
 
         self.apply_missed_changes(connection).await?;
         changed.move_due(release.delivered_until_ms()).await?;
@@ -131,18 +134,49 @@ impl Worker {
         Ok(next)
     }
 
+    /// Returns the last header, and whether its writer has been silent for the takeover timeout.
+    /// Requests go on meanwhile as if the broker were down, because the store is unchanged.
+    async fn await_owner(
+        &self,
+        connection: &Connection,
+        own: &EntryHeader,
+    ) -> anyhow::Result<(EntryHeader, bool)> {
+        let mut first = None;
+        let mut next_probe = Duration::ZERO;
+        loop {
+            ensure!(!self.is_done(), "the proxy is stopping");
+            let tail = self.read_tail(connection).await?;
+            ensure!(tail.has_all_messages(), "the broker has deleted or lost entries");
+            let latest = tail.last.context("the queue is empty")?.header;
+            self.check_successor(own, &latest)?;
+            let now = since_boot();
+            let (sequence, since) = *first.get_or_insert((latest.sequence, now));
+            let has_lease = self.context.wall_ms() < latest.delivered_until_ms();
+            if has_lease || latest.kind == EntryKind::Release || latest.sequence != sequence {
+                return Ok((latest, false));
+            }
+            let lease = latest.lease().max(self.context.settings.lease);
+            if now >= since + takeover_timeout(lease) {
+                return Ok((latest, true));
+            }
+            self.set_role(Role::Waiting);
+            self.set_problem(Some(format!("waiting for {}, which is silent", latest.writer)));
+            if now >= next_probe {
+                // The silence counts only while the broker accepts writes.
+                next_probe = now + lease / 5;
+                connection.append(Bytes::from_static(PROBE), false).await?;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn begin_following(
         &mut self,
         claim: &mut Claim,
         connection: &Connection,
         own: &EntryHeader,
+        latest: EntryHeader,
     ) -> anyhow::Result<ChangedCopies> {
-        let tail = self.read_tail(connection).await?;
-        ensure!(tail.has_all_messages(), "the broker has deleted or lost entries");
-        let latest = tail.last.context("the queue is empty")?.header;
-        self.check_successor(own, &latest)?;
-        let has_lease = self.context.wall_ms() < latest.delivered_until_ms();
-        ensure!(has_lease || latest.kind == EntryKind::Release, "{} is silent", latest.writer);
         let context = Arc::clone(&self.context);
         let store = context.store();
         store.rejection().map_or(Ok(()), Err)?;
@@ -222,12 +256,14 @@ impl Worker {
         }
     }
 
-    /// Requests the handback, and returns the header of the release.
+    /// Requests the handback, and returns the last header once the queue may be claimed. That is so
+    /// at once if its sequence number is `abandoned_at`.
     async fn await_release(
         &mut self,
         changed: &mut ChangedCopies,
         connection: &Connection,
         own: &EntryHeader,
+        abandoned_at: Option<u64>,
     ) -> anyhow::Result<EntryHeader> {
         let lease = self.context.settings.lease;
         let deadline = since_boot() + lease * HANDBACK_LEASES;
@@ -236,14 +272,14 @@ impl Worker {
             self.read_changes(changed, connection, own).await?;
             let now = since_boot();
             ensure!(self.context.parts.stopping.stage() == Stage::Running, "the proxy is stopping");
-            if let Some(release) = self.view.header().filter(|it| it.kind == EntryKind::Release) {
-                return Ok(release.clone());
+            let last = self.view.header().context("the queue is empty")?;
+            if last.kind == EntryKind::Release || abandoned_at == Some(last.sequence) {
+                return Ok(last.clone());
             }
             ensure!(self.view.silent_for(now) < lease, "{} is silent", changed.owner);
             ensure!(now < deadline, "{} keeps the queue", changed.owner);
             // The owner would release the queue only after its backfill, whenever that ends.
-            let is_backfilled = self.view.header().is_some_and(|it| it.coverage.is_backfilled());
-            if now >= next_request && is_backfilled {
+            if now >= next_request && last.coverage.is_backfilled() {
                 self.context.store().rejection().map_or(Ok(()), Err)?;
                 next_request = now + lease;
                 self.request_handback(connection).await?;

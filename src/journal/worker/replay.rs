@@ -309,8 +309,6 @@ impl Worker {
     fn report_replay(&self, standby: &Standby) {
         self.report(|it| {
             it.lacks_copies = !standby.is_complete() || self.view.unreadable.is_some();
-            let lease_end_ms = self.view.header().map(|header| header.delivered_until_ms());
-            it.is_owner_silent = lease_end_ms.is_some_and(|ms| ms < self.context.wall_ms());
             it.is_abandoned = self.view.is_abandoned(self.context.settings.lease, since_boot());
         });
         self.report(|it| match self.view.header() {

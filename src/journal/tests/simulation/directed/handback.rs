@@ -86,6 +86,27 @@ fn only_changed_messages_move_in_a_takeover_and_a_handback() {
 }
 
 #[test]
+fn a_proxy_keeps_its_stored_messages_if_its_standby_is_silent() {
+    let mut world = pair();
+    let before = local_ids(&world, A);
+    take_over(&mut world);
+    assert!(look_up(&mut world, 40));
+    let cancelled = find(&world, B, 40).unwrap();
+    world.process(B).enter(|app| app.cancel(cancelled));
+    world.run_for(LEASE);
+    world.kill(B);
+    world.run_for(2 * LEASE);
+
+    world.start_process(A);
+    world.run_for(LEASE);
+    assert_eq!(status(&world, A).role, Role::Waiting);
+    await_role(&mut world, A, Role::Owner);
+    assert_eq!((&before & &local_ids(&world, A)).len(), MESSAGES - 1);
+    assert!(find(&world, A, 40).is_none());
+    assert_nothing_lost(&world);
+}
+
+#[test]
 fn a_copy_is_loaded_before_it_is_due() {
     let mut world = pair();
     for _ in 0..3 * PAGE_MESSAGES {
