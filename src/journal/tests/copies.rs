@@ -256,8 +256,8 @@ fn after_a_crash_the_position_matches_the_messages() {
     assert_eq!(pages(&copies, MESSAGES).concat(), [due(1, 100)]);
 }
 
-#[test]
-fn the_space_of_completed_messages_is_reclaimed() {
+#[tokio::test]
+async fn the_space_of_completed_messages_is_reclaimed() {
     let (dir, copies) = create();
     let body = Bytes::from(vec![7; 1 << 20]);
     for number in 0..60 {
@@ -270,8 +270,11 @@ fn the_space_of_completed_messages_is_reclaimed() {
         let files = std::fs::read_dir(dir.path().join("db")).unwrap();
         files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
     };
+    // Only flushed files count as reclaimable.
+    copies.flush().unwrap();
     assert!(mebibytes() > 16);
     copies.reclaim(1 << 20).unwrap();
-    assert!(mebibytes() < 4, "{} MiB", mebibytes());
+    // A background thread deletes the files.
+    test_support::spin_until("the freed space", || mebibytes() < 4).await;
     assert_eq!(pages(&copies, MESSAGES), [[due(0, 1)]]);
 }
