@@ -79,8 +79,8 @@ fn check_of(
         QueueState::Owned if !queue.is_own() => Some(Box::new(move || {
             lease_period.is_none() || queue.outbox.lock().lease_period() != lease_period
         })),
-        // The broker may return and show another owner.
-        QueueState::Stored => {
+        // The worker may find another owner, and remove the messages.
+        QueueState::Owned | QueueState::Stored => {
             Some(Box::new(move || queue.outbox.lock().mode_changes != mode_changes))
         }
         _ => None,

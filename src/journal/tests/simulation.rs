@@ -86,6 +86,11 @@ fn restarts_during_an_outage_that_have_found_faults_stay_available() {
 }
 
 #[test]
+fn a_cancel_that_waits_while_its_queue_is_taken_over_is_not_confirmed() {
+    assert_eq!(group::run(41_001_457, group::Event::CutOffFromBrokers, None).violation, None);
+}
+
+#[test]
 fn a_freeze_needs_the_record_the_fence_and_the_replay() {
     for defect in [Defect::NoRecord, Defect::NoFence, Defect::NoReplay] {
         let run = |seed| group::run(seed, group::Event::Freeze, Some(defect)).violation;
