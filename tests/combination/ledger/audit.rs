@@ -157,7 +157,8 @@ impl Ledger {
                     || (after == before && entry.may_be_sender_signed(self.account_rejected))
             }
             "__STARTDELIVERTIME" if entry.rescheduled => {
-                let is_ahead = before.parse().is_ok_and(|time: i64| time > record.stored_ms)
+                let proxy_ms = self.clock.peak_between(0, record.stored_ms);
+                let is_ahead = before.parse().is_ok_and(|time: i64| time > proxy_ms)
                     && !self.clock.was_set_back();
                 let may_stay = !is_ahead || entry.may_be_sender_signed(self.account_rejected);
                 after.is_empty() || (after == before && may_stay)
