@@ -126,8 +126,10 @@ async fn costs_stay_the_same_while_ten_times_the_pending_messages_pass() {
     for _ in 0..PENDING / BATCH {
         run.hold(BATCH).await;
     }
-    // This fills the caches.
-    run.replace_all_pending().await;
+    // The key index needs this many entries to fill its cache.
+    for _ in 0..3 {
+        run.replace_all_pending().await;
+    }
     let first = run.measure().await;
     for _ in 0..10 {
         run.replace_all_pending().await;
@@ -137,7 +139,7 @@ async fn costs_stay_the_same_while_ten_times_the_pending_messages_pass() {
     let formula =
         512 * MIB + PENDING * PENDING_BYTES + run.cancelled * (CANCEL_BYTES + HISTORY_BYTES);
     assert!(last.disk_mib <= formula / MIB, "the formula gives {} MiB", formula / MIB);
-    assert!(last.memory_mib <= 2 * first.memory_mib);
+    assert!(last.memory_mib <= first.memory_mib * 3 / 2);
     let times = |costs: &Costs| [costs.hold, costs.cancel, costs.import, costs.start];
     assert!(times(&first).into_iter().zip(times(&last)).all(|(first, last)| last <= 2 * first));
 }
