@@ -57,23 +57,27 @@ public final class SpringRecipes {
             .build());
     }
 
-    /** Returns false if a cancel was too late. */
+    /** Returns false if a cancel was too late. Retries for 45 s, which outlasts a takeover. */
     boolean send(Message<?> message) throws Exception {
-        Exception failure = null;
-        for (long pauseMs : new long[] {0, 200, 1000}) {
-            Thread.sleep(pauseMs);
+        long deadlineMs = System.currentTimeMillis() + 45_000;
+        Object dueMs = message.getHeaders().get("__STARTDELIVERTIME");
+        while (true) {
+            Exception failure;
             try {
                 SendStatus status = rocketMQTemplate.syncSend(topic, message).getSendStatus();
                 if (status == SendStatus.SEND_OK) return true;
                 failure = new IllegalStateException("unconfirmed: " + status);
+                // The message is held. Once it is due, every further attempt would arrive too.
+                if (dueMs == null || Long.parseLong(dueMs.toString()) <= System.currentTimeMillis()) throw failure;
             } catch (MessagingException e) {
                 int code = responseCode(e.getCause());
                 if (code == 604) return false;
-                if (code != 2) throw e;
+                if (code == 13 || code == 16) throw e;
                 failure = e;
             }
+            if (System.currentTimeMillis() > deadlineMs) throw failure;
+            Thread.sleep(1_000);
         }
-        throw failure;
     }
 
     static int responseCode(Throwable e) {

@@ -23,7 +23,8 @@ const PAYMENT_TIMEOUT_MS: i64 = 1_800_000;
 const SILENCE_MS: i64 = 90_000;
 const REMINDER_LEAD_MS: i64 = 300_000;
 const REMINDER_EXPIRY_MS: i64 = 120_000;
-const HELPER_ATTEMPTS: u64 = 3;
+/// The helper pauses for a second between them.
+const ATTEMPTS_DURING_OUTAGE: u64 = 3;
 
 #[test]
 fn guide_shows_the_code_that_runs() {
@@ -144,7 +145,7 @@ fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &st
     assert_eq!(recipes.call("orderPaid last"), "returned false");
 }
 
-/// Codes 10 and 2: the helper sends again, and reports no success.
+/// Codes 10 and 2: the helper sends again until the peer is back, unless the message is due.
 fn check_silent_peer(
     harness: &Harness,
     proxy: &mut ProxyProcess,
@@ -155,14 +156,25 @@ fn check_silent_peer(
     peer.kill();
     proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
 
-    let reply = recipes.call(&format!("heartbeat unconfirmed {}", now_ms()));
+    let reply = recipes.call(&format!("heartbeat overdue {}", now_ms() - SILENCE_MS));
     assert!(reply.starts_with("threw ") && reply.contains("FLUSH_DISK_TIMEOUT"), "{reply}");
-    assert_eq!(proxy.metric("names_unconfirmed_total"), HELPER_ATTEMPTS);
+    assert_eq!(proxy.metric("names_unconfirmed_total"), 1);
 
-    let reply = recipes.call("orderPaid undecided");
-    assert!(reply.starts_with("threw ") && reply.contains("CODE: 2 "), "{reply}");
-    let cancels = proxy.metric("names_unconfirmed_total") - HELPER_ATTEMPTS;
-    assert_eq!(cancels, HELPER_ATTEMPTS * client.attempts_when_busy);
+    let heartbeat = format!("heartbeat unconfirmed {}", now_ms() + 3_600_000);
+    for (command, requests, expected) in [
+        (heartbeat.as_str(), 1, "returned"),
+        ("orderPaid undecided", client.attempts_when_busy, "returned true"),
+    ] {
+        let unconfirmed = || proxy.metric("names_unconfirmed_total");
+        let enough = unconfirmed() + ATTEMPTS_DURING_OUTAGE * requests;
+        std::thread::scope(|scope| {
+            let reply = scope.spawn(|| recipes.call(command));
+            await_condition("several attempts", || unconfirmed() >= enough);
+            peer.restart();
+            assert_eq!(reply.join().unwrap(), expected);
+        });
+        peer.kill();
+    }
 }
 
 fn await_condition(what: &str, is_met: impl Fn() -> bool) {

@@ -10,6 +10,7 @@ import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.remoting.exception.RemotingException;
 
 /** The guide's recipes for the Java client. {@link Runner} calls them. */
 public final class JavaRecipes {
@@ -59,23 +60,27 @@ public final class JavaRecipes {
         send(message);
     }
 
-    /** Returns false if a cancel was too late. */
+    /** Returns false if a cancel was too late. Retries for 45 s, which outlasts a takeover. */
     boolean send(Message message) throws Exception {
-        Exception failure = null;
-        for (long pauseMs : new long[] {0, 200, 1000}) {
-            Thread.sleep(pauseMs);
+        long deadlineMs = System.currentTimeMillis() + 45_000;
+        Object dueMs = message.getUserProperty("__STARTDELIVERTIME");
+        while (true) {
+            Exception failure;
             try {
                 SendStatus status = producer.send(message).getSendStatus();
                 if (status == SendStatus.SEND_OK) return true;
                 failure = new IllegalStateException("unconfirmed: " + status);
-            } catch (MQBrokerException | MQClientException e) {
+                // The message is held. Once it is due, every further attempt would arrive too.
+                if (dueMs == null || Long.parseLong(dueMs.toString()) <= System.currentTimeMillis()) throw failure;
+            } catch (MQBrokerException | MQClientException | RemotingException e) {
                 int code = responseCode(e);
                 if (code == 604) return false;
-                if (code != 2) throw e;
+                if (code == 13 || code == 16) throw e;
                 failure = e;
             }
+            if (System.currentTimeMillis() > deadlineMs) throw failure;
+            Thread.sleep(1_000);
         }
-        throw failure;
     }
 
     static int responseCode(Throwable e) {
