@@ -2,9 +2,8 @@
 //! reloaded when they change.
 
 mod handshake_errors;
-mod no_verifier;
 mod pem_files;
-mod pinned;
+mod verifier;
 
 use std::fmt;
 use std::io;
@@ -23,9 +22,9 @@ use tokio_rustls::rustls::{ClientConfig, ClientConnection, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use self::handshake_errors::{describe_accept_error, describe_connect_error};
-use self::no_verifier::NoVerifier;
 pub(crate) use self::pem_files::EXPIRY_WARNING_SECS;
 use self::pem_files::{load_ca_roots, load_identity};
+use self::verifier::Verifier;
 use crate::clock::{Clock, SystemClock};
 use crate::config::Invalid;
 use crate::config::tls::{BrokerTls, ClientTls, Identity, TlsSettings};
@@ -314,7 +313,7 @@ fn client_config(
     let builder = match ca {
         Some(ca) => builder.with_root_certificates(load_ca_roots(ca)?),
         None => {
-            let verifier = Arc::new(NoVerifier(provider()));
+            let verifier = Arc::new(Verifier::AcceptAny);
             builder.dangerous().with_custom_certificate_verifier(verifier)
         }
     };
