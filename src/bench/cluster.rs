@@ -15,6 +15,7 @@ use super::load_generator::{QUEUES, Workload};
 use super::options::{Shape, Target};
 use super::traffic::message_number;
 use crate::clock::{Clock, SystemClock};
+use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::request::UPDATE_AND_CREATE_TOPIC;
 use crate::remoting::code::{request, response};
 
@@ -117,10 +118,11 @@ impl TempTopic {
             ("maxMsgNums", "32"),
         ];
         let ext = [&page[..], &request::IMMEDIATE_PULL_FIELDS].concat();
-        let response = conn.request(request::PULL_MESSAGE, &ext)?;
-        let mut rest = &response.body[..];
-        while let Some(message) = PulledMessage::take(&mut rest) {
-            if let Some(id) = message_number(message.body) {
+        let mut response = conn.request(request::PULL_MESSAGE, &ext)?;
+        while let Some(bytes) = split_first(&mut response.body) {
+            let message =
+                BrokerMessage::read(&bytes).context("the broker sent a corrupt message")?;
+            if let Some(id) = message_number(&message.body) {
                 ledger.record_arrival(id, message.stored_ms * 1_000_000);
             }
         }
@@ -159,65 +161,4 @@ fn numeric_field(header: &crate::remoting::header::Header, name: &str) -> anyhow
     value.with_context(|| {
         format!("the broker's response (code {}) has no field {name}", header.code)
     })
-}
-
-/// A message from a pull response.
-#[derive(Debug, PartialEq)]
-struct PulledMessage<'a> {
-    stored_ms: i64,
-    body: &'a [u8],
-}
-
-impl<'a> PulledMessage<'a> {
-    /// Decodes the first message and advances `rest` past it.
-    fn take(rest: &mut &'a [u8]) -> Option<Self> {
-        let size = usize::try_from(i32::from_be_bytes(*rest.first_chunk()?)).ok()?;
-        let (message, remainder) = rest.split_at_checked(size)?;
-        *rest = remainder;
-        let sys_flag = i32::from_be_bytes(*message.get(36..)?.first_chunk()?);
-        // Sizes of the born host and the store host: an IPv4 or IPv6 address and a port.
-        let address = |flag| if sys_flag & flag == 0 { 8 } else { 20 };
-        let at = 48 + address(1 << 4);
-        let stored_ms = i64::from_be_bytes(*message.get(at..)?.first_chunk()?);
-        // Skip the store time, store host, reconsume count and prepared transaction offset.
-        let at = at + 8 + address(1 << 5) + 4 + 8;
-        let len = usize::try_from(i32::from_be_bytes(*message.get(at..)?.first_chunk()?)).ok()?;
-        Some(Self { stored_ms, body: message.get(at + 4..)?.get(..len)? })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn encode_message(sys_flag: i32, addresses: [usize; 2], stored_ms: i64) -> Vec<u8> {
-        let mut message = vec![0; 36];
-        message.extend(sys_flag.to_be_bytes());
-        message.extend([0; 8]);
-        message.extend(vec![1; addresses[0]]);
-        message.extend(stored_ms.to_be_bytes());
-        message.extend(vec![2; addresses[1]]);
-        message.extend([0; 12]);
-        message.extend(4i32.to_be_bytes());
-        message.extend(b"body\x01t\0\0");
-        let size = message.len() as i32;
-        message[..4].copy_from_slice(&size.to_be_bytes());
-        message
-    }
-
-    #[test]
-    fn decodes_store_time_and_body_of_pulled_messages() {
-        let bytes = [encode_message(0, [8, 8], 17), encode_message(48, [20, 20], 18)].concat();
-        let mut rest = &bytes[..];
-        for stored_ms in [17, 18] {
-            assert_eq!(
-                PulledMessage::take(&mut rest),
-                Some(PulledMessage { stored_ms, body: b"body" })
-            );
-        }
-        assert_eq!(PulledMessage::take(&mut rest), None);
-        for len in 0..bytes.len() / 2 {
-            PulledMessage::take(&mut &bytes[..len]);
-        }
-    }
 }
