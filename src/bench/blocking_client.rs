@@ -113,8 +113,7 @@ impl BlockingConn {
     ) -> anyhow::Result<Command> {
         let response = self.request(code, ext)?;
         if response.header.code != 0 {
-            let remark = response.header.remark.unwrap_or_default();
-            let remark = String::from_utf8_lossy(&remark);
+            let remark = response.remark();
             bail!(
                 "request code {code} failed with response code {}: {remark}",
                 response.header.code

@@ -80,7 +80,7 @@ impl TempTopic {
         let queue = queue.to_string();
         let response = conn
             .request_ok(request::GET_MAX_OFFSET, &[("topic", &self.name), ("queueId", &queue)])?;
-        numeric_field(&response.header, "offset")
+        response.number("offset")
     }
 
     /// Records each message's store time in the ledger.
@@ -126,7 +126,7 @@ impl TempTopic {
                 ledger.record_arrival(id, message.stored_ms * 1_000_000);
             }
         }
-        numeric_field(&response.header, "nextBeginOffset")
+        response.number("nextBeginOffset")
     }
 }
 
@@ -153,12 +153,4 @@ pub(super) fn delete(topics: &[TempTopic], last: &TempTopic) -> anyhow::Result<(
         namesrv.request_ok(request::DELETE_TOPIC_IN_NAMESRV, &ext)?;
     }
     Ok(())
-}
-
-fn numeric_field(header: &crate::remoting::header::Header, name: &str) -> anyhow::Result<usize> {
-    let value =
-        header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok()?.parse().ok());
-    value.with_context(|| {
-        format!("the broker's response (code {}) has no field {name}", header.code)
-    })
 }

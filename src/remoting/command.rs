@@ -4,6 +4,7 @@
 //! re-encoded. Decoding and encoding preserves all ext fields and the body, but drops JSON header
 //! members that no RocketMQ version defines.
 
+use anyhow::Context;
 use bytes::Bytes;
 
 use super::frame::{Frame, PREFIX_LEN, Prefix, SerializeType};
@@ -24,6 +25,15 @@ impl Command {
     /// The remark as text; empty when absent.
     pub(crate) fn remark(&self) -> String {
         String::from_utf8_lossy(self.header.remark.as_deref().unwrap_or_default()).into_owned()
+    }
+
+    /// Parses a required ext field of a broker's response.
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> anyhow::Result<T> {
+        let text = self.header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok());
+        text.and_then(|text| text.parse::<T>().ok()).with_context(|| {
+            let code = self.header.code;
+            format!("the broker's response (code {code}) has no field {name}: {}", self.remark())
+        })
     }
 
     /// Decodes a frame's header; the body is shared, not copied.

@@ -155,8 +155,7 @@ pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
         NameServers::with_options(&servers, settings, metrics.clone(), connect_options.clone());
     let route = nameservers.route(options.topic.as_bytes()).await?;
     if route.header.code != response::SUCCESS {
-        let remark = route.header.remark.unwrap_or_default();
-        bail!("no route for topic {}: {}", options.topic, String::from_utf8_lossy(&remark));
+        bail!("no route for topic {}: {}", options.topic, route.remark());
     }
     let from_ms = clock.wall_ms() - i64::try_from(options.since.as_millis()).unwrap_or(i64::MAX);
     let mut findings = AuditFindings::default();
@@ -242,7 +241,7 @@ impl QueueReader<'_> {
                 findings.record(&message, &self.policy);
                 rest.advance(rest.as_ref().get_i32() as usize);
             }
-            let next = parse_number_field(&response, "nextBeginOffset")?;
+            let next: i64 = response.number("nextBeginOffset")?;
             if next <= position {
                 bail!("the broker returned no message at offset {position}");
             }
@@ -259,14 +258,13 @@ impl QueueReader<'_> {
     async fn offset(&self, code: i32, ext: &[(&str, &str)], name: &str) -> anyhow::Result<i64> {
         let response = self.request(code, ext).await?;
         if response.header.code != response::SUCCESS {
-            let remark = response.header.remark.unwrap_or_default();
             bail!(
                 "the offset query failed with code {}: {}",
                 response.header.code,
-                String::from_utf8_lossy(&remark)
+                response.remark()
             );
         }
-        parse_number_field(&response, name)
+        response.number(name)
     }
 
     async fn request(&self, code: i32, ext: &[(&str, &str)]) -> anyhow::Result<Command> {
@@ -274,18 +272,6 @@ impl QueueReader<'_> {
         let request = self.client.sign(request, Some(Grant::for_operator()));
         Ok(self.client.request(request, REQUEST_TIMEOUT).await?)
     }
-}
-
-fn parse_number_field(response: &Command, name: &str) -> anyhow::Result<i64> {
-    let value = response.header.ext.get(name).and_then(|value| std::str::from_utf8(value).ok());
-    value.and_then(|value| value.parse().ok()).with_context(|| {
-        let remark = response.header.remark.as_deref().unwrap_or_default();
-        format!(
-            "the broker's response (code {}) has no field {name}: {}",
-            response.header.code,
-            String::from_utf8_lossy(remark)
-        )
-    })
 }
 
 #[cfg(test)]
