@@ -13,7 +13,7 @@ mod account_entry;
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::io::{self, ErrorKind, Read};
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,7 @@ use crate::config::Invalid;
 use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField};
+use crate::util::text_file::read_limited;
 
 /// Enough for 10,000 accounts.
 const MAX_ACL_FILE_BYTES: u64 = 8 << 20;
@@ -96,26 +97,13 @@ pub(super) fn list_files(conf: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if fs::File::open(path)?.take(MAX_ACL_FILE_BYTES).read_to_end(&mut bytes)? as u64
-        == MAX_ACL_FILE_BYTES
-    {
-        return Err(io::Error::other(format!(
-            "file must be smaller than {} KiB",
-            MAX_ACL_FILE_BYTES >> 10
-        )));
-    }
-    Ok(bytes)
-}
-
 impl AclRules {
     pub(super) fn read(conf: &Path) -> Result<Self, Invalid> {
         let mut rules = Self::default();
         let files = list_files(conf);
         for path in &files {
             let file = path.display();
-            let warnings = read_file(path)
+            let warnings = read_limited(path, MAX_ACL_FILE_BYTES)
                 .map_err(|err| err.to_string())
                 .and_then(|bytes| rules.add(path, &decode(&bytes)?))
                 .map_err(|why| Invalid(format!("{file}: {why}")))?;

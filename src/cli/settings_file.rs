@@ -3,8 +3,6 @@
 //! Dotenv libraries differ from systemd: they expand `$NAME` and reject unquoted spaces. Messages
 //! never quote a line, because the wrong file may have secrets.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::config::Invalid;
@@ -37,7 +35,8 @@ pub(super) struct Assignment {
 impl SettingsFile {
     pub(super) fn read(path: &Path) -> Result<Self, Invalid> {
         let invalid = |cause| Invalid(format!("settings file {}: {cause}", path.display()));
-        let bytes = read_limited(path).map_err(|err| invalid(err.to_string()))?;
+        let bytes = text_file::read_limited(path, MAX_FILE_BYTES)
+            .map_err(|err| invalid(err.to_string()))?;
         let packaged = Path::new(PACKAGED_FILE).canonicalize().ok();
         let is_packaged = packaged.is_some() && packaged == path.canonicalize().ok();
         let mut file = Self { path: path.to_owned(), is_packaged, ..Self::default() };
@@ -127,15 +126,6 @@ impl SettingsFile {
     pub(super) fn get(&self, variable: &str) -> Option<&Assignment> {
         self.assignments.iter().find(|it| it.variable == variable)
     }
-}
-
-fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other(format!("larger than {} KiB", MAX_FILE_BYTES >> 10)));
-    }
-    Ok(bytes)
 }
 
 fn is_blank(character: char) -> bool {

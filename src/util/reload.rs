@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::text_file::decode_lines;
+use super::text_file::{decode_lines, read_limited};
 use crate::config::Invalid;
 use crate::sync::Mutex;
 
@@ -21,18 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// No loader accepts a larger file.
 const MAX_HASHED_BYTES: u64 = 8 << 20;
 
-/// Reads a text file, which must be smaller than `max_bytes`.
+/// Reads a text file of at most `max_bytes`.
 pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Invalid> {
-    let invalid = |why: &dyn fmt::Display| Invalid(format!("{}: {why}", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|open| open.take(max_bytes).read_to_end(&mut bytes));
-    match read {
-        Err(err) => Err(invalid(&err)),
-        Ok(len) if len as u64 == max_bytes => {
-            Err(invalid(&format_args!("file must be smaller than {} KiB", max_bytes >> 10)))
-        }
-        Ok(_) => decode_lines(&bytes).map_err(|err| invalid(&err)),
-    }
+    let text = read_limited(path, max_bytes).and_then(|bytes| decode_lines(&bytes));
+    text.map_err(|err| Invalid(format!("{}: {err}", path.display())))
 }
 
 /// Logs a warning if every user on this machine can read a secret file.

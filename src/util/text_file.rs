@@ -1,7 +1,19 @@
-//! Decodes the text files that people write, as their editors save them.
+//! Reads the text files that people write, as their editors save them.
 
 use std::borrow::Cow;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// Reads a file of at most `max_bytes`.
+pub(crate) fn read_limited(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(max_bytes + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > max_bytes {
+        return Err(io::Error::other(format!("file is larger than {} KiB", max_bytes >> 10)));
+    }
+    Ok(bytes)
+}
 
 /// Accepts UTF-8 and UTF-16, with or without a byte order mark.
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {

@@ -1,8 +1,6 @@
 //! Loads certificates and private keys from PEM files.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use tokio_rustls::rustls::RootCertStore;
@@ -31,17 +29,9 @@ fn file_error(path: &Path, why: impl fmt::Display) -> Invalid {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
-    let mut bytes = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(MAX_PEM_FILE_BYTES + 1).read_to_end(&mut bytes));
-    match read {
-        Err(err) => Err(file_error(path, err)),
-        Ok(len) if len as u64 > MAX_PEM_FILE_BYTES => Err(file_error(
-            path,
-            format_args!("file is larger than {} KiB", MAX_PEM_FILE_BYTES >> 10),
-        )),
-        Ok(_) => Ok(normalize(&bytes).into_bytes()),
-    }
+    let bytes =
+        text_file::read_limited(path, MAX_PEM_FILE_BYTES).map_err(|err| file_error(path, err))?;
+    Ok(normalize(&bytes).into_bytes())
 }
 
 /// Undoes what editors, indented copies and `cat` do to PEM text.
