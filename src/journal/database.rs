@@ -8,17 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use rocksdb::compaction_filter::Decision;
-use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType,
-    Options, WriteBatch,
-};
+use rocksdb::{BlockBasedOptions, Cache, DB, Options, WriteBatch};
 use tokio::runtime::Handle;
 
 use super::copies::is_expired;
 use super::host::{OnOpenError, Table, TableBatch, TableVisitor};
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::util::database::{check_room, limit_log};
+use crate::util::database::{check_room, common_options};
 
 const MEMTABLE_BYTES: usize = 16 << 20;
 const CACHE_BYTES: usize = 8 << 20;
@@ -177,27 +174,13 @@ impl Drop for DirGuard {
 fn options(clock: Arc<dyn Clock>) -> Result<Options, rocksdb::Error> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES)?);
-    // Partitioned indexes and filters in the cache keep memory independent of the message count.
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
-    blocks.set_bloom_filter(10.0, false);
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    options.set_block_based_table_factory(&blocks);
-    options.set_compression_type(DBCompressionType::None);
-    // Every file spans all due times, so leveled compaction would keep rewriting all keys.
-    options.set_compaction_style(DBCompactionStyle::Universal);
+    let mut options = common_options(blocks);
     options.set_level_zero_file_num_compaction_trigger(8);
     options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_memtable_whole_key_filtering(true);
-    options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_enable_blob_files(true);
     options.set_min_blob_size(MIN_BLOB_BYTES);
     options.set_max_open_files(MAX_OPEN_FILES);
-    options.set_table_cache_num_shard_bits(0);
-    options.set_bytes_per_sync(1 << 20);
-    limit_log(&mut options);
     options.set_compaction_filter("expiry", move |_, key, value| {
         if is_expired(key, value, clock.wall_ms()) { Decision::Remove } else { Decision::Keep }
     });

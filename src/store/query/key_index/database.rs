@@ -13,10 +13,9 @@ use std::sync::Arc;
 
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB,
-    DBCompactionStyle, DBCompressionType, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, Env,
-    IngestExternalFileOptions, Options, ReadOptions, SliceTransform, SstFileWriter,
-    UniversalCompactOptions, WriteBatch,
+    BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB, DBRawIterator,
+    DEFAULT_COLUMN_FAMILY_NAME, Env, IngestExternalFileOptions, Options, ReadOptions,
+    SliceTransform, SstFileWriter, UniversalCompactOptions, WriteBatch,
 };
 
 use self::cancel_index::LiveCancelFiles;
@@ -30,7 +29,7 @@ use crate::disk::failure::database_error;
 use crate::disk::{Disk, prefetch};
 use crate::store::encoding::u16_at;
 use crate::util::background::lower_database_priority;
-use crate::util::database::{check_free_space, check_room, limit_log};
+use crate::util::database::{check_free_space, check_room, common_options};
 
 use crate::store::message::Lsn;
 
@@ -307,23 +306,13 @@ fn hash_prefix(key: &[u8]) -> &[u8] {
 fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&rocksdb::Cache::new_lru_cache(CACHE_BYTES)?);
-    blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_block_size(BLOCK_BYTES);
-    // Partitioned Bloom filters let a lookup skip most SST files without reading their data blocks
-    // and without keeping all filters in memory.
-    blocks.set_bloom_filter(10.0, false);
     blocks.set_whole_key_filtering(false);
-    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
     let mut compaction = UniversalCompactOptions::default();
     compaction.set_min_merge_width(MERGE_WIDTH);
-    let mut options = Options::default();
-    options.create_if_missing(true);
+    let mut options = common_options(blocks);
     options.create_missing_column_families(true);
     options.set_prefix_extractor(SliceTransform::create("name", hash_prefix, None));
-    options.set_block_based_table_factory(&blocks);
-    options.set_compression_type(DBCompressionType::None);
-    options.set_compaction_style(DBCompactionStyle::Universal);
     options.set_universal_compaction_options(&compaction);
     options.set_level_zero_file_num_compaction_trigger(MERGE_WIDTH);
     // Disable write stalls. Compaction only starts once enough files have a similar size, so a
@@ -331,12 +320,7 @@ fn options(live: Arc<LiveRanges>) -> Result<Options, rocksdb::Error> {
     options.set_level_zero_slowdown_writes_trigger(i32::MAX);
     options.set_level_zero_stop_writes_trigger(i32::MAX);
     options.set_write_buffer_size(MEMTABLE_BYTES);
-    options.set_memtable_prefix_bloom_ratio(0.02);
     options.set_max_open_files(MAX_OPEN_FILES);
-    // With the default sharding each shard fits one file, so lookups would keep reopening files.
-    options.set_table_cache_num_shard_bits(0);
-    options.set_bytes_per_sync(1 << 20);
-    limit_log(&mut options);
     options.set_compaction_filter("ended", move |_, key, value| {
         let (live, generation) = (live.snapshot(), generation_of(key, value));
         let is_obsolete =
