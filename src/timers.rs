@@ -83,8 +83,6 @@ pub(crate) enum TimerError {
     UnexpectedCount(usize),
     #[error("undecided: a message with this key is being committed or accepted; retry")]
     CommitPending,
-    #[error("undecided: the change cannot be recorded for a replaced proxy: {0}")]
-    Unrecorded(String),
     #[error("the request needs confirmation")]
     Unconfirmed(Preview),
     #[error("nothing was cancelled: cannot write the backup: {0}")]

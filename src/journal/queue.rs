@@ -422,7 +422,10 @@ impl Replicator for Queues {
         Ok(confirmation.boxed())
     }
 
-    fn record_changes(&self, changes: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation> {
+    fn record_changes(
+        &self,
+        changes: &dyn Fn() -> Vec<KeyChange>,
+    ) -> Option<BoxFuture<'static, ()>> {
         self.record_in_taken_over(changes)
     }
 

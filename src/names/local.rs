@@ -51,9 +51,8 @@ impl NameService {
                     || KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None);
                 let recorded =
                     self.timers.record_for_replaced(Operation::Cancel, || vec![request()]);
-                let mut result = self.withdraw_here(of, withdrawal, None).await;
-                result.undecided =
-                    result.undecided.or(recorded.await.err().map(|err| err.to_string()));
+                let result = self.withdraw_here(of, withdrawal, None).await;
+                recorded.await;
                 result
             }
         };

@@ -82,7 +82,7 @@ impl Store {
     pub(crate) fn record_changes(
         &self,
         changes: &dyn Fn() -> Vec<super::KeyChange>,
-    ) -> Option<ChangeConfirmation> {
+    ) -> Option<BoxFuture<'static, ()>> {
         self.shared.replicator.as_ref()?.record_changes(changes)
     }
 

@@ -100,7 +100,10 @@ pub(crate) trait Replicator: Send + Sync {
 
     /// Records the changes for the proxies in whose place this one responds. `None` if there is no
     /// such proxy.
-    fn record_changes(&self, changes: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation>;
+    fn record_changes(
+        &self,
+        changes: &dyn Fn() -> Vec<KeyChange>,
+    ) -> Option<BoxFuture<'static, ()>>;
 
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 

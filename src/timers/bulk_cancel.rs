@@ -88,7 +88,7 @@ impl TimerService {
         with_deadline(deadline, self.read_content_hashes(by_id)).await?;
         let recorded = self.record_for_replaced(Operation::Cancel, || names.requests(&too_many));
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
-        recorded.await?;
+        recorded.await;
         let mut results: Vec<_> =
             too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
         for (timer, positions) in matches.timers.iter().zip(&matches.names) {

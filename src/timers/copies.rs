@@ -125,7 +125,7 @@ impl TimerService {
         let recorded =
             self.record_for_replaced(operation, || sends.iter().filter_map(select).collect());
         self.apply_to_proven(&mut timers, &is_proven, operation, deadline).await;
-        recorded.await?;
+        recorded.await;
         let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
             results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),

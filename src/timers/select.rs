@@ -144,7 +144,7 @@ impl TimerService {
             .then(|| self.record_for_replaced(operation, || selector.key_requests()));
         self.apply(&mut timers, operation, deadline).await;
         if let Some(recorded) = recorded {
-            recorded.await?;
+            recorded.await;
         }
         let mut results =
             Results { candidates: self.results(&candidates).messages, ..Results::default() };

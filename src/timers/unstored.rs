@@ -2,6 +2,9 @@
 
 use std::collections::HashSet;
 
+use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
+
 use super::Operation;
 use super::{TimerError, TimerService};
 use crate::clock::since_boot;
@@ -31,18 +34,15 @@ impl Unstored {
 
 impl TimerService {
     /// Covers the unjournaled messages of the proxies in whose place this one responds. The records
-    /// are appended at once, and the change is complete when the future succeeds.
+    /// are queued at once, and the future waits briefly for the brokers.
     pub(crate) fn record_for_replaced<F: Fn() -> Vec<KeyRequest>>(
         &self,
         operation: Operation,
         requests: F,
-    ) -> impl Future<Output = Result<(), TimerError>> + use<F> {
+    ) -> impl Future<Output = ()> + use<F> {
         let change = |request| KeyChange { request, new_due_ms: operation.new_due_ms() };
         let recorded = self.store.record_changes(&|| requests().into_iter().map(change).collect());
-        async move {
-            let Some(recorded) = recorded else { return Ok(()) };
-            recorded.await.map_err(TimerError::Unrecorded)
-        }
+        OptionFuture::from(recorded).map(drop)
     }
 
     /// Rejects the sends with these keys that are on their way now.

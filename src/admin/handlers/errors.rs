@@ -30,9 +30,7 @@ impl From<TimerError> for Problem {
         let status = match err {
             TimerError::Lookup(err) => return err.into(),
             TimerError::Unconfirmed(preview) => return preview.into(),
-            TimerError::CommitPending | TimerError::Unrecorded(_) => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            TimerError::CommitPending => StatusCode::SERVICE_UNAVAILABLE,
             TimerError::NotFound => StatusCode::NOT_FOUND,
             TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,
             TimerError::AmbiguousId | TimerError::UnexpectedCount(_) => StatusCode::CONFLICT,

@@ -23,7 +23,7 @@ use self::world::Defect;
 
 const SEEDS: u64 = 9;
 /// One for each event.
-const GROUP_SEEDS: u64 = 14;
+const GROUP_SEEDS: u64 = 15;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
@@ -83,6 +83,11 @@ fn restarts_during_an_outage_that_have_found_faults_stay_available() {
         let outcome = group::run(seed, group::Event::RestartsDuringOutage, None);
         assert_eq!(outcome.violation, None, "{seed}");
     }
+}
+
+#[test]
+fn a_frozen_broker_does_not_block_a_standby_that_has_no_other_queue_of_the_stopped_proxy() {
+    assert_eq!(group::run(119, group::Event::BrokerFreezeDuringStop, None).violation, None);
 }
 
 #[test]

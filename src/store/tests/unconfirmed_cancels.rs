@@ -42,7 +42,7 @@ impl Replicator for BlockedJournal {
         Err("blocked".into())
     }
 
-    fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<ChangeConfirmation> {
+    fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<BoxFuture<'static, ()>> {
         None
     }
 

@@ -34,7 +34,7 @@ impl TimerService {
             || KeyRequest::new(Some(recall.topic.as_bytes()), recall.key.as_bytes(), None);
         let recorded = self.record_for_replaced(Operation::Cancel, || vec![request()]);
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
-        recorded.await?;
+        recorded.await;
         Ok(Selection { timers, deadline })
     }
 

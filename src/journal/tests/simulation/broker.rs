@@ -37,6 +37,8 @@ pub(super) struct Broker {
     /// A restart ends all connections.
     restarts: u32,
     down_until: Duration,
+    /// Its connections stay open, but it responds to nothing until then.
+    pub(super) frozen_until: Duration,
     /// It rejects appends until then.
     pub(super) busy_until: Duration,
     /// It rejects this many of the next appends.
@@ -162,7 +164,8 @@ impl BrokerConnection {
     /// How long a packet takes. From [`REQUEST_TIMEOUT`] on, its sender gives up.
     fn latency(&self) -> Duration {
         let state = &mut *self.shared.state.lock();
-        let cut_for = state.cut_until[self.machine].saturating_sub(state.now);
+        let frozen_until = state.broker(&self.broker).frozen_until;
+        let cut_for = state.cut_until[self.machine].max(frozen_until).saturating_sub(state.now);
         let millis = match state.rng.random_range(0..1_000) {
             0 if state.loses_packets => state.rng.random_range(0..5_000),
             1..=5 if state.loses_packets => state.rng.random_range(0..600),

@@ -45,9 +45,11 @@ pub(super) enum Event {
     BrokerRestart,
     /// The first broker is down while one proxy after the other restarts.
     RestartsDuringOutage,
+    /// The first broker freezes while a standby has the queues of a stopped proxy.
+    BrokerFreezeDuringStop,
 }
 
-const EVENTS: [Event; 14] = [
+const EVENTS: [Event; 15] = [
     Event::Restart,
     Event::RestartOnEmptyDisk,
     Event::Crash,
@@ -62,6 +64,7 @@ const EVENTS: [Event; 14] = [
     Event::Unreplicated(12),
     Event::BrokerRestart,
     Event::RestartsDuringOutage,
+    Event::BrokerFreezeDuringStop,
 ];
 
 impl Event {
@@ -74,7 +77,13 @@ impl Event {
     }
 
     fn is_at_broker(self) -> bool {
-        matches!(self, Self::Unreplicated(_) | Self::BrokerRestart | Self::RestartsDuringOutage)
+        matches!(
+            self,
+            Self::Unreplicated(_)
+                | Self::BrokerRestart
+                | Self::RestartsDuringOutage
+                | Self::BrokerFreezeDuringStop
+        )
     }
 }
 
@@ -139,6 +148,11 @@ impl Run {
         let machine = self.rng.random_range(0..self.world.shared.names.len());
         if self.event == Event::RestartsDuringOutage {
             return self.restart_during_outage(machine);
+        }
+        if self.event == Event::BrokerFreezeDuringStop {
+            self.begin_shutdown(machine);
+            self.await_exit(machine);
+            self.run_for(LEASE);
         }
         let duration = TICK * self.rng.random_range(1..300);
         self.until = self.world.now() + duration;
@@ -235,6 +249,9 @@ impl Run {
             Event::BrokerRestart | Event::RestartsDuringOutage => {
                 shared.state.lock().broker(BROKERS[0]).restart(until);
             }
+            Event::BrokerFreezeDuringStop => {
+                shared.state.lock().broker(BROKERS[0]).frozen_until = until;
+            }
         }
     }
 
@@ -273,6 +290,10 @@ impl Run {
         match self.event {
             event if event.is_at_broker() && client.broker == BROKERS[0] => {
                 client.since.max(self.until) + recovery
+            }
+            // The simulated lease is shorter than the limit of a handover.
+            Event::BrokerFreezeDuringStop if self.world.now() < self.until => {
+                client.since + LEASE / 2
             }
             event if event.is_at_broker() || event.is_planned() => client.since + HANDOVER_LIMIT,
             _ => client.since + recovery,

@@ -175,13 +175,12 @@ impl Proxy {
             || journal.queues.record_changes(&|| vec![KeyChange { request, new_due_ms: None }]);
         let recorded = (self.shared().defect != Some(Defect::NoRecord)).then(record).flatten();
         let is_withdrawn = self.withdraw(&change).await;
-        let is_recorded = match recorded {
-            Some(recorded) => recorded.await.is_ok(),
-            None => true,
-        };
+        if let Some(recorded) = recorded {
+            recorded.await;
+        }
         let unreplicated = journal.queues.unreplicated_cancels();
         let is_replicated = !unreplicated.iter().any(|it| it.lane_broker.contains(change.broker));
-        (snapshot.finish(), is_withdrawn && is_recorded && is_replicated)
+        (snapshot.finish(), is_withdrawn && is_replicated)
     }
 
     /// Returns whether every match has completed in time.
