@@ -344,7 +344,7 @@ impl Loader {
         let (key, record) = identity.completion(completion, self.context.wall_ms());
         let (sender, appended) = oneshot::channel();
         let then = Box::new(|replicated| drop(sender.send(replicated)));
-        self.queue.outbox.lock().add_completion((key, record.clone()), None, then);
+        self.queue.outbox.lock().add_completion((key, record.clone()), &[], then);
         self.queue.wakeup.notify_one();
         Tombstone { key, record, appended }
     }

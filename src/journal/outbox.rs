@@ -233,7 +233,7 @@ impl Outbox {
     pub(super) fn add_completion(
         &mut self,
         (key, record): (MessageKey, HistoryRecord),
-        transaction: Option<CancelRecord>,
+        related: &[CancelRecord],
         then: ReplicatedCallback,
     ) {
         self.track_completion(key, &record);
@@ -243,8 +243,8 @@ impl Outbox {
         }
         let is_delivery = record.completion() == Completion::Delivered;
         let mut encoded = Vec::with_capacity(256);
-        if let Some(transaction) = &transaction {
-            put_cancel(&mut encoded, transaction);
+        for record in related {
+            put_cancel(&mut encoded, record);
         }
         put_tombstone(&mut encoded, key, &record);
         let cancelled_ms = record.completion().is_cancel().then_some(record.ending.at_ms);
@@ -256,7 +256,7 @@ impl Outbox {
     pub(super) fn add_cancel(
         &mut self,
         tombstone: (MessageKey, HistoryRecord),
-        transaction: Option<CancelRecord>,
+        related: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
@@ -271,7 +271,7 @@ impl Outbox {
             Mode::Removing(_) => (fallback.on_delay)(),
             Mode::Local | Mode::Forced | Mode::Retired => {}
         }
-        self.add_completion(tombstone, transaction, then);
+        self.add_completion(tombstone, related, then);
     }
 
     /// Adds cancels of messages that the queue has never had.

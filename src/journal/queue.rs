@@ -376,11 +376,11 @@ impl Replicator for Queues {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        transaction: Option<CancelRecord>,
+        related: &[CancelRecord],
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_completion(completion, transaction, then);
+        queue.outbox.lock().add_completion(completion, related, then);
         queue.wakeup.notify_one();
     }
 
@@ -388,12 +388,12 @@ impl Replicator for Queues {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        transaction: Option<CancelRecord>,
+        related: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_cancel(completion, transaction, fallback, then);
+        queue.outbox.lock().add_cancel(completion, related, fallback, then);
         queue.wakeup.notify_one();
     }
 

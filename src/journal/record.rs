@@ -20,7 +20,8 @@
 //! transaction whose message has been withdrawn, and the hash is that of its mark. With a key
 //! hash, it is a change instead: a cancel or reschedule that the owner has made in place of the
 //! queue's proxy. Its hash is that of the selector, and its acceptance time is the new due time, or
-//! zero for a cancel.
+//! zero for a cancel. Without a key hash but with an acceptance time, it is the floor of a name.
+//! That field then has the time of its stamp.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -85,7 +86,9 @@ pub(super) fn put_tombstone(out: &mut Vec<u8>, key: MessageKey, record: &History
 }
 
 pub(super) fn put_cancel(out: &mut Vec<u8>, cancel: &CancelRecord) {
-    let details = HistoryDetails { due_ms: cancel.latest_due_ms, ..HistoryDetails::default() };
+    let accepted_ms = cancel.floor_time().unwrap_or(0).cast_signed();
+    let details =
+        HistoryDetails { due_ms: cancel.latest_due_ms, accepted_ms, ..HistoryDetails::default() };
     let completion = cancel.as_cancel().unwrap_or(Completion::MaybeDelivered);
     let ending = Completed { id: cancel.key.foreign_id(), at_ms: 0, completion };
     let keys = cancel.unique_key_hash.iter().map(|hash| hash.get()).collect();

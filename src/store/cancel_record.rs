@@ -4,9 +4,12 @@
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
-//! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 zero
+//! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 u8 flags: 1 floor
 //! 48 u64 hash of the unique key, or zero; release bbe34d13 also wrote that of a name
 //! ```
+//!
+//! A floor has cause 7, and the time of its stamp at offset 48. Release bbe34d13 accepts it as the
+//! record of an unknown transaction.
 
 use std::collections::HashSet;
 use std::num::NonZeroU64;
@@ -18,7 +21,7 @@ use super::encoding::{PutFields, i64_at, u32_at, u64_at};
 use super::key_hash::unique_key_hash;
 use super::key_request::KEY_REQUEST_RETENTION_MS;
 use super::marks::{Mark, Origin};
-use super::message::{Lsn, Place, TimerId};
+use super::message::{Hold, Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
@@ -28,12 +31,14 @@ pub(super) const CANCEL_RECORD_LEN: usize = 56;
 /// How long the two records of a transaction are kept. A broker stops checking back after about 15
 /// minutes, but one that was down does so until it deletes the half message, by default after 72
 /// hours. The records are in different files, so either may be lost.
-pub(super) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
+pub(crate) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
 
 /// The year 2100. A fixed time keeps all such records in one file.
 const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
 /// The lane hash of a record that belongs in every journal queue of its store.
 const ANY_LANE: u32 = 0;
+
+const FLOOR_FLAG: u8 = 1;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 /// Stands for any transaction, in a record that says that theirs may be lost.
@@ -64,6 +69,9 @@ pub(crate) enum CancelCause {
     /// Not about one message: release bbe34d13 has confirmed a change by key although a proxy had
     /// not responded. The hashes are those of its [`super::KeyRequest`].
     KeyRequest,
+    /// The key is that of a name. No commit or import may hold a message of it whose stamp has an
+    /// earlier time.
+    Floor { time: u64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -205,6 +213,38 @@ impl CancelRecord {
         MessageKey { hash: xxh3_64_with_seed(mark.as_bytes(), xxh3_64(topic)), ..NO_KEY }
     }
 
+    /// The key of the floors of a name.
+    pub(super) fn name_key(topic: &[u8], name: &str) -> MessageKey {
+        Self::transaction_key(topic, &Mark::Name(name).to_string())
+    }
+
+    /// `broker` selects the journal queue that keeps it.
+    pub(crate) fn floor(
+        topic: &[u8],
+        name: &str,
+        time: u64,
+        until_ms: EpochMs,
+        broker: &str,
+    ) -> Self {
+        let record = Self::without_key(until_ms, CancelCause::Floor { time });
+        Self { key: Self::name_key(topic, name), lane_hash: lane_hash(broker), ..record }
+    }
+
+    /// A pending message is the floor of its name. This record takes over when it completes.
+    pub(super) fn floor_of(hold: &Hold) -> Option<Self> {
+        let name = hold.name()?;
+        let [check_back_ms, _] = CHECK_BACK_WINDOWS_MS;
+        let until_ms = hold.latest_due_ms().max(hold.accepted_ms.saturating_add(check_back_ms));
+        Some(Self::floor(&hold.lane.topic, name, hold.stamp().time, until_ms, &hold.lane.broker))
+    }
+
+    pub(crate) fn floor_time(&self) -> Option<u64> {
+        match self.cause {
+            CancelCause::Floor { time } => Some(time),
+            _ => None,
+        }
+    }
+
     /// The records to store for this one. A transaction gets a second one, which is found sooner.
     pub(super) fn with_short_lived_copy(self, now_ms: EpochMs) -> impl Iterator<Item = Self> {
         let [shortest_ms, _] = CHECK_BACK_WINDOWS_MS;
@@ -319,6 +359,7 @@ impl CancelRecord {
     pub(super) fn is_passed_on(&self) -> bool {
         self.as_cancel().is_some()
             || self.is_transaction()
+            || self.floor_time().is_some()
             || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
     }
 
@@ -367,7 +408,7 @@ impl CancelRecord {
             CancelCause::Replaced => 4,
             CancelCause::Unknown => 5,
             CancelCause::Forgotten => 6,
-            CancelCause::Transaction => 7,
+            CancelCause::Transaction | CancelCause::Floor { .. } => 7,
             CancelCause::Unrecorded => 8,
             CancelCause::Unconfirmed { maybe_sent } => 9 + u8::from(maybe_sent),
             CancelCause::Settled => 11,
@@ -378,15 +419,21 @@ impl CancelRecord {
             Some(EndedAs::Replaced) => 1,
             Some(EndedAs::Expired) => 2,
         };
-        out.extend([cause, self.origins, ended_as, 0]);
-        out.put_u64s([self.unique_key_hash.map_or(0, NonZeroU64::get)]);
+        let flags = FLOOR_FLAG * u8::from(self.floor_time().is_some());
+        out.extend([cause, self.origins, ended_as, flags]);
+        out.put_u64s([self
+            .floor_time()
+            .or(self.unique_key_hash.map(NonZeroU64::get))
+            .unwrap_or(0)]);
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let is_floor = bytes.get(47)? & FLOOR_FLAG != 0;
         let cause = match *bytes.get(44)? {
             4 => CancelCause::Replaced,
             5 => CancelCause::Unknown,
             6 => CancelCause::Forgotten,
+            7 if is_floor => CancelCause::Floor { time: u64_at(bytes, 48)? },
             7 => CancelCause::Transaction,
             8 => CancelCause::Unrecorded,
             9 => CancelCause::Unconfirmed { maybe_sent: false },
@@ -402,7 +449,7 @@ impl CancelRecord {
             lane_hash: u32_at(bytes, 40)?,
             origins: *bytes.get(45)?,
             cause,
-            unique_key_hash: NonZeroU64::new(u64_at(bytes, 48)?),
+            unique_key_hash: NonZeroU64::new(u64_at(bytes, 48)?).filter(|_| !is_floor),
             ended_as: match bytes.get(46)? {
                 1 => Some(EndedAs::Replaced),
                 2 => Some(EndedAs::Expired),

@@ -192,7 +192,9 @@ impl Store {
         records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
-        records.dedup_by_key(|record| record.key);
+        // A higher floor may be kept for a shorter time.
+        records
+            .dedup_by(|next, kept| next.key == kept.key && next.floor_time() <= kept.floor_time());
         let lost_until_ms = horizon.own_ms.max(horizon.imported_ms);
         records.extend((lost_until_ms > from_ms).then(|| CancelRecord::forgotten(lost_until_ms)));
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;

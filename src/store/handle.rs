@@ -339,11 +339,16 @@ impl Store {
     pub(crate) fn complete_delivery(&self, due: Due, identity: &Identity) {
         self.delivered(identity);
         let Inner { replicator, queue, history, delivery_waiters, .. } = &*self.shared;
+        let floor = identity.floor.as_deref();
+        if let Some(floor) = floor {
+            queue.add_cancel_record(*floor);
+        }
         let journaled = replicator.as_ref().and_then(|it| Some((it, self.lane(due.lane)?)));
         let Some((replicator, lane)) = journaled else { return self.complete(due) };
         let (completion, queue) =
             (identity.completion(Completion::Delivered, history.now_ms()), Arc::clone(queue));
-        replicator.on_completion(&lane, completion, None, Box::new(move |_| queue.complete(due)));
+        let then = Box::new(move |_| queue.complete(due));
+        replicator.on_completion(&lane, completion, floor.copied().as_slice(), then);
         delivery_waiters.notify(due.lsn);
     }
 

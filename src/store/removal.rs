@@ -129,10 +129,10 @@ impl Removal {
             return self.settle(Some(due), Completion::Transferred, &Replicated::Done, done);
         };
         let tombstone = self.history_record(Completion::Transferred);
-        let transaction = self.transaction;
+        let related = self.related_records();
         let then =
             move |replicated| self.settle(Some(due), Completion::Transferred, &replicated, done);
-        replicator.on_completion(&lane, tombstone, transaction, Box::new(then));
+        replicator.on_completion(&lane, tombstone, &related, Box::new(then));
     }
 
     pub(super) fn cancel(self, due: Due, completion: Completion, done: CancelCallback) {
@@ -212,11 +212,15 @@ impl Removal {
         self.complete_locally(due, record, done);
     }
 
+    fn related_records(&self) -> Vec<CancelRecord> {
+        self.transaction.iter().chain(self.identity.floor.as_deref()).copied().collect()
+    }
+
     fn records(&self, cause: CancelCause) -> Vec<CancelRecord> {
         let now_ms = self.history.now_ms();
-        let transaction = self.transaction.map(|it| it.with_short_lived_copy(now_ms));
+        let related = self.related_records().into_iter();
         let cancels = self.cancels.iter().map(|it| it.with_cause(cause));
-        transaction.into_iter().flatten().chain(cancels).collect()
+        related.flat_map(|it| it.with_short_lived_copy(now_ms)).chain(cancels).collect()
     }
 
     fn history_record(&self, completion: Completion) -> (MessageKey, HistoryRecord) {
@@ -230,7 +234,7 @@ impl WaitingCancel {
             return self.finish(Replicated::Done);
         };
         let tombstone = self.removal.history_record(self.completion);
-        let transaction = self.removal.transaction;
+        let related = self.removal.related_records();
         let names = self.removal.names.take();
         let waiting = Arc::new(Mutex::new(Some(self)));
         let delayed = Arc::clone(&waiting);
@@ -241,7 +245,7 @@ impl WaitingCancel {
             }
         };
         let fallback = CancelFallback { on_delay: Box::new(on_delay), names };
-        replicator.on_cancel(&lane, tombstone, transaction, fallback, Box::new(then));
+        replicator.on_cancel(&lane, tombstone, &related, fallback, Box::new(then));
     }
 
     fn complete_unconfirmed(&mut self) {

@@ -67,6 +67,7 @@ fn evidence_of(record: &CancelRecord, message: &MessageIdentity) -> Option<Cance
         CancelCause::Replaced
         | CancelCause::Forgotten
         | CancelCause::Transaction
+        | CancelCause::Floor { .. }
         | CancelCause::Settled
         | CancelCause::KeyRequest
         | CancelCause::Unrecorded => None,

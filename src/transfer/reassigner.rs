@@ -110,8 +110,8 @@ impl Reassigner {
             let (records, next_ms) =
                 store.list_cancels(Some(reassignment.source()), from_ms).await?;
             let (known, _) = store.list_cancels(Some(target), from_ms).await?;
-            let known: HashSet<_> = known.iter().map(|record| record.key).collect();
-            let missing = records.iter().filter(|record| !known.contains(&record.key));
+            let known: HashSet<_> = known.iter().map(|it| (it.key, it.floor_time())).collect();
+            let missing = records.iter().filter(|it| !known.contains(&(it.key, it.floor_time())));
             let missing: Vec<_> = missing.map(|record| record.for_broker(target)).collect();
             for batch in missing.chunks(BATCH_MESSAGES) {
                 let append = async || {

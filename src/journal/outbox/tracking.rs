@@ -16,7 +16,7 @@ impl Outbox {
         let waiting =
             self.changes.iter().filter(|it| matches!(it.kind, ChangeKind::Completion { .. }));
         let waiting = waiting.filter(|change| !change.keys.is_empty());
-        // The tombstone of a transaction comes first.
+        // The records of a transaction and a name come first.
         let last_records =
             waiting.filter_map(|it| decode_all(Bytes::copy_from_slice(&it.records))?.pop());
         let tombstones: Vec<_> = last_records.collect();

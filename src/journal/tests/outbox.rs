@@ -61,7 +61,7 @@ fn complete(outbox: &mut Outbox, id: u64, end: Completion) -> Receiver<Replicate
     let (sender, receiver) = channel();
     outbox.add_completion(
         (key(id), completion(end)),
-        None,
+        &[],
         Box::new(move |it| drop(sender.send(it))),
     );
     receiver
@@ -337,7 +337,7 @@ fn cancel_with_names(
     let delayed = sender.clone();
     outbox.add_cancel(
         (key(id), completion(Completion::Cancelled)),
-        None,
+        &[],
         CancelFallback { on_delay: Box::new(move || drop(delayed.send(None))), names },
         Box::new(move |it| drop(sender.send(Some(it)))),
     );
@@ -391,7 +391,7 @@ fn a_takeover_does_not_undo_the_completion_of_a_message_that_the_queue_never_had
         let mut record = completion(Completion::Cancelled);
         record.ending.id = TimerId(local_id);
         let (sender, receiver) = channel();
-        outbox.add_completion((key(id), record), None, Box::new(move |it| drop(sender.send(it))));
+        outbox.add_completion((key(id), record), &[], Box::new(move |it| drop(sender.send(it))));
         receiver
     };
     // A journaled message, an unjournaled one, and one that was loaded from the queue.

@@ -138,6 +138,7 @@ impl CancelFiles {
             CancelCause::Forgotten | CancelCause::Unrecorded => true,
             CancelCause::Replaced
             | CancelCause::Transaction
+            | CancelCause::Floor { .. }
             | CancelCause::Settled
             | CancelCause::KeyRequest => false,
         };

@@ -239,6 +239,11 @@ impl CommitQueue {
         }
     }
 
+    /// Writes the record with the next completion or sync.
+    pub(crate) fn add_cancel_record(&self, record: CancelRecord) {
+        self.lock().work.cancels.push(QueuedCancel { due: None, record });
+    }
+
     /// Writes cancel records and their completions, and calls `on_durable` after the sync.
     pub(crate) fn complete_durably(
         &self,

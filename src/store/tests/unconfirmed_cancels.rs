@@ -20,7 +20,7 @@ impl Replicator for BlockedJournal {
         &self,
         _: &LaneKey,
         _: (MessageKey, HistoryRecord),
-        _: Option<CancelRecord>,
+        _: &[CancelRecord],
         _: ReplicatedCallback,
     ) {
         unreachable!("the test only cancels");
@@ -30,7 +30,7 @@ impl Replicator for BlockedJournal {
         &self,
         _: &LaneKey,
         (key, record): (MessageKey, HistoryRecord),
-        _: Option<CancelRecord>,
+        _: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {

@@ -171,7 +171,7 @@ impl MemoryStore {
             }
         };
         let fallback = CancelFallback { on_delay: Box::new(on_delay), names };
-        self.replicator.on_cancel(&lane, tombstone, None, fallback, Box::new(then));
+        self.replicator.on_cancel(&lane, tombstone, &[], fallback, Box::new(then));
     }
 
     fn complete_unconfirmed(&self, held: Held, completion: Completion) {

@@ -137,7 +137,7 @@ impl Application {
             };
             drop(sender.send((completion, store.complete(&held, completion))));
         };
-        self.store.replicator.on_completion(&lane, tombstone, None, Box::new(write));
+        self.store.replicator.on_completion(&lane, tombstone, &[], Box::new(write));
         async move {
             let (completion, stored) = receiver.await.ok()?;
             stored.await;

@@ -7,6 +7,7 @@ use super::labels::{EncodedLabels, TagReader};
 use super::record::{self, Completed, HistoryDetails, HistoryRecord};
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
+use crate::store::cancel_record::CancelRecord;
 use crate::store::completion::Completion;
 use crate::store::key_hash::{key_hash, key_hashes, split_keys};
 use crate::store::message::{Held, TimerId};
@@ -23,6 +24,8 @@ pub struct Identity {
     /// Hashes of the unique key and of each message key, the latter with and without the topic.
     pub(super) keys: Vec<u64>,
     pub(super) details: Box<HistoryDetails>,
+    /// What the completion of a named message writes.
+    pub(in crate::store) floor: Option<Box<CancelRecord>>,
 }
 
 impl Identity {
@@ -55,6 +58,7 @@ impl Identity {
                 rejections: 0,
                 labels: EncodedLabels::of(hold, read_tag),
             }),
+            floor: CancelRecord::floor_of(hold).map(Box::new),
         }
     }
 
@@ -62,7 +66,7 @@ impl Identity {
     pub(in crate::store) fn of_key(key: MessageKey, due_ms: EpochMs) -> Self {
         let keys = if key.id.is_unique() { vec![record::ORIGINAL_ID, key.id.0] } else { vec![] };
         let details = Box::new(HistoryDetails { due_ms, ..HistoryDetails::default() });
-        Self { id: key.foreign_id(), key, keys, details }
+        Self { id: key.foreign_id(), key, keys, details, floor: None }
     }
 
     pub(in crate::store) fn id(&self) -> TimerId {

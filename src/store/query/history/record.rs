@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::labels::EncodedLabels;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
-use crate::store::cancel_record::CancelRecord;
+use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::completion::Completion;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
 use crate::store::message::TimerId;
@@ -115,6 +115,10 @@ impl HistoryRecord {
         let mut record =
             record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
         record.ended_as = ended_as;
+        let time = self.details.as_ref()?.accepted_ms.cast_unsigned();
+        if record.is_transaction() && time != 0 {
+            record.cause = CancelCause::Floor { time };
+        }
         Some(record)
     }
 
