@@ -4,24 +4,23 @@
 //! find at every proxy ─► stamp and hold here ─► withdraw lower stamps at every proxy
 //! ```
 //!
-//! A name's state is its pending records. `docs/design/names.md` explains the protocol.
+//! A name's state is its pending records and its floor. `docs/design/names.md` explains the protocol.
 
 mod local;
-mod open_withdrawals;
 mod rounds;
 mod searches;
 mod send;
 mod table;
+mod transactions;
 
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::join;
 
-use self::open_withdrawals::OpenWithdrawals;
 use self::rounds::RoundQueue;
-pub(crate) use self::send::{Applied, Member, NamedSend, Sender};
-use self::table::NameTable;
+pub(crate) use self::send::{Applied, Member, NamedSend};
+use self::table::{NameTable, NameUse};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
@@ -35,9 +34,8 @@ pub(crate) struct NameService {
     journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     table: Arc<NameTable>,
-    open: OpenWithdrawals,
     send_rounds: RoundQueue,
-    /// Separate, because the search of a send waits for commits.
+    /// Separate, because the search of a `keep` waits for commits. Imports use it too.
     commit_rounds: RoundQueue,
 }
 
@@ -57,15 +55,13 @@ impl NameService {
             peers,
             overrides,
             journal,
-            open: OpenWithdrawals::new(metrics.open_withdrawals.clone()),
             metrics,
             table: Arc::default(),
             send_rounds,
             commit_rounds,
         });
         let rounds = join(sends.run(Arc::clone(&service)), commits.run(Arc::clone(&service)));
-        let task = join(rounds, Arc::clone(&service).retry_withdrawals());
-        (service, task.map(|_| ()))
+        (service, rounds.map(|_| ()))
     }
 
     pub(crate) fn timers(&self) -> &Arc<TimerService> {
@@ -75,6 +71,16 @@ impl NameService {
     /// Whether this proxy's store is the only place where a message can be.
     fn is_alone(&self) -> bool {
         !self.peers.is_enabled() && self.journal.is_none()
+    }
+
+    /// Keeps the names' entries until holds that a slow disk has not confirmed can be found.
+    fn keep_until_synced(&self, names: Vec<NameUse>) {
+        let store = self.timers.store.clone();
+        tokio::spawn(async move {
+            // After a failure, the store accepts no further send.
+            drop(store.sync().await);
+            drop(names);
+        });
     }
 
     /// False only if no proxy can have a message.

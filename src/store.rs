@@ -59,7 +59,7 @@ mod unconfirmed_cancels;
 mod withdrawn;
 mod writer;
 
-pub(crate) use self::cancel_record::{CancelCause, CancelRecord};
+pub(crate) use self::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord};
 pub use self::cancel_reschedule::{ChangeError, Changed};
 pub(crate) use self::cancels::CancelMatches;
 pub(crate) use self::check::inspect::survey_unlocked;

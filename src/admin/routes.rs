@@ -139,7 +139,7 @@ fn peer_routes() -> Vec<Route> {
             .returns::<NameResults>()
             .limits(BodyLimits::SENDS),
         Route::new(Get, path::NAMES, names::open_steps)
-            .named("listNameSteps", "between proxies: the withdrawals that are being retried")
+            .named("listNameSteps", "for peers of an earlier release: always empty")
             .returns::<NameSteps>(),
         Route::new(Get, path::TRANSACTIONS, transactions::find)
             .named("findCommit", "between proxies: find a commit")

@@ -36,6 +36,12 @@ pub(crate) struct NameStep {
     pub(crate) action: NameAction,
 }
 
+impl NameStep {
+    pub(crate) fn wants_floor(&self) -> bool {
+        matches!(self.action, NameAction::Find(search) if search.wants_floor)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum NameAction {
@@ -43,14 +49,17 @@ pub(crate) enum NameAction {
     Withdraw(NameWithdrawal),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NameSearch {
     pub(crate) wants_survivor: bool,
-    /// False for a commit, because two commits would wait for each other.
+    /// True if a commit that has reached a proxy must count as pending.
     pub(crate) awaits_commits: bool,
     /// True for an import, which may bring the evacuated messages back.
     pub(crate) ignores_evacuated: bool,
+    /// Makes the highest stamp of the result include the stored floors.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) wants_floor: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -58,9 +67,20 @@ pub(crate) struct NameSearch {
 pub(crate) struct NameWithdrawal {
     pub(crate) below: Stamp,
     pub(crate) cause: WithdrawalCause,
-    /// Of the unique keys of the messages that the search has found, and for a cancel of the name.
-    /// A send with one of them may still be on its way.
+    /// The hashes of the withdrawn messages' unique keys. A cancel adds the hash of its name. A late
+    /// send that has one of them is rejected.
     pub(crate) key_hashes: Vec<u64>,
+    /// For a cancel: each proxy stores `below` as a floor.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) floor: Option<NameFloor>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NameFloor {
+    pub(crate) until_ms: i64,
+    /// The broker whose journal queue keeps it.
+    pub(crate) broker: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -101,9 +121,12 @@ pub(crate) struct NameResult {
     /// How many messages a search has found.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pending: usize,
-    /// The highest stamp of those messages, and of the withdrawals that are being retried.
+    /// The highest stamp of those messages, and of the running withdrawals.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) highest: Stamp,
+    /// The time of the latest stamp that a proxy has given to a half message of any name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) latest_half: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) survivor: Option<Survivor>,
     #[serde(skip_serializing_if = "is_default")]
@@ -135,6 +158,7 @@ impl NameResult {
     pub(crate) fn include(&mut self, other: Self) {
         self.pending = self.pending.saturating_add(other.pending);
         self.highest = self.highest.max(other.highest);
+        self.latest_half = self.latest_half.max(other.latest_half);
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
         self.key_hashes.extend(other.key_hashes);
         self.has_open_commit |= other.has_open_commit;
@@ -159,6 +183,11 @@ impl NameResult {
     pub(crate) fn into_final(self) -> Self {
         let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
         Self { undecided: self.undecided.or(moved), ..self }
+    }
+
+    /// The time that the name's next stamp must exceed.
+    pub(crate) fn latest_time(&self) -> u64 {
+        self.highest.time.max(self.latest_half)
     }
 
     /// The survivor, unless a later message or a withdrawal has superseded it.

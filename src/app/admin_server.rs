@@ -89,7 +89,6 @@ impl App {
         self.tasks.spawn(task.map(Ok));
         self.final_steps.evacuation = Some(evacuation.clone());
         if peers.is_enabled() {
-            self.tasks.spawn(Arc::clone(&names).catch_up(guard.clone()).map(Ok));
             self.spawn_peer_synchronization(context, guard.clone());
             self.final_steps.peers = Some((Arc::clone(&peers), Arc::clone(&timers)));
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::delay::{Kind, RequestedDelay};
 use super::schedule::Schedule;
+use crate::api::names::{Stamp, TopicAndName};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::remoting::broker_message::BrokerMessage;
@@ -17,9 +18,10 @@ use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
 
-/// `TRAN_MSG` and the properties that a broker adds to a half message.
-const HALF_MESSAGE_PROPERTIES: [&str; 6] = [
+/// `TRAN_MSG` and the properties that a proxy or a broker adds to a half message.
+const HALF_MESSAGE_PROPERTIES: [&str; 7] = [
     name::TRAN_MSG,
+    name::SCHEDULE_STAMP,
     name::REAL_TOPIC,
     name::REAL_QID,
     name::CLUSTER,
@@ -39,6 +41,7 @@ pub(crate) fn rewrite_half(
     kind: &str,
     due_ms: EpochMs,
     ignores_timers: bool,
+    stamp: Option<Stamp>,
 ) -> Option<Command> {
     let original = Send::of(&send.header)?.properties();
     let is_kept =
@@ -46,6 +49,11 @@ pub(crate) fn rewrite_half(
     let all = Kind::ALL.map(Kind::property).into_iter().chain([name::DUE_TIMESTAMP]);
     let removed: Vec<_> = all.filter(|name| !is_kept || *name != kind).collect();
     let mut properties = original.without(&removed);
+    if let Some(Stamp { time, store }) = stamp {
+        let others = Properties::new(&properties).without(&[name::SCHEDULE_STAMP]);
+        let text = format!("{time}.{store}");
+        properties = Properties::new(&others).with_entries(&[(name::SCHEDULE_STAMP, &*text)]);
+    }
     if !is_kept {
         let due = due_ms.to_string();
         let added = [(name::START_DELIVER_TIME, &*due), (name::DUE_TIMESTAMP, &*due)];
@@ -70,6 +78,20 @@ pub(crate) fn destination(half: &BrokerMessage) -> Option<(&str, i32)> {
     half.is_prepared.then_some((topic, half.queue))
 }
 
+/// The name and the stamp of a half message. If no proxy has stamped it, its broker's order counts.
+pub(crate) fn stamped_name(half: &BrokerMessage) -> Option<(TopicAndName, Stamp)> {
+    let name = Schedule::of_transaction(half.properties()).naming?.name;
+    let parse = |value| {
+        let (time, store) = std::str::from_utf8(value).ok()?.split_once('.')?;
+        Some(Stamp { time: time.parse().ok()?, store: store.parse().ok()? })
+    };
+    let stamp = half.properties().get(name::SCHEDULE_STAMP).and_then(parse).unwrap_or(Stamp {
+        time: half.stored_ms.unsigned_abs().saturating_mul(1_000),
+        store: half.log_offset.unsigned_abs(),
+    });
+    Some((TopicAndName { topic: destination(half)?.0.to_owned(), name }, stamp))
+}
+
 /// A committed half message that the proxy must hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CommittedMessage {
@@ -80,6 +102,7 @@ pub(crate) struct CommittedMessage {
     /// The property that requested the delay.
     pub(crate) kind: &'static str,
     pub(crate) schedule: Schedule,
+    pub(crate) name: Option<(TopicAndName, Stamp)>,
 }
 
 /// Whether a half message has a delay property. Even a past time counts, because an earlier commit
@@ -138,7 +161,13 @@ pub(crate) fn committed_message(
     // Set separately because the properties may not be valid UTF-8.
     let key = SendField::Properties.key(SEND_MESSAGE_V2).as_bytes();
     send.header.ext.set(Bytes::from_static(key), remaining.into());
-    Some(CommittedMessage { send, due_ms, kind: kind.property(), schedule })
+    Some(CommittedMessage {
+        send,
+        due_ms,
+        kind: kind.property(),
+        schedule,
+        name: stamped_name(half),
+    })
 }
 
 #[cfg(test)]
@@ -164,7 +193,7 @@ mod tests {
         for (code, key) in [(10, "properties"), (310, "i")] {
             let text = "TIMER_DELAY_SEC\u{1}5\u{2}KEYS\u{1}k\u{2}DELAY\u{1}3\u{2}TRAN_MSG\u{1}true";
             let send = Command::request(code, &[(key, text)], Bytes::from_static(b"body"));
-            let sent = rewrite_half(&send, "DELAY", NOW + 5, true).unwrap();
+            let sent = rewrite_half(&send, "DELAY", NOW + 5, true, None).unwrap();
             let due = NOW + 5;
             let expected = format!(
                 "KEYS\u{1}k\u{2}TRAN_MSG\u{1}true\u{2}__STARTDELIVERTIME\u{1}{due}\u{2}DUE_TIMESTAMP\u{1}{due}\u{2}"
@@ -180,7 +209,7 @@ mod tests {
         let sent = |text: &str, ignores_timers| {
             let send = Command::request(310, &[("i", text)], Bytes::new());
             let kind = text.split('\u{1}').next().unwrap();
-            rewrite_half(&send, kind, 9, ignores_timers).map(|send| properties(&send))
+            rewrite_half(&send, kind, 9, ignores_timers, None).map(|send| properties(&send))
         };
         assert_eq!((sent(start, false), sent(timer, true)), (None, None), "byte for byte");
         assert_eq!(sent(timer, false), Some(format!("{start}DUE_TIMESTAMP\u{1}9\u{2}")));

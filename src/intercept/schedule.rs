@@ -6,7 +6,7 @@ use super::transaction_marks::without_marks;
 use crate::clock::EpochMs;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::scan::may_have_schedule;
-use crate::store::Mark;
+use crate::store::{Mark, unique_key_hash};
 
 /// The remark of a `keep` that has stored nothing.
 pub(crate) const KEPT_REMARK: &str = "kept the pending message of this name";
@@ -116,8 +116,13 @@ pub(crate) fn keys_with_name(topic: &[u8], properties: Properties<'_>) -> Vec<u8
 }
 
 /// The word by which a named send finds the pending commits of its name. No key or name equals it.
-pub(crate) fn name_in_topic(name: &str, topic: &[u8]) -> Vec<u8> {
+fn name_in_topic(name: &str, topic: &[u8]) -> Vec<u8> {
     [format!("{}{}", Mark::Name(name), Mark::PREFIX).as_bytes(), topic].concat()
+}
+
+/// Stands for a name among the key hashes of pending commits and recent changes.
+pub(crate) fn name_hash(name: &str, topic: &[u8]) -> u64 {
+    unique_key_hash(&name_in_topic(name, topic))
 }
 
 /// The error completes a sentence about the name.

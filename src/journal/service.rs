@@ -15,9 +15,11 @@ use super::known_orphans::KnownOrphans;
 use super::outbox::{Confirmation, Mode};
 use super::peer_responses::PeerResponses;
 use super::queue::{Queue, Queues};
+use super::record::put_cancel;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
+use crate::peers::Extent;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{CancelRecord, Found, HoldCallback, LaneKey, Lsn, Outcome, Replicated};
 use crate::sync::Mutex;
@@ -31,6 +33,8 @@ const HANDOVER_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
 const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_300);
 /// How long a check-back waits for the copies to be current.
 const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
+/// Leaves a cancel by name time for its other steps.
+const FLOOR_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 /// An import may be many megabytes.
 const IMPORT_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -185,6 +189,23 @@ impl Journal {
         };
 
         join_all(brokers.iter().map(add)).await.into_iter().collect()
+    }
+
+    /// Appends a floor, unless the broker is down. The other proxies store it too, so a frozen broker
+    /// only delays this.
+    pub(crate) async fn add_floor(&self, broker: &str, floor: &CancelRecord) {
+        let queue = self.queues.of_lane(broker);
+        if queue.outbox.lock().is_writable() {
+            let mut record = Vec::new();
+            put_cancel(&mut record, floor);
+            drop(timeout(FLOOR_TIMEOUT.get(), queue.append(record)).await);
+        }
+    }
+
+    /// Whether a queue has cancel records that its load has not given to the store yet.
+    pub(crate) fn is_loading_cancels(&self) -> bool {
+        let loads = &self.queues.loads;
+        loads.searchable(Extent::Cancels).len() < loads.searchable(Extent::Names).len()
     }
 
     /// Waits until the store has the messages and cancels of the queues that are being loaded, and

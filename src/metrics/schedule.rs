@@ -39,10 +39,8 @@ const NAMES_UNCONFIRMED: MetricInfo = (
      a peer or a journal did not respond",
 );
 
-const NAMES_OPEN_WITHDRAWALS: MetricInfo = (
-    "names_open_withdrawals",
-    "Names whose older messages this proxy is still trying to withdraw, up to 100,000",
-);
+const NAMES_OPEN_WITHDRAWALS: MetricInfo =
+    ("names_open_withdrawals", "Always 0, because the producer repeats an unconfirmed request");
 
 #[derive(Debug, Clone)]
 pub(crate) struct NameMetrics {
@@ -50,17 +48,16 @@ pub(crate) struct NameMetrics {
     pub(crate) cancelled: Counter,
     pub(crate) kept: Counter,
     pub(crate) unconfirmed: Counter,
-    pub(crate) open_withdrawals: Gauge,
 }
 
 impl NameMetrics {
     pub(super) fn new(f: &mut Families) -> Self {
+        let _always_zero: Gauge = f.add(NAMES_OPEN_WITHDRAWALS);
         Self {
             replaced: f.add(NAMES_REPLACED),
             cancelled: f.add(NAMES_CANCELLED),
             kept: f.add(NAMES_KEPT),
             unconfirmed: f.add(NAMES_UNCONFIRMED),
-            open_withdrawals: f.add(NAMES_OPEN_WITHDRAWALS),
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use std::sync::atomic::Ordering;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use crate::api::names::{
-    NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
-    TopicAndName, WithdrawalCause,
+    NameAction, NameFloor, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp,
+    Survivor, TopicAndName,
 };
 use crate::dispatch::overrides::explain_name_target;
-use crate::intercept::schedule::name_in_topic;
+use crate::intercept::schedule::name_hash;
 use crate::remoting::message_id;
-use crate::store::KeyRequest;
+use crate::store::{CancelRecord, KeyRequest};
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::slowdown::RequestTimeout;
@@ -56,7 +56,32 @@ impl NameService {
                 result
             }
         };
-        NameResults { results: join_all(steps.iter().map(run)).await }
+        let mut results = join_all(steps.iter().map(run)).await;
+        // After the search, because a message leaves its floor before it disappears.
+        self.add_floors(steps, &mut results).await;
+        NameResults { results }
+    }
+
+    async fn add_floors(&self, steps: &[NameStep], results: &mut [NameResult]) {
+        let wanted = steps.iter().zip(results).filter(|(step, _)| step.wants_floor());
+        let (names, results): (Vec<_>, Vec<_>) =
+            wanted.map(|(NameStep { of, .. }, result)| ((&*of.topic, &*of.name), result)).unzip();
+        if names.is_empty() {
+            return;
+        }
+        let is_loading = self.journal.as_ref().is_some_and(|it| it.is_loading_cancels());
+        let floors = Box::pin(self.timers.store.find_floors(&names)).await;
+        for (at, result) in results.into_iter().enumerate() {
+            match &floors {
+                Ok(times) => {
+                    result.highest = result.highest.max(Stamp { time: times[at], store: 0 })
+                }
+                Err(cause) => result.include(failure(cause)),
+            }
+            if is_loading {
+                result.include(NameResult::undecided("a journal is being loaded"));
+            }
+        }
     }
 
     /// Also returns the records.
@@ -65,11 +90,12 @@ impl NameService {
         of: &TopicAndName,
         search: NameSearch,
     ) -> (NameResult, Vec<Found>) {
-        if search.awaits_commits && !self.await_commits(of, u64::MAX).await {
+        let hash = || name_hash(&of.name, of.topic.as_bytes());
+        if search.awaits_commits && !self.timers.commits.wait(&[hash()]).await.is_empty() {
             return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
         }
-        // Before the lookup: a withdrawal that is not open any more has ended.
-        let open = self.open.stamp_of(of);
+        // Before the lookup: once the entry is gone, its withdrawals have ended.
+        let floor = self.table.floor_of(of);
         let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
             Err(cause) => return (failure(&cause), Vec::new()),
@@ -79,7 +105,8 @@ impl NameService {
         let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
         let mut result = NameResult {
             pending: records.len(),
-            highest: newest.map(|it| it.held.hold.stamp()).max(open).unwrap_or_default(),
+            highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default().max(floor),
+            latest_half: self.table.latest_half.load(Ordering::Acquire),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
             undecided: self.explain_incomplete(of, search.ignores_evacuated),
             ..self.empty_result()
@@ -87,14 +114,13 @@ impl NameService {
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
             result.survivor = Box::pin(self.as_survivor(newest)).await;
         }
+        if let Some((journal, newest)) =
+            self.journal.as_ref().zip(newest).filter(|_| search.wants_floor)
+        {
+            // It makes a commit void, so it should survive this proxy. Only a second fault loses it.
+            drop(Box::pin(journal.confirm(&newest.held.hold.lane, newest.lsn)).await);
+        }
         (result, records)
-    }
-
-    /// Waits briefly for the name's commits that have a lower number. Returns whether they are over.
-    pub(super) async fn await_commits(&self, of: &TopicAndName, number: u64) -> bool {
-        let commits = &self.timers.commits;
-        let hash = || unique_key_hash(&name_in_topic(&of.name, of.topic.as_bytes()));
-        commits.is_empty() || commits.wait_before(&[hash()], number).await.is_empty()
     }
 
     /// Those of the messages that are pending, or that another request has withdrawn for now.
@@ -160,7 +186,7 @@ impl NameService {
     ) -> NameResult {
         let deadline = Instant::now() + STEP_TIMEOUT.get();
         let name = self.table.enter(of.clone());
-        name.observe(withdrawal.below);
+        name.raise_floor(withdrawal.below);
         self.timers.record_changes(&withdrawal.key_hashes);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
@@ -178,7 +204,7 @@ impl NameService {
             Err(cause) => return failure(&cause),
         };
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, records, withdrawal.cause, deadline).await;
+        let result = self.withdraw_records(of, records, withdrawal, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
@@ -209,22 +235,22 @@ impl NameService {
         records: Vec<Found>,
     ) -> NameResult {
         self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(of, records, withdrawal.cause, Instant::now() + STEP_TIMEOUT.get())
-            .await
+        self.withdraw_records(of, records, withdrawal, Instant::now() + STEP_TIMEOUT.get()).await
     }
 
     async fn withdraw_records(
         &self,
         of: &TopicAndName,
         records: Vec<Found>,
-        cause: WithdrawalCause,
+        withdrawal: &NameWithdrawal,
         deadline: Instant,
     ) -> NameResult {
-        let is_replace = cause.has_replacement();
+        let is_replace = withdrawal.cause.has_replacement();
         let mut timers = Timer::join(records, Vec::new());
         let operation = if is_replace { Operation::Replace } else { Operation::Cancel };
-        self.timers.apply(&mut timers, operation, deadline).await;
-        let mut result = self.empty_result();
+        let apply = self.timers.apply(&mut timers, operation, deadline);
+        let (stored, ()) = join(self.store_floor(of, withdrawal, deadline), apply).await;
+        let mut result = NameResult { undecided: stored.err(), ..self.empty_result() };
         let mut completed = Vec::new();
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
@@ -258,6 +284,21 @@ impl NameService {
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.explain_incomplete(of, false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
+    }
+
+    async fn store_floor(
+        &self,
+        of: &TopicAndName,
+        withdrawal: &NameWithdrawal,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let Some(NameFloor { until_ms, broker }) = &withdrawal.floor else { return Ok(()) };
+        let time = withdrawal.below.time;
+        let floor = CancelRecord::floor(of.topic.as_bytes(), &of.name, time, *until_ms, broker);
+        let store = timeout_at(deadline, self.timers.store.add_cancels(vec![floor]));
+        let append = self.journal.as_ref().map(|it| it.add_floor(broker, &floor));
+        let (stored, _) = Box::pin(join(store, OptionFuture::from(append))).await;
+        stored.map_err(|_| LookupError::Busy.to_string())?.map_err(|err| err.to_string())
     }
 
     fn empty_result(&self) -> NameResult {

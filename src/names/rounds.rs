@@ -1,4 +1,5 @@
-//! Runs steps at every proxy. The steps of concurrent sends share a request to each peer.
+//! Runs steps at every proxy. The steps of concurrent sends share a request to each peer,
+//! and a search for floors.
 
 use std::sync::Arc;
 
@@ -78,7 +79,7 @@ impl NameService {
     async fn run_once(&self, queue: &RoundQueue, steps: Vec<NameStep>) -> Vec<NameResult> {
         if steps.is_empty() {
             Vec::new()
-        } else if self.is_alone() {
+        } else if self.is_alone() && !steps.iter().any(NameStep::wants_floor) {
             Box::pin(self.run_here(&steps)).await.results
         } else {
             queue.run(steps).await

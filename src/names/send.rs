@@ -1,24 +1,21 @@
-//! Applies the members of a send or a commit that has names.
+//! Applies the members of a send that has names.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
-use super::open_withdrawals::UnsafeRecord;
-use super::rounds::RoundQueue;
 use super::table::{NameUse, Progress, Stamper};
 use crate::api::names::{
-    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
+    NameAction, NameFloor, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
-use crate::clock::{EpochMs, since_boot};
-use crate::intercept::schedule::name_in_topic;
+use crate::clock::EpochMs;
+use crate::intercept::schedule::name_hash;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{Found, Hold, Lsn, Outcome, TimerId, unique_key_hash};
+use crate::store::{CHECK_BACK_WINDOWS_MS, Found, Hold, Lsn, Outcome, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
 /// A later send is rejected: its producer may have given up, and sent a newer message.
@@ -26,6 +23,7 @@ pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
 pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
+const NO_STAMP_LEFT: &str = "a message of the name has the highest possible stamp";
 
 /// One message of a request.
 pub(crate) enum Member {
@@ -35,31 +33,19 @@ pub(crate) enum Member {
     Cancel(String),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sender {
-    Producer,
-    /// It follows the pending commits that have lower numbers.
-    Commit {
-        number: u64,
-    },
-}
-
 /// A request that has its place among the others with its names.
 pub(crate) struct NamedSend {
-    sender: Sender,
     broker: String,
     /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
     names: Vec<NameUse>,
-    /// [`NameUse::observed`] for each of them, at the request's arrival.
-    observed: Vec<Stamp>,
+    /// [`NameUse::floor`] for each of them, at the request's arrival.
+    floors: Vec<Stamp>,
     arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
     started: Instant,
-    /// When the request began, on the [`since_boot`] clock.
-    since: Duration,
 }
 
 pub(crate) struct Applied {
@@ -99,8 +85,6 @@ struct Plan {
     /// In the order of [`NamedSend::names`].
     names: Vec<NamePlan>,
     kept: usize,
-    /// The search has found every message with a lower stamp that this store has.
-    is_search_current: bool,
 }
 
 impl Member {
@@ -120,19 +104,15 @@ impl Member {
 }
 
 impl NamedSend {
-    fn has_keep(&self) -> bool {
-        self.members.iter().any(|member| matches!(member, Member::Keep(..)))
-    }
-
     /// Fails if a peer has applied a later request of a name while this one waited for admission.
     /// Later requests at this proxy, which has the id `store`, wait for their turn instead.
     fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
         let is_overtaken = |(name, before): (&NameUse, &Stamp)| {
-            let stamp = name.observed();
+            let stamp = name.floor();
             let is_later = i64::try_from(stamp.time / 1_000).is_ok_and(|ms| ms > self.arrival_ms);
             stamp != *before && stamp.store != store && is_later
         };
-        match self.names.iter().zip(&self.observed).any(is_overtaken) {
+        match self.names.iter().zip(&self.floors).any(is_overtaken) {
             true => Err("another proxy has applied a later request with this name".to_owned()),
             false => Ok(()),
         }
@@ -158,8 +138,6 @@ impl NamedSend {
     /// Applies the members in order. `None` if a name has run out of stamps.
     fn plan(&mut self, found: &[NameResult], stamper: &mut Stamper<'_>) -> Option<Plan> {
         let mut plan = Plan { names: found.iter().map(NamePlan::of).collect(), ..Plan::default() };
-        plan.is_search_current = matches!(&self.members[..], [_])
-            && self.names.iter().all(|name| stamper.is_only_user(name));
         for member in std::mem::take(&mut self.members) {
             let position = |name| self.names.binary_search_by_key(&name, |it| &it.of.name).ok();
             let at = member.name().and_then(position);
@@ -175,7 +153,7 @@ impl NamedSend {
                     plan.names[at].current.clone()?
                 }
                 (Member::Keep(name, mut hold) | Member::Replace(name, mut hold), Some(at)) => {
-                    let stamp = stamper.next(&self.names[at], found[at].highest)?;
+                    let stamp = stamper.next(&self.names[at], found[at].latest_time())?;
                     hold.set_name(&name, stamp);
                     plan.holds.push(hold);
                     plan.names[at].current = Some(submitted.clone());
@@ -183,7 +161,8 @@ impl NamedSend {
                     submitted
                 }
                 (Member::Cancel(_), Some(at)) => {
-                    let cancels_below = Some(stamper.next(&self.names[at], found[at].highest)?);
+                    let cancels_below =
+                        Some(stamper.next(&self.names[at], found[at].latest_time())?);
                     plan.names[at] = NamePlan { cancels_below, ..NamePlan::default() };
                     Source::Known(Outcome::Held(TimerId(0)))
                 }
@@ -193,18 +172,27 @@ impl NamedSend {
         Some(plan)
     }
 
+    /// It outlasts the check-backs of every earlier half message. Long outages of a broker are only
+    /// provided for while named transactions are in use.
+    fn floor_of_cancel(&self, found: &NameResult) -> NameFloor {
+        let [usual_ms, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        let latest_half_ms = (found.latest_half / 1_000).cast_signed();
+        let until_ms = (self.arrival_ms + usual_ms).max(latest_half_ms + longest_ms);
+        NameFloor { until_ms, broker: self.broker.clone() }
+    }
+
     /// The cancels, and then the replaces.
     fn withdrawals(&self, plan: &Plan, found: &[NameResult]) -> [Vec<NameStep>; 2] {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
             let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
-                let mut key_hashes = found.key_hashes.clone();
+                let key_hashes = found.key_hashes.clone();
+                let mut withdrawal = NameWithdrawal { below, cause, key_hashes, floor: None };
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
-                    let word = name_in_topic(&name.of.name, name.of.topic.as_bytes());
-                    key_hashes.push(unique_key_hash(&word));
+                    withdrawal.key_hashes.push(name_hash(&name.of.name, name.of.topic.as_bytes()));
+                    withdrawal.floor = Some(self.floor_of_cancel(found));
                 }
-                let withdrawal = NameWithdrawal { below, cause, key_hashes };
                 let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })
             };
@@ -247,32 +235,20 @@ impl NamePlan {
 
 impl NameService {
     /// Call it when a request arrives, before it waits for anything.
-    pub(crate) fn begin(
-        &self,
-        sender: Sender,
-        broker: &str,
-        topic: &str,
-        names: BTreeSet<&str>,
-    ) -> NamedSend {
+    pub(crate) fn begin(&self, broker: &str, topic: &str, names: BTreeSet<&str>) -> NamedSend {
         let names =
             names.into_iter().map(|it| TopicAndName { topic: topic.into(), name: it.into() });
         let progress = Arc::default();
-        let (names, earlier): (Vec<_>, _) = match sender {
-            Sender::Producer => self.table.enqueue(names, &progress),
-            // Sends wait for it, so it must not wait for them.
-            Sender::Commit { .. } => (names.map(|of| self.table.enter(of)).collect(), Vec::new()),
-        };
+        let (names, earlier) = self.table.enqueue(names, &progress);
         NamedSend {
-            sender,
             broker: broker.to_owned(),
             members: Vec::new(),
-            observed: names.iter().map(NameUse::observed).collect(),
+            floors: names.iter().map(NameUse::floor).collect(),
             arrival_ms: self.timers.now_ms(),
             names,
             earlier,
             progress,
             started: Instant::now(),
-            since: since_boot(),
         }
     }
 
@@ -288,7 +264,10 @@ impl NameService {
         send.check_not_overtaken(store)?;
         send.members = members;
         let deadline = send.started + SUBMIT_TIMEOUT.get();
-        let search = timeout_at(deadline, self.search(&send)).await;
+        let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
+        let search =
+            NameSearch { wants_survivor: has_keep, awaits_commits: has_keep, ..<_>::default() };
+        let search = timeout_at(deadline, self.search(&send, search)).await;
         let (found, records) = search.map_err(|_| TIMED_OUT)??;
         self.check_may_submit(&send.broker, deadline)?;
         let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
@@ -297,8 +276,7 @@ impl NameService {
             Some((plan, stored))
         });
         let _was_set = send.progress.submitted.set(());
-        let (plan, stored) =
-            planned.ok_or("a message of the name has the highest possible stamp")?;
+        let (plan, stored) = planned.ok_or(NO_STAMP_LEFT)?;
         let stored = stored.await;
         let outcome = |source: &Source| match source {
             Source::Submitted(at) => stored[*at].clone(),
@@ -315,36 +293,46 @@ impl NameService {
             return Ok(applied);
         }
         self.metrics.kept.inc_by(plan.kept as u64);
-        let records = records.filter(|_| plan.is_search_current);
         let steps = send.withdrawals(&plan, &found);
-        // An incomplete search may have missed a higher stamp, of a message or of an open cancel.
+        // An incomplete search may have missed a higher stamp.
         applied.undecided = found.iter().find_map(|it| it.undecided.clone());
-        match self.unsafe_record(&send.broker, &stored) {
-            Some(record) => Box::pin(self.defer(&send, steps, record, &mut applied)).await,
-            None => self.withdraw(&send, steps, records, &mut applied).await,
+        if stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
+            applied.undecided = Some("the new message is not synced yet".to_owned());
+            self.keep_until_synced(std::mem::take(&mut send.names));
+        } else if self.lacks_journal(&send.broker, &stored) {
+            applied.undecided = Some("the new message is not journaled yet".to_owned());
+            Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
+        } else {
+            let records = records.filter(|_| plan.sources.len() == 1);
+            self.withdraw(&send, steps, records, &mut applied).await;
         }
         self.metrics.unconfirmed.inc_by(applied.undecided.is_some().into());
         Ok(applied)
+    }
+
+    /// Issues the stamp of a half message. It exceeds the name's floors, whatever the clocks say.
+    pub(crate) async fn stamp_half(&self, send: NamedSend) -> Result<Stamp, String> {
+        let store = self.timers.store.store_id();
+        send.check_not_overtaken(store)?;
+        let search = self.search(&send, NameSearch { wants_floor: true, ..NameSearch::default() });
+        let deadline = send.started + SUBMIT_TIMEOUT.get();
+        let (found, _) = timeout_at(deadline, search).await.map_err(|_| TIMED_OUT)??;
+        let ([name], [found]) = (&send.names[..], &found[..]) else {
+            unreachable!("a half message has one name");
+        };
+        let stamp =
+            self.table.stamp(send.arrival_ms, store, |it| it.next(name, found.latest_time()));
+        let stamp = stamp.ok_or(NO_STAMP_LEFT)?;
+        self.expect_commit(&name.of, stamp);
+        Ok(stamp)
     }
 
     /// One result for each name. For a proxy on its own, also the records of a single name.
     async fn search(
         &self,
         send: &NamedSend,
+        search: NameSearch,
     ) -> Result<(Vec<NameResult>, Option<Vec<Found>>), String> {
-        const OPEN_COMMIT: &str = "a transaction with this name is being committed";
-        let search = NameSearch {
-            wants_survivor: send.has_keep(),
-            awaits_commits: send.sender == Sender::Producer,
-            ignores_evacuated: false,
-        };
-        for name in &send.names {
-            if let Sender::Commit { number } = send.sender
-                && !self.await_commits(&name.of, number).await
-            {
-                return Err(OPEN_COMMIT.to_owned());
-            }
-        }
         // A survivor must outlast the withdrawals of the earlier sends.
         for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
             earlier.finished.wait().await;
@@ -356,7 +344,7 @@ impl NameService {
         };
         let ((), (found, records)) = join(wait_for_turn, self.find_everywhere(send, search)).await;
         if found.iter().any(|it| it.has_open_commit) {
-            return Err(OPEN_COMMIT.to_owned());
+            return Err("a transaction with this name is being committed".to_owned());
         } else if let Some(failed) = found.iter().find(|it| it.has_failed) {
             return Err(failed.undecided.clone().unwrap_or_default());
         }
@@ -371,22 +359,15 @@ impl NameService {
     ) -> (Vec<NameResult>, Option<Vec<Found>>) {
         if let [only] = &send.names[..]
             && self.is_alone()
+            && !search.wants_floor
         {
-            // The hold of an unconfirmed send may still be in the store's queue.
-            let is_complete = self.open.stamp_of(&only.of).is_none();
             let (found, records) = self.find_here(&only.of, search).await;
-            return (vec![found], is_complete.then_some(records));
+            return (vec![found], Some(records));
         }
         let step = |it: &NameUse| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
         let steps = send.names.iter().map(step).collect();
-        (self.run_everywhere(self.rounds_of(send.sender), steps).await, None)
-    }
-
-    fn rounds_of(&self, sender: Sender) -> &RoundQueue {
-        match sender {
-            Sender::Producer => &self.send_rounds,
-            Sender::Commit { .. } => &self.commit_rounds,
-        }
+        let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
+        (self.run_everywhere(rounds, steps).await, None)
     }
 
     /// A send that has been stalled here must not replace or cancel what its producer has sent since.
@@ -400,34 +381,21 @@ impl NameService {
         }
     }
 
-    /// The last record, unless it is synced and in its journal.
-    fn unsafe_record(&self, broker: &str, stored: &[Outcome]) -> Option<UnsafeRecord> {
-        let record = |id: &TimerId| UnsafeRecord { broker: broker.to_owned(), lsn: Lsn(id.0) };
-        stored.iter().rev().find_map(|outcome| match outcome {
-            Outcome::Held(_) | Outcome::Refused(_) => None,
-            Outcome::Unconfirmed { id, .. } => Some(record(id)),
-            Outcome::Unreplicated { id, .. } => {
-                Some(record(id)).filter(|it| !self.is_journaled(it))
-            }
+    /// Whether a new message would be lost with this proxy, although it has a journal.
+    fn lacks_journal(&self, broker: &str, stored: &[Outcome]) -> bool {
+        stored.iter().any(|outcome| match (outcome, &self.journal) {
+            (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
+            _ => false,
         })
     }
 
-    /// Leaves the older messages until the new ones are safe. Those in the same journal queue can go
-    /// at once, because their tombstones follow the holds.
-    async fn defer(
+    /// These tombstones follow the unjournaled holds, so no takeover leaves a name without a message.
+    async fn withdraw_from_own_queue(
         &self,
         send: &NamedSend,
         steps: [Vec<NameStep>; 2],
-        record: UnsafeRecord,
         applied: &mut Applied,
     ) {
-        applied.undecided = Some("the new message is not synced or journaled yet".to_owned());
-        for step in steps.iter().flatten() {
-            self.open.insert(step, Some(record.clone()), send.since);
-        }
-        if applied.outcomes.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
-            return;
-        }
         let withdraw = async |NameStep { of, action }: &NameStep| match action {
             NameAction::Withdraw(it) => self.withdraw_here(of, it, Some(&send.broker)).await.late,
             NameAction::Find(_) => None,
@@ -438,7 +406,7 @@ impl NameService {
             applied.late = late.into_iter().flatten().next();
             join_all(replaces.iter().map(withdraw)).await;
         };
-        let _is_open_anyway = timeout_at(send.started + RESPONSE_TIMEOUT.get(), both).await;
+        let _is_undecided_anyway = timeout_at(send.started + RESPONSE_TIMEOUT.get(), both).await;
     }
 
     async fn withdraw(
@@ -450,16 +418,15 @@ impl NameService {
     ) {
         for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
             let run = async {
-                match (&steps[..], records.take()) {
-                    ([NameStep { of, action: NameAction::Withdraw(it) }], Some(mut records)) => {
-                        records.retain(|record| record.held.hold.stamp() < it.below);
-                        vec![self.withdraw_found(of, it, records).await.into_final()]
-                    }
-                    _ => {
-                        let queue = self.rounds_of(send.sender);
-                        Box::pin(self.run_everywhere(queue, steps.clone())).await
+                if let [NameStep { of, action: NameAction::Withdraw(it) }] = &steps[..]
+                    && let Some((name, records)) = send.names.first().zip(records.take())
+                {
+                    name.raise_floor(it.below);
+                    if name.is_only_user() {
+                        return vec![self.withdraw_found(of, it, records).await.into_final()];
                     }
                 }
+                Box::pin(self.run_everywhere(&self.send_rounds, steps.clone())).await
             };
             let results = timeout_at(send.started + RESPONSE_TIMEOUT.get(), run).await;
             let timed_out = |_| vec![NameResult::undecided(TIMED_OUT); steps.len()];
@@ -467,13 +434,7 @@ impl NameService {
                 if matches!(&step.action, NameAction::Withdraw(it) if it.cause.is_cancel()) {
                     applied.late = applied.late.take().or(result.late);
                 }
-                match result.undecided {
-                    Some(cause) => {
-                        self.open.insert(step, None, send.since);
-                        applied.undecided.get_or_insert(cause);
-                    }
-                    None => self.open.remove(step),
-                }
+                applied.undecided = applied.undecided.take().or(result.undecided);
             }
         }
     }

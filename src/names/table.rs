@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
@@ -11,7 +12,11 @@ use crate::clock::EpochMs;
 use crate::sync::Mutex;
 
 #[derive(Default)]
-pub(super) struct NameTable(Mutex<HashMap<TopicAndName, Entry>>);
+pub(super) struct NameTable {
+    entries: Mutex<HashMap<TopicAndName, Entry>>,
+    /// See [`crate::api::names::NameResult::latest_half`].
+    pub(super) latest_half: AtomicU64,
+}
 
 #[derive(Default)]
 struct Entry {
@@ -20,8 +25,8 @@ struct Entry {
     total_users: u64,
     /// Later stamps must be higher.
     highest: Stamp,
-    /// The last stamp that a withdrawal has named.
-    observed: Stamp,
+    /// The highest stamp below which a request has withdrawn messages.
+    floor: Stamp,
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
@@ -53,7 +58,7 @@ pub(super) struct Stamper<'a> {
 
 impl NameTable {
     pub(super) fn enter(self: &Arc<Self>, of: TopicAndName) -> NameUse {
-        self.enter_locked(&mut self.0.lock(), of)
+        self.enter_locked(&mut self.entries.lock(), of)
     }
 
     fn enter_locked(
@@ -67,6 +72,11 @@ impl NameTable {
         NameUse { table: Arc::clone(self), of }
     }
 
+    /// See [`NameUse::floor`].
+    pub(super) fn floor_of(&self, of: &TopicAndName) -> Stamp {
+        self.entries.lock().get(of).map(|entry| entry.floor).unwrap_or_default()
+    }
+
     /// Enters all names at once, so that no two sends wait for each other. Also returns the sends
     /// that this one follows.
     pub(super) fn enqueue(
@@ -74,7 +84,7 @@ impl NameTable {
         names: impl Iterator<Item = TopicAndName>,
         send: &Arc<Progress>,
     ) -> (Vec<NameUse>, Vec<Arc<Progress>>) {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         let uses: Vec<_> = names.map(|of| self.enter_locked(&mut entries, of)).collect();
         let follow = |it: &NameUse| entries.get_mut(&it.of)?.last_send.replace(Arc::clone(send));
         let earlier = uses.iter().filter_map(follow).collect();
@@ -90,45 +100,54 @@ impl NameTable {
         submit: impl FnOnce(&mut Stamper<'_>) -> T,
     ) -> T {
         let time = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1_000);
-        submit(&mut Stamper { entries: &mut self.0.lock(), now: Stamp { time, store } })
+        submit(&mut Stamper { entries: &mut self.entries.lock(), now: Stamp { time, store } })
     }
 }
 
 impl Stamper<'_> {
-    /// A stamp above `known` and above all others of the running requests. `None` if there is none.
-    pub(super) fn next(&mut self, name: &NameUse, known: Stamp) -> Option<Stamp> {
+    /// A stamp after `known_time`, and above those of the running requests. `None` if there is none.
+    pub(super) fn next(&mut self, name: &NameUse, known_time: u64) -> Option<Stamp> {
         let entry = self.entries.get_mut(&name.of)?;
-        let time = entry.highest.max(known).time.checked_add(1)?;
+        let time = entry.highest.time.max(known_time).checked_add(1)?;
         entry.highest = Stamp { time: time.max(self.now.time), ..self.now };
         Some(entry.highest)
-    }
-
-    /// Whether no other request has used the name since this one began.
-    pub(super) fn is_only_user(&self, name: &NameUse) -> bool {
-        self.entries.get(&name.of).is_some_and(|entry| entry.total_users == 1)
     }
 }
 
 impl NameUse {
     fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
-        let mut entries = self.table.0.lock();
+        let mut entries = self.table.entries.lock();
         match entries.get_mut(&self.of) {
             Some(entry) => change(entry),
             None => unreachable!("an entry outlives its users"),
         }
     }
 
-    /// Makes later stamps higher than this one.
-    pub(super) fn observe(&self, stamp: Stamp) {
+    /// Whether no other request has used the name since this one began.
+    pub(super) fn is_only_user(&self) -> bool {
+        self.with_entry(|entry| entry.total_users == 1)
+    }
+
+    /// Call it before the messages below this stamp are searched and withdrawn.
+    pub(super) fn raise_floor(&self, stamp: Stamp) {
         self.with_entry(|entry| {
             entry.highest = entry.highest.max(stamp);
-            entry.observed = stamp;
+            entry.floor = entry.floor.max(stamp);
         });
     }
 
-    /// The last stamp that was passed to [`Self::observe`].
-    pub(super) fn observed(&self) -> Stamp {
-        self.with_entry(|entry| entry.observed)
+    /// The highest stamp of the withdrawals since the entry was created.
+    pub(super) fn floor(&self) -> Stamp {
+        self.with_entry(|entry| entry.floor)
+    }
+
+    /// Runs `submit` unless the floor is above `stamp`. A later withdrawal finds what it has queued.
+    pub(super) fn unless_withdrawn<T>(
+        &self,
+        stamp: Stamp,
+        submit: impl FnOnce() -> T,
+    ) -> Option<T> {
+        self.with_entry(|entry| (entry.floor <= stamp).then(submit))
     }
 
     /// Lets whichever replace runs next withdraw the messages below this stamp too. Returns the
@@ -161,7 +180,7 @@ impl NameUse {
 
 impl Drop for NameUse {
     fn drop(&mut self) {
-        let mut entries = self.table.0.lock();
+        let mut entries = self.table.entries.lock();
         let Some(entry) = entries.get_mut(&self.of) else { return };
         entry.users -= 1;
         if entry.users == 0 {
@@ -182,12 +201,12 @@ mod tests {
     fn a_stamp_exceeds_every_known_one_whatever_the_clock_says() {
         let table = Arc::<NameTable>::default();
         let order = table.enter(name("order-1"));
-        let next = |known| table.stamp(5, 7, |it| it.next(&order, Stamp { time: known, store: 9 }));
+        let next = |known| table.stamp(5, 7, |it| it.next(&order, known));
         let time = |stamp: Option<Stamp>| stamp.map(|it| it.time);
         assert_eq!(next(0), Some(Stamp { time: 5_000, store: 7 }));
         assert_eq!(time(next(0)), Some(5_001));
         assert_eq!(time(next(8_000)), Some(8_001));
-        table.enter(name("order-1")).observe(Stamp { time: 9_000, store: 9 });
+        table.enter(name("order-1")).raise_floor(Stamp { time: 9_000, store: 9 });
         assert_eq!(time(next(0)), Some(9_001));
         assert_eq!(next(u64::MAX), None);
     }
@@ -197,14 +216,14 @@ mod tests {
         let table = Arc::<NameTable>::default();
         let [first, second] = [(); 2].map(|()| Arc::<Progress>::default());
         let (one, earlier) = table.enqueue([name("a")].into_iter(), &first);
-        assert!(earlier.is_empty() && table.stamp(0, 0, |it| it.is_only_user(&one[0])));
+        assert!(earlier.is_empty() && one[0].is_only_user());
         let (both, earlier) = table.enqueue([name("a"), name("b")].into_iter(), &second);
         assert!(matches!(&earlier[..], [only] if Arc::ptr_eq(only, &first)));
         drop(one);
-        let is_only = |at: usize| table.stamp(0, 0, |it| it.is_only_user(&both[at]));
+        let is_only = |at: usize| both[at].is_only_user();
         assert_eq!([is_only(0), is_only(1)], [false, true]);
         drop(both);
-        assert!(table.0.lock().is_empty());
+        assert!(table.entries.lock().is_empty());
     }
 
     #[test]

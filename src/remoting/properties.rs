@@ -47,6 +47,8 @@ pub mod name {
     pub(crate) const SCHEDULE_MODE: &str = "SCHEDULE_MODE";
     /// The greatest acceptable lateness.
     pub(crate) const SCHEDULE_EXPIRE_MS: &str = "SCHEDULE_EXPIRE_MS";
+    /// Added to a named half message: its place among the requests of its name.
+    pub(crate) const SCHEDULE_STAMP: &str = "SCHEDULE_STAMP";
     /// Delivery removes them, so that a forwarded message replaces no other.
     pub(crate) const SCHEDULE: [&str; 3] = [SCHEDULE_NAME, SCHEDULE_MODE, SCHEDULE_EXPIRE_MS];
     /// The due time of a message that was held. It informs consumers and requests no further delay.

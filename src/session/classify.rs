@@ -3,6 +3,7 @@
 use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{HoldScope, Rejection, topic_of};
+use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::decide::{
@@ -10,8 +11,10 @@ use crate::intercept::decide::{
 };
 use crate::intercept::hold::lane;
 use crate::intercept::order::is_ordered;
+use crate::intercept::schedule::Schedule;
 use crate::intercept::validate;
 use crate::metrics::{Why, why};
+use crate::names::NamedSend;
 use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
@@ -32,6 +35,9 @@ pub(super) enum Intent {
     Prepare {
         due_ms: EpochMs,
         kind: &'static str,
+        /// Its place among the requests with its name, until that is turned into the stamp.
+        named: Option<Box<NamedSend>>,
+        stamp: Option<Stamp>,
     },
     /// A send with a delay level, which is classified again once the broker's table is known.
     AwaitLevels {
@@ -128,7 +134,13 @@ impl RequestContext {
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
                 return Ok(RequestClass::Admit(match is_half(send) {
-                    true => Intent::Prepare { due_ms, kind },
+                    true => {
+                        let schedule = Send::of(&send.header)
+                            .map(|it| Schedule::of_transaction(it.properties()));
+                        let named =
+                            self.begin_named(send, schedule.unwrap_or_default().naming.iter())?;
+                        Intent::Prepare { due_ms, kind, named, stamp: None }
+                    }
                     false => {
                         Intent::Hold(self.validate_messages(send, arrival, due_ms, kind, policy)?)
                     }

@@ -107,6 +107,14 @@ impl RequestContext {
         {
             result = Err(rejection);
         }
+        if let (Ok(Some(_)), Intent::Prepare { named, stamp, .. }) = (&result, &mut intent)
+            && let Some((requests, send)) = self.shared.requests.as_ref().zip(named.take())
+        {
+            match Box::pin(requests.names().stamp_half(*send)).await {
+                Ok(issued) => *stamp = Some(issued),
+                Err(cause) => result = Err(Rejection::unavailable(cause + NOTHING_STORED)),
+            }
+        }
         AdmissionDecision { request, intent, result }
     }
 
@@ -225,13 +233,16 @@ impl RequestContext {
                 // From here on, cancels find the messages in the store's queue.
                 drop(announced);
             }
-            (Ok(Some(Admitted { signer, config })), Intent::Prepare { due_ms, kind }) => {
+            (
+                Ok(Some(Admitted { signer, config })),
+                Intent::Prepare { due_ms, kind, stamp, .. },
+            ) => {
                 let ignores_timers = match &config {
                     ConfigState::Current(config) => config.kind.has(Capability::IgnoresTimers),
                     ConfigState::LastKnown(_) | ConfigState::Unknown => false,
                 };
                 self.shared.requests.iter().for_each(|it| it.note_delayed_half(&request));
-                let mut half = rewrite_half(&request, kind, due_ms, ignores_timers);
+                let mut half = rewrite_half(&request, kind, due_ms, ignores_timers, stamp);
                 if let (Some(account), Some(grant)) = (&self.admission.acl.account, signer.grant())
                 {
                     account.sign(half.get_or_insert_with(|| request.clone()), grant);

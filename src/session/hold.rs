@@ -18,7 +18,7 @@ use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::{NameMode, Naming, Schedule};
 use crate::intercept::validate::{self, StoredSize};
 use crate::metrics::{Why, why};
-use crate::names::{Member, NamedSend, Sender};
+use crate::names::{Member, NamedSend};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
@@ -142,17 +142,17 @@ impl RequestContext {
         }
         let mut messages =
             ValidatedMessages::new(arrival, largest, SendContents::Batch { held, cancels });
-        messages.named = self.begin_named(send, &messages)?.map(Box::new);
+        messages.named = self.begin_named(send, messages.namings())?;
         Ok(messages)
     }
 
     /// Requests with the same name take effect in the order of these calls.
-    fn begin_named(
+    pub(super) fn begin_named<'a>(
         &self,
         send: &Command,
-        messages: &ValidatedMessages,
-    ) -> Result<Option<NamedSend>, Rejection> {
-        let names: BTreeSet<_> = messages.namings().map(|it| it.name.as_str()).collect();
+        namings: impl Iterator<Item = &'a Naming>,
+    ) -> Result<Option<Box<NamedSend>>, Rejection> {
+        let names: BTreeSet<_> = namings.map(|it| it.name.as_str()).collect();
         if names.is_empty() {
             return Ok(None);
         }
@@ -161,7 +161,7 @@ impl RequestContext {
             let remark = "SCHEDULE_NAME needs a topic in UTF-8, and a proxy that has a store";
             return Err(Rejection::new(MESSAGE_ILLEGAL, why::ILLEGAL, remark));
         };
-        Ok(Some(requests.names().begin(Sender::Producer, &self.port.broker.name, topic, names)))
+        Ok(Some(requests.names().begin(&self.port.broker.name, topic, names).into()))
     }
 
     pub(super) fn hold(

@@ -9,12 +9,11 @@ use super::context::RequestContext;
 use super::hold::ValidatedMessages;
 use crate::admission::{Rejection, topic_of};
 use crate::clock::{EpochMs, since_boot};
-use crate::intercept::schedule::{Naming, name_in_topic};
+use crate::intercept::schedule::name_hash;
 use crate::intercept::transaction_marks::without_marks;
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::store::unique_key_hash;
 use crate::timers::NOTHING_STORED;
 
 /// A change that follows a send sooner than this is concurrent with it. Producers wait much longer
@@ -63,8 +62,8 @@ impl RequestContext {
         let Some(requests) = &self.shared.requests else { return Ok(()) };
         let timers = requests.timers();
         let overtaken = || Rejection::unavailable(format!("{OVERTAKEN}{NOTHING_STORED}"));
-        let word = |it: &Naming| unique_key_hash(&name_in_topic(&it.name, topic_of(request)));
-        let names: Vec<_> = messages.namings().map(word).collect();
+        let names: Vec<_> =
+            messages.namings().map(|it| name_hash(&it.name, topic_of(request))).collect();
         if !names.is_empty() && timers.recent_changes.may_include(&names, time.covered_from) {
             return Err(overtaken());
         }

@@ -98,6 +98,19 @@ impl Store {
         Ok(matches)
     }
 
+    /// For each topic and name, the time of its highest floor, or zero.
+    pub(crate) async fn find_floors(
+        &self,
+        names: &[(&str, &str)],
+    ) -> Result<Vec<u64>, LookupError> {
+        // The floor of a message that has just been delivered may still be queued.
+        self.sync().await?;
+        let key_of = |(topic, name): &(&str, &str)| CancelRecord::name_key(topic.as_bytes(), name);
+        let matches = self.find_cancels(names.iter().map(key_of).collect()).await?;
+        let highest = |key| matches.of(key).iter().filter_map(CancelRecord::floor_time).max();
+        Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
+    }
+
     /// The record for the ids that an earlier release has issued in this store, if there are any.
     fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
@@ -231,6 +244,7 @@ impl Store {
                 let _is_ready = self.shared.finder.key_index.wait_caught_up().await;
             }
         }
+        let is_indexed = searches.is_some();
         let scan = move |finder: &Finder| {
             // In this order, because a record is in the checkpoint before it leaves memory.
             let recent = far.cancels.all();
@@ -251,7 +265,10 @@ impl Store {
                 .map_err(|err| lookup_io_error(&err))?;
             Ok((records, horizon))
         };
-        self.shared.finder.run_history_query(scan).await
+        match is_indexed {
+            true => self.shared.finder.run_lookup(scan).await,
+            false => self.shared.finder.run_history_query(scan).await,
+        }
     }
 
     /// Adds records of messages that this store does not hold. Returns when they are durable.

@@ -33,9 +33,8 @@ struct State {
     half_messages: LruCache<u64, HalfMessage>,
     /// The total number of keys in `half_messages`.
     key_count: usize,
-    /// Each key or transaction mark of a pending commit, with that commit's number and the id of its
-    /// guard.
-    pending: BTreeSet<(u64, u64, u64)>,
+    /// Each key or transaction mark of a pending commit, with that commit's number.
+    pending: BTreeSet<(u64, u64)>,
     next_number: u64,
 }
 
@@ -60,7 +59,7 @@ impl Default for State {
 
 impl State {
     fn has_pending_before(&self, key: u64, number: u64) -> bool {
-        self.pending.range((key, 0, 0)..(key, number, 0)).next().is_some()
+        self.pending.range((key, 0)..(key, number)).next().is_some()
     }
 }
 
@@ -69,8 +68,6 @@ pub(crate) struct PendingCommit {
     all: Arc<PendingCommits>,
     keys: Arc<[u64]>,
     number: u64,
-    /// A commit can have several guards.
-    id: u64,
 }
 
 impl PendingCommits {
@@ -117,16 +114,6 @@ impl PendingCommits {
         self.register(key_hashes(unique_key, keys))
     }
 
-    /// A further guard for the commit with this number, once its keys are known.
-    pub(crate) fn extend(
-        self: &Arc<Self>,
-        number: u64,
-        unique_key: &[u8],
-        keys: &[u8],
-    ) -> PendingCommit {
-        self.register_as(Some(number), key_hashes(unique_key, keys))
-    }
-
     /// The hash that identifies a half message in the next two methods, also between proxies.
     pub(crate) fn hash_of(unique_key: &[u8]) -> u64 {
         xxh3_64(unique_key)
@@ -163,34 +150,20 @@ impl PendingCommits {
     }
 
     fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
-        self.register_as(None, keys)
-    }
-
-    fn register_as(self: &Arc<Self>, number: Option<u64>, keys: Arc<[u64]>) -> PendingCommit {
         let mut state = self.lock();
-        let id = state.next_number;
-        let number = number.unwrap_or(id);
+        let number = state.next_number;
         state.next_number += 1;
-        state.pending.extend(keys.iter().map(|key| (*key, number, id)));
-        PendingCommit { all: Arc::clone(self), keys, number, id }
+        state.pending.extend(keys.iter().map(|key| (*key, number)));
+        PendingCommit { all: Arc::clone(self), keys, number }
     }
 
     /// Waits briefly. Returns the key hashes that still have a pending commit from before the call.
     /// Later ones could keep a busy key waiting for ever.
-    pub(super) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
-        self.wait_before(hashes, u64::MAX).await
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.lock().pending.is_empty()
-    }
-
-    /// Like [`Self::wait`], for the commits that have a lower number.
-    pub(crate) async fn wait_before(&self, hashes: &[u64], number: u64) -> Vec<u64> {
-        if self.is_empty() {
+    pub(crate) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
+        if self.lock().pending.is_empty() {
             return Vec::new();
         }
-        let end = self.lock().next_number.min(number);
+        let end = self.lock().next_number;
         let deadline = Instant::now() + COMMIT_TIMEOUT.get();
         let mut open = hashes.to_vec();
         loop {
@@ -212,11 +185,6 @@ fn key_hashes(unique_key: &[u8], keys: &[u8]) -> Arc<[u64]> {
 }
 
 impl PendingCommit {
-    /// Later commits have higher numbers.
-    pub(crate) fn number(&self) -> u64 {
-        self.number
-    }
-
     /// The hash of the unique key is the last.
     pub(crate) fn key_hashes(&self) -> &[u64] {
         &self.keys
@@ -227,7 +195,7 @@ impl Drop for PendingCommit {
     fn drop(&mut self) {
         let pending = &mut self.all.lock().pending;
         for key in self.keys.iter() {
-            pending.remove(&(*key, self.number, self.id));
+            pending.remove(&(*key, self.number));
         }
     }
 }
@@ -249,17 +217,6 @@ mod tests {
         let (open, _later) = tokio::join!(biased; commits.wait(&keys), replace);
         assert!(open.is_empty());
         assert_eq!(commits.wait(&keys).await, keys);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_commit_keeps_its_place_when_its_keys_become_known() {
-        let commits = Arc::new(PendingCommits::new(None));
-        let first = commits.begin_with_keys(b"A1", b"name");
-        let second = commits.begin_with_keys(b"A2", b"name");
-        let _extended = commits.extend(first.number(), b"A1", b"name other");
-        drop(first);
-        let keys = [PendingCommits::hash_of(b"name")];
-        assert_eq!(commits.wait_before(&keys, second.number()).await, keys);
     }
 
     #[tokio::test(start_paused = true)]

@@ -336,7 +336,8 @@ impl Importer {
         // The withdrawals of this proxy and its peers have reached a peer's messages.
         if !source.store().is_some_and(|store| self.topic_creation.peers.has_store(store)) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
-            known_outcome::add_replaced(&self.names, holds, &mut known, ignores_peers).await?;
+            known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)
+                .await?;
         }
         Ok(known)
     }

@@ -141,12 +141,13 @@ fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     Some((Rank::Ended, outcome))
 }
 
-/// Counts a named message as known if a later one of its name is pending. Rejects it if that is
+/// Counts a named message as known if a later request has replaced it. Rejects it if that is
 /// unknown, unless the operator `ignores_peers`.
 pub(super) async fn add_replaced(
     names: &NameService,
     holds: impl Iterator<Item = &Hold>,
     known: &mut [Known],
+    source: ImportSource,
     ignores_peers: bool,
 ) -> Result<(), LookupError> {
     let mut messages = Vec::new();
@@ -157,7 +158,8 @@ pub(super) async fn add_replaced(
         messages.push((of, hold.stamp()));
         outcomes.push(&mut known.outcome);
     }
-    let replaced = names.find_replaced(&messages).await.ok_or(LookupError::Busy)?;
+    let replaced =
+        names.find_replaced(&messages, source.is_file()).await.ok_or(LookupError::Busy)?;
     for (outcome, is_replaced) in outcomes.into_iter().zip(replaced) {
         *outcome = match is_replaced {
             Ok(true) => Some(ImportOutcome::Known(None)),

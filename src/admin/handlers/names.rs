@@ -25,7 +25,8 @@ pub(crate) async fn run_steps(
     Ok(Json(api.names.run_here(&steps).await))
 }
 
-pub(crate) async fn open_steps(State(api): Api, call: ApiCall) -> Result<Json<NameSteps>, Problem> {
+/// A starting peer of release bbe34d13 asks for the withdrawals that are being retried.
+pub(crate) async fn open_steps(call: ApiCall) -> Result<Json<NameSteps>, Problem> {
     check_is_from_peer(&call)?;
-    Ok(Json(api.names.open_steps()))
+    Ok(Json(NameSteps::default()))
 }

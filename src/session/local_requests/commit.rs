@@ -42,7 +42,7 @@ use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_numbe
 use crate::admission::{Admission, HoldScope};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::intercept::half_message::{destination, has_delay_property};
+use crate::intercept::half_message::{destination, has_delay_property, stamped_name};
 use crate::intercept::schedule::keys_with_name;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::Metrics;
@@ -130,8 +130,6 @@ struct Commit {
     all_keys: Option<PendingCommit>,
     /// An earlier run received it, and may have completed it just before a crash.
     is_resumed: bool,
-    /// Its [`PendingCommit::number`], which orders the commits of one name.
-    number: u64,
 }
 
 impl Commit {
@@ -148,7 +146,6 @@ impl Commit {
             identity: None,
             all_keys: None,
             is_resumed: false,
-            number: 0,
         }
     }
 
@@ -163,7 +160,8 @@ impl Commit {
     }
 }
 
-/// A committed message is or was held: here, at another proxy, in a journal or in a file.
+/// A committed message is or was held: here, at another proxy, in a journal or in a file. Or a
+/// later request of its name has made it void.
 #[derive(Default)]
 struct Holding {
     /// Its record in this store, if the journal may still have to replicate it.
@@ -211,8 +209,7 @@ impl LocalRequests {
             return request.reply(SYSTEM_BUSY, Some(cause));
         };
         let _lock = self.commits.locks.acquire(key.clone()).await;
-        let mut commit =
-            Commit { number: pending.number(), ..Commit::new(request.clone(), admission, key) };
+        let mut commit = Commit::new(request.clone(), admission, key);
         match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT.get()).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
@@ -279,7 +276,7 @@ impl LocalRequests {
                 let unique_key = half.properties().get(name::UNIQ_KEY).unwrap_or_default();
                 let keys = keys_with_name(real_topic(&half), half.properties());
                 commit.all_keys =
-                    Some(self.parts.timers.commits.extend(commit.number, unique_key, &keys));
+                    Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();
@@ -287,6 +284,11 @@ impl LocalRequests {
         }
         if commit.is_held {
             self.await_journal(&mut commit.unreplicated).await?;
+            if let Some(name) = stamped_name(&half) {
+                let finish =
+                    self.parts.names.finish_commit(name, self.may_be_repeated(&half, commit));
+                Box::pin(finish).await.map_err(CommitError::Retry)?;
+            }
             roll_back(&client, request, grant, timeout).await?;
         } else {
             forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;

@@ -183,7 +183,7 @@ fn accept(request: &Command, signer: Signer) -> Vec<(Path, Hold)> {
     } else if !is_half(&send) {
         return vec![(Path::Single, record(&send, due_ms))];
     }
-    let half = stored_half(&rewrite_half(&send, kind, due_ms, true).unwrap_or(send));
+    let half = stored_half(&rewrite_half(&send, kind, due_ms, true, None).unwrap_or(send));
     let committed = committed_message(&half, NOW, &policy).map(|message| {
         let mut hold = record(&message.send, message.due_ms);
         hold.keys = TransactionMarks::of(&half, "broker-a", false).append_to(&hold.keys);

@@ -4,26 +4,21 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 
 use super::{Commit, CommitError, Holding, real_topic};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction};
-use crate::api::names::TopicAndName;
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::has_level;
 use crate::intercept::half_message::{CommittedMessage, committed_message};
 use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
-use crate::intercept::schedule::Schedule;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::Why;
-use crate::names::{Member, Sender};
 use crate::remoting::broker_message::BrokerMessage;
 use crate::session::local_requests::LocalRequests;
-use crate::store::{Found, Held, Hold, HoldCallback, HoldError, Lsn, Outcome};
-use crate::timers::text;
+use crate::store::{Found, Held, Hold, Lsn, Outcome};
 
 /// After this long, a commit is held even if the journal cannot be written.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,10 +48,6 @@ impl LocalRequests {
         let _holding = self.parts.timers.commits.begin_hold(&marks.written);
         let may_be_repeated = self.may_be_repeated(half, commit);
         if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
-            if let Some(naming) = Schedule::of_transaction(half.properties()).naming {
-                let of = TopicAndName { topic: text(real_topic(half)), name: naming.name };
-                Box::pin(self.parts.names.finish_replace(of)).await;
-            }
             return Ok(Some(holding));
         }
         drop(search);
@@ -129,7 +120,7 @@ impl LocalRequests {
         commit: &Commit,
         may_be_repeated: bool,
     ) -> Result<Result<Holding, String>, CommitError> {
-        let CommittedMessage { send, due_ms, kind, schedule } = message;
+        let CommittedMessage { send, due_ms, kind, schedule, name } = message;
         let (parts, Admission { broker, client, .. }) = (&self.parts, &*commit.admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(CommitError::Retry(cause));
@@ -147,8 +138,14 @@ impl LocalRequests {
             hold.set_expiry_ms(lateness_ms);
         }
         let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
-        let outcome = match &schedule.naming {
-            Some(naming) => Box::pin(self.replace(&naming.name, hold, commit.number)).await?,
+        let outcome = match name.clone() {
+            Some(name) => {
+                let held = Box::pin(parts.names.hold_committed(name, hold, !may_be_repeated));
+                match held.await.map_err(CommitError::Retry)? {
+                    None => return Ok(Ok(Holding::default())),
+                    outcome => outcome,
+                }
+            }
             None => parts.store.submit_async(hold).await,
         };
         match outcome {
@@ -168,31 +165,5 @@ impl LocalRequests {
             Some(Outcome::Refused(why)) => Ok(Err(why.to_string())),
             None => Err(CommitError::retry("shutting down")),
         }
-    }
-
-    /// No producer learns of a withdrawal that is not confirmed, so it is only repeated.
-    async fn replace(
-        &self,
-        name: &str,
-        hold: Hold,
-        number: u64,
-    ) -> Result<Option<Outcome>, CommitError> {
-        let parts = &self.parts;
-        let broker = hold.lane.broker.clone();
-        let topic = text(&hold.lane.topic);
-        let members = vec![Member::Replace(name.to_owned(), hold)];
-        let send = parts.names.begin(Sender::Commit { number }, &broker, &topic, [name].into());
-        let submit = |holds: Vec<Hold>| {
-            let (sender, outcome) = oneshot::channel();
-            let mut callback: HoldCallback = Box::new(|outcome| drop(sender.send(outcome)));
-            if let Some(journal) = &parts.journal {
-                callback = journal.confirm_hold(&broker, callback);
-            }
-            parts.store.submit_all(holds.into_iter().zip([callback]).collect());
-            async { vec![outcome.await.unwrap_or(Outcome::Refused(HoldError::Closed))] }
-        };
-        let mut applied =
-            parts.names.apply(send, members, submit).await.map_err(CommitError::Retry)?;
-        Ok(applied.outcomes.pop())
     }
 }

@@ -34,15 +34,13 @@ impl LocalRequests {
         self: &Arc<Self>,
         admission: impl Fn(BrokerId, String) -> Admission,
     ) -> io::Result<()> {
-        let mut saved = self.commits.file.load()?;
-        saved.sort_by_key(|commit| commit.number);
+        let saved = self.commits.file.load()?;
         if !saved.is_empty() {
             tracing::info!(commits = saved.len(), "resuming the open commits of the last run");
         }
         for saved in saved {
             let pending = self.parts.timers.commits.resume(saved.key_hashes());
-            let commit = Commit { number: pending.number(), ..saved.into_commit(&admission)? };
-            self.retry_in_background(commit, pending);
+            self.retry_in_background(saved.into_commit(&admission)?, pending);
         }
         Ok(())
     }

@@ -35,9 +35,6 @@ pub(super) struct SavedCommit {
     header: String,
     body: String,
     key_hashes: Vec<u64>,
-    /// Orders the commits of a name.
-    #[serde(default)]
-    pub(super) number: u64,
     pub(super) progress: Progress,
 }
 
@@ -66,7 +63,6 @@ impl SavedCommit {
             body: STANDARD.encode(&commit.request.body),
             // From the end, where the unique key is.
             key_hashes: pending.key_hashes().iter().rev().take(MAX_KEY_HASHES).copied().collect(),
-            number: commit.number,
             progress: commit.progress(),
         }
     }

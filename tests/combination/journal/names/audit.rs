@@ -19,8 +19,9 @@ pub(super) struct Operation {
     pub(super) code: i32,
     /// The last attempt may have returned another message.
     pub(super) may_have_kept: bool,
-    /// The response to a commit says nothing about older messages.
-    pub(super) is_commit: bool,
+    /// For a transaction: when its half message was acknowledged. Later requests cover it, although
+    /// it is not committed yet. The response to its commit says nothing about older messages.
+    pub(super) prepared_ms: Option<i64>,
 }
 
 /// What has become of a message.
@@ -96,7 +97,11 @@ pub(super) fn audit(
 fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: &mut Report) {
     let key = operation.message.key();
     if let Some(arrived_ms) = arrived_ms {
-        report.count(if operation.is_commit { "names: committed" } else { "names: delivered" });
+        report.count(if operation.prepared_ms.is_some() {
+            "names: committed"
+        } else {
+            "names: delivered"
+        });
         if *arrived_ms < operation.due_ms() {
             report.add(Violation::Early, key);
         }
@@ -111,10 +116,12 @@ fn check_timing(Fate { operation, arrived_ms, has_expired }: &Fate<'_>, report: 
 
 /// No earlier message arrives after a cancel, or after a replace unless it was in flight.
 fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], transit_ms: i64, report: &mut Report) {
-    if later.may_have_kept || later.is_commit {
+    if later.may_have_kept || later.prepared_ms.is_some() {
         return;
     }
-    let earlier = fates.iter().filter(|it| it.operation.precedes(later));
+    let is_covered =
+        |it: &Operation| it.prepared_ms.unwrap_or(it.active_ms.end) < later.last_ms.start;
+    let earlier = fates.iter().filter(|it| is_covered(it.operation));
     for Fate { operation, arrived_ms, .. } in earlier.filter(|it| !it.operation.is_cancel()) {
         let was_waiting = operation.due_ms() > later.last_ms.end;
         let latest_ms = later.last_ms.end + if later.is_cancel() { 0 } else { transit_ms };
@@ -123,6 +130,8 @@ fn check_withdrawn(later: &Operation, fates: &[Fate<'_>], transit_ms: i64, repor
             let keys = [&operation.message, &later.message].map(Record::key);
             report
                 .add(Violation::FalseCancel, format!("{} has arrived after {}", keys[0], keys[1]));
+        } else if was_waiting && !operation.precedes(later) {
+            report.count("names: overtaken commit");
         } else if was_waiting {
             report.count(if later.is_cancel() { "names: cancelled" } else { "names: replaced" });
         }
@@ -163,7 +172,7 @@ fn the_audit_detects_each_broken_promise() {
         last_ms: start_ms..start_ms + 1,
         code: OK,
         may_have_kept: false,
-        is_commit: false,
+        prepared_ms: None,
     };
     let keep = Operation { may_have_kept: true, ..operation("keep", 10) };
     let all = [operation("replace", 0), operation("replace", 10), operation("cancel", 20), keep];

@@ -46,18 +46,15 @@ fn a_later_send_wins_although_its_proxy_has_the_slower_clock() {
 }
 
 #[test]
-fn a_silent_peer_makes_each_mode_unconfirmed_and_catches_up_before_it_delivers() {
+fn a_silent_peer_makes_each_mode_unconfirmed_until_it_is_repeated() {
     let mut test = peers();
-    test.expect_exit(B, &["pause", TOPIC], 0);
-    test.accept(B, &named(NAME, "replace", 0));
+    test.apply(B, "replace");
     test.group.crash(B);
-    test.run(A, &["resume", TOPIC]);
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "undecided");
     assert_response(&test.send(A, &named(NAME, "keep", HOUR)), BUSY, "cannot tell whether");
     let newest = named(NAME, "replace", HOUR);
     assert_response(&test.send(A, &newest), UNCONFIRMED, "an older message of the name may");
     assert_eq!(test.send(A, &named(NAME, "keep", HOUR)).code, UNCONFIRMED);
-    assert_eq!(test.metric(A, "names_open_withdrawals"), 1);
 
     test.start(B);
     test.accept(A, &named(NAME, "keep", HOUR));
@@ -196,8 +193,6 @@ fn an_undecided_cancel_does_not_remove_what_a_standby_has_kept() {
 
     test.group.process(A).signal(Signal::CONT);
     test.group.await_pair();
-    let is_closed = || (test.metric(A, "names_open_withdrawals") == 0).then_some(());
-    poll_until(TIMEOUT, || "no open withdrawal".into(), is_closed);
     test.finish(&[&kept]);
 }
 
@@ -220,7 +215,7 @@ fn an_import_skips_a_message_whose_name_has_a_later_one() {
 fn an_unconfirmed_cancel_does_not_remove_what_a_standby_has_kept() {
     let mut test = Test::with_journals(Setup::default()).with_short_timeouts();
     for side in [A, B] {
-        // The fence, which drops the withdrawal, must come after the response.
+        // The fence must come after the response.
         test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
     }
     test.group.start_pair();

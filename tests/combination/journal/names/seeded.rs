@@ -37,8 +37,10 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "names: delivered",
     "names: expired",
     "names: kept",
+    "names: overtaken commit",
     "names: replaced",
     "names: retried",
+    "names: stalled attempt rejected",
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -127,9 +129,10 @@ impl Workload {
 
     fn step(&mut self) {
         const MODES: [&str; 6] = ["", "replace", "replace", "keep", "keep", "cancel"];
-        let (kind, count, modes) = match self.rng.random_range(0..8) {
-            0 => return self.transaction(),
-            1 => (Kind::Batch, 3, &MODES[..]),
+        let (kind, count, modes) = match self.rng.random_range(0..16) {
+            0 => return self.stalled_send(),
+            1 | 2 => return self.transaction(),
+            3 | 4 => (Kind::Batch, 3, &MODES[..]),
             _ => (Kind::Single, 1, &MODES[..]),
         };
         let messages: Vec<_> = (0..count).map(|_| self.message(modes)).collect();
@@ -178,31 +181,63 @@ impl Workload {
                 last_ms: start_ms..now_ms(),
                 code,
                 may_have_kept: has_kept && message.get("SCHEDULE_MODE") == "keep",
-                is_commit: false,
+                prepared_ms: None,
             };
             return self.operations.extend(messages.iter().map(operation));
         }
     }
 
+    /// The first attempt arrives after its retry and a cancel. If it is rejected, it must not arrive.
+    fn stalled_send(&mut self) {
+        let messages = [Record { born_ms: now_ms(), ..self.message(&["replace"]) }];
+        sleep(Duration::from_millis(200));
+        for mode in ["replace", "cancel"] {
+            self.send(Kind::Single, &[named(messages[0].get("SCHEDULE_NAME"), mode, 500)]);
+        }
+        let at = self.rng.random_range(0..self.proxies);
+        let start_ms = now_ms();
+        let response = self.sender.send_as_born(at, Kind::Single, &messages);
+        self.trace(at, &messages, start_ms, &response);
+        if response.remark.contains("since it was sent") {
+            return self.report.count("names: stalled attempt rejected");
+        }
+        let [message] = messages;
+        self.operations.push(Operation {
+            message,
+            active_ms: start_ms..if response.code == TIMED_OUT { i64::MAX } else { now_ms() },
+            last_ms: start_ms..now_ms(),
+            code: response.code,
+            may_have_kept: false,
+            prepared_ms: None,
+        });
+    }
+
     fn transaction(&mut self) {
         let at = self.rng.random_range(0..self.proxies);
         let messages = [self.message(&["replace"])];
+        let start_ms = now_ms();
         let half = self.sender.send(at, Kind::Half, &messages);
         if half.code != OK || self.rng.random_ratio(1, 5) {
             return self.sender.abandon(&messages[0]);
         }
-        let start_ms = now_ms();
+        let prepared_ms = Some(now_ms());
+        if self.rng.random() {
+            sleep(Duration::from_millis(2));
+            let mode = if self.rng.random() { "cancel" } else { "replace" };
+            self.send(Kind::Single, &[named(messages[0].get("SCHEDULE_NAME"), mode, 500)]);
+        }
         let response = self.sender.end(at, &messages[0], &half, Decision::Commit);
         self.trace(at, &messages, start_ms, &response);
+        let is_complete = response.code == OK && response.remark.is_empty();
         let [message] = messages;
         self.operations.push(Operation {
             message,
-            active_ms: start_ms..if response.code == OK { now_ms() } else { i64::MAX },
+            active_ms: start_ms..if is_complete { now_ms() } else { i64::MAX },
             last_ms: start_ms..now_ms(),
             // A check-back completes the commit otherwise.
             code: OK,
             may_have_kept: false,
-            is_commit: true,
+            prepared_ms,
         });
     }
 }

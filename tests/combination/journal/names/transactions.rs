@@ -1,27 +1,32 @@
-//! A transaction replaces at its commit.
+//! A transaction replaces at its commit, in the order of its half message.
 
 use super::sender::{named, with_expiry};
 use super::{NAME, Test, assert_response};
-use crate::child_guard::poll_until;
-use crate::journal::A;
+use crate::child_guard::{now_ms, poll_until};
+use crate::clock::Clock;
+use crate::journal::{A, B};
 use crate::runner::TIMEOUT;
-use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, VIEW};
 use crate::wire::response::{BUSY, ILLEGAL, OK};
 use crate::wire::{Packet, Record};
 
 impl Test {
-    fn prepare(&mut self, message: Record) -> (Record, Packet) {
+    pub(super) fn prepare(&mut self, message: Record) -> (Record, Packet) {
         let response = self.sender.send(A, Kind::Half, std::slice::from_ref(&message));
         assert_eq!(response.code, OK, "{response:?}");
         (message, response)
     }
 
-    fn end(&mut self, (message, response): &(Record, Packet), decision: Decision) -> i32 {
+    pub(super) fn end(
+        &mut self,
+        (message, response): &(Record, Packet),
+        decision: Decision,
+    ) -> i32 {
         self.sender.end(A, message, response, decision).code
     }
 
-    fn await_transactions(&mut self) {
+    pub(super) fn await_transactions(&mut self) {
         let is_done = || {
             self.sender.connect(A);
             self.broker.open_halves().is_empty().then_some(())
@@ -69,18 +74,16 @@ fn a_repeated_commit_does_not_replace_a_later_message() {
 }
 
 #[test]
-fn open_commits_keep_their_order_across_a_restart_and_block_only_their_topic() {
+fn open_commits_keep_their_order_across_a_restart_and_block_only_a_keep() {
     let mut test = Test::single(&[]);
     let halves: Vec<_> = (0..5).map(|_| test.prepare(named(NAME, "replace", HOUR))).collect();
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
     for half in &halves {
         assert_eq!(test.end(half, Decision::Commit), BUSY);
     }
-    // A check-back would be a later commit.
+    // Only the retries may commit them.
     test.sender.transactions.lock().unwrap().clear();
-    assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "is being committed");
-    let elsewhere = Record { topic: "Other".into(), ..named(NAME, "cancel", 0) };
-    test.accept(A, &elsewhere);
+    assert_response(&test.send(A, &named(NAME, "keep", HOUR)), BUSY, "is being committed");
 
     test.group.stop(A);
     test.broker.heal();
@@ -98,4 +101,89 @@ fn a_late_commit_expires_from_its_due_time() {
     test.await_state(A, &half.0, "expired");
     test.await_transactions();
     test.finish(&[]);
+}
+
+#[test]
+fn a_cancel_covers_a_commit_that_has_not_arrived_but_no_later_transaction() {
+    let mut test = Test::journal_pair();
+    let earlier = test.prepare(named(NAME, "replace", 0));
+    test.apply(B, "cancel");
+    test.end(&earlier, Decision::Commit);
+    test.await_transactions();
+    let later = test.prepare(named(NAME, "replace", HOUR));
+    test.end(&later, Decision::Commit);
+    test.await_transactions();
+    test.finish(&[&later.0]);
+}
+
+#[test]
+fn a_cancel_is_confirmed_while_a_commit_is_open_and_outlasts_a_crash() {
+    let mut test = Test::single(&[]);
+    let half = test.prepare(named(NAME, "replace", 0));
+    test.broker.inject(&[VIEW], Fault::Reject(BUSY));
+    assert_eq!(test.end(&half, Decision::Commit), BUSY);
+    assert_eq!(test.send(A, &named(NAME, "cancel", 0)).code, OK);
+    test.group.crash(A);
+    test.broker.heal();
+    test.start(A);
+    test.await_transactions();
+    test.finish(&[]);
+}
+
+#[test]
+fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
+    let mut test = Test::journal_pair();
+    let names = ["cancelled", "replaced", "delivered", "untouched"];
+    let halves = names.map(|name| test.prepare(named(name, "replace", HOUR)));
+    test.broker.inject(&[VIEW], Fault::Reject(BUSY));
+    for half in &halves {
+        assert_eq!(test.end(half, Decision::Commit), BUSY);
+    }
+    let delivered = named("delivered", "replace", 0);
+    test.accept(B, &delivered);
+    test.await_state(B, &delivered, "delivered");
+    let replacement = named("replaced", "replace", HOUR);
+    test.accept(B, &replacement);
+    test.accept(B, &named("cancelled", "cancel", 0));
+    test.group.lose(A);
+    test.group.lose(B);
+    test.broker.heal();
+    test.start(A);
+    test.start(B);
+    test.group.await_pair();
+    test.await_transactions();
+    test.finish(&[&delivered, &replacement, &halves[3].0]);
+}
+
+#[test]
+fn the_order_of_half_messages_and_cancels_does_not_depend_on_clocks() {
+    for ahead in [A, B] {
+        let mut test = Test::new(Setup::default());
+        let (mut clock, mut timeline) = Clock::install(&mut test.group.members[ahead].settings, 0);
+        let offset_ms = timeline.now() - now_ms();
+        clock.step(&mut timeline, HOUR / 2 - offset_ms);
+        test.start_peers();
+        test.apply(B, "cancel");
+        let later = test.prepare(named(NAME, "replace", HOUR));
+        let earlier = test.prepare(named("other", "replace", HOUR));
+        test.accept(B, &named("other", "cancel", 0));
+        for half in [&earlier, &later] {
+            test.end(half, Decision::Commit);
+        }
+        test.await_transactions();
+        assert_eq!([&earlier.0, &later.0].map(|it| test.state(A, it)), ["", "pending"]);
+    }
+}
+
+#[test]
+fn a_commit_replaces_the_message_of_a_peer_that_was_down() {
+    let mut test = Test::new(Setup::default());
+    test.start_peers();
+    test.apply(B, "replace");
+    let half = test.prepare(named(NAME, "replace", HOUR));
+    test.group.crash(B);
+    test.end(&half, Decision::Commit);
+    test.start(B);
+    test.await_transactions();
+    test.finish(&[&half.0]);
 }

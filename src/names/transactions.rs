@@ -1,0 +1,86 @@
+//! Commits a named transaction. Its place among the requests of its name is that of its half
+//! message, because the application cannot see when its commit arrives.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::sleep;
+
+use super::NameService;
+use crate::api::names::{
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
+    WithdrawalCause,
+};
+use crate::store::{Hold, HoldError, Outcome};
+
+/// Well above the 3 s after its half message in which a commit counts as prompt.
+const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
+
+const FIND_HIGHEST: NameAction = NameAction::Find(NameSearch {
+    wants_survivor: false,
+    awaits_commits: false,
+    ignores_evacuated: true,
+    wants_floor: true,
+});
+
+impl NameService {
+    /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
+    /// commit needs no response from a peer.
+    pub(super) fn expect_commit(&self, of: &TopicAndName, stamp: Stamp) {
+        self.table.latest_half.fetch_max(stamp.time, Ordering::AcqRel);
+        let name = self.table.enter(of.clone());
+        tokio::spawn(sleep(HALF_ENTRY_LIFETIME).map(|()| drop(name)));
+    }
+
+    /// `None` if a later request has replaced or cancelled the message. After an error, nothing is
+    /// stored.
+    pub(crate) async fn hold_committed(
+        &self,
+        (of, stamp): (TopicAndName, Stamp),
+        mut hold: Hold,
+        is_prompt: bool,
+    ) -> Result<Option<Outcome>, String> {
+        let name = self.table.enter(of);
+        let found = self.run_for_commit(&name.of, FIND_HIGHEST).await;
+        if found.highest > stamp {
+            return Ok(None);
+        } else if let Some(cause) = found.undecided.filter(|_| !is_prompt) {
+            return Err(cause);
+        }
+        hold.set_name(&name.of.name, stamp);
+        let submit = || self.timers.store.submit_async(hold);
+        let Some(stored) = name.unless_withdrawn(stamp, submit) else { return Ok(None) };
+        let outcome = stored.await.unwrap_or(Outcome::Refused(HoldError::Closed));
+        if matches!(outcome, Outcome::Unconfirmed { .. }) {
+            self.keep_until_synced(vec![name]);
+        }
+        Ok(Some(outcome))
+    }
+
+    /// Withdraws the messages that a committed one replaces. Call it once that is journaled.
+    pub(crate) async fn finish_commit(
+        &self,
+        (of, mut below): (TopicAndName, Stamp),
+        may_be_repeated: bool,
+    ) -> Result<(), String> {
+        let mut undecided = None;
+        if may_be_repeated {
+            // Release bbe34d13 may have held the message itself with a lower stamp.
+            let found = self.run_for_commit(&of, FIND_HIGHEST).await;
+            below = below.min(found.highest);
+            undecided = found.undecided;
+        }
+        let cause = WithdrawalCause::Replace;
+        let withdrawal = NameWithdrawal { below, cause, key_hashes: Vec::new(), floor: None };
+        let withdrawn = self.run_for_commit(&of, NameAction::Withdraw(withdrawal)).await;
+        let Some(cause) = undecided.or(withdrawn.undecided) else { return Ok(()) };
+        self.metrics.unconfirmed.inc();
+        Err(cause)
+    }
+
+    async fn run_for_commit(&self, of: &TopicAndName, action: NameAction) -> NameResult {
+        let steps = vec![NameStep { of: of.clone(), action }];
+        self.run_everywhere(&self.commit_rounds, steps).await.remove(0)
+    }
+}
