@@ -79,7 +79,7 @@ pub use self::level::Level;
 pub(crate) use self::log::lock_and_format::DirectoryState;
 pub(crate) use self::lookup_names::LookupNames;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
-pub(crate) use self::marks::{Mark, NEVER_EXPIRES, Origin, producer_keys};
+pub(crate) use self::marks::{Mark, NEVER_EXPIRES, Origin, Replacement, producer_keys};
 pub use self::message::{
     Due, Held, Hold, Home, LaneId, LaneKey, Lsn, Pending, Place, Receipt, TimerId,
 };

@@ -73,6 +73,9 @@ pub(crate) struct NameWithdrawal {
     /// For a cancel: each proxy stores `below` as a floor.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) floor: Option<NameFloor>,
+    /// For a replace: the floor of the new message lasts at least until then. Zero if unknown.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) latest_due_ms: i64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -90,6 +93,12 @@ pub(crate) enum WithdrawalCause {
     Replace,
     /// A cancel in a batch whose later member takes the name.
     CancelBeforeReplace,
+}
+
+impl NameWithdrawal {
+    pub(crate) fn new(below: Stamp, cause: WithdrawalCause) -> Self {
+        Self { below, cause, key_hashes: Vec::new(), floor: None, latest_due_ms: 0 }
+    }
 }
 
 impl WithdrawalCause {
@@ -124,6 +133,9 @@ pub(crate) struct NameResult {
     /// The highest stamp of those messages, and of the running withdrawals.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) highest: Stamp,
+    /// The latest due time that those messages, or the ones that they have replaced, have had.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) latest_due_ms: i64,
     /// The time of the latest stamp that a proxy has given to a half message of any name.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) latest_half: u64,
@@ -158,6 +170,7 @@ impl NameResult {
     pub(crate) fn include(&mut self, other: Self) {
         self.pending = self.pending.saturating_add(other.pending);
         self.highest = self.highest.max(other.highest);
+        self.latest_due_ms = self.latest_due_ms.max(other.latest_due_ms);
         self.latest_half = self.latest_half.max(other.latest_half);
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
         self.key_hashes.extend(other.key_hashes);

@@ -124,6 +124,7 @@ impl Copies {
         for (position, (record, encoded)) in records.iter().enumerate() {
             if let Record::Tombstone(key, tombstone) = record
                 && tombstone.completion().is_cancel()
+                && !tombstone.is_short_tombstone()
             {
                 put_cancel(&mut *batch, *key, tombstone, encoded);
             }

@@ -13,15 +13,22 @@
 //! ```
 //!
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
-//! the same key. A tombstone without a topic repeats a cancel record after a compaction, and its
-//! due time is the latest one that the message has had. With a key of zeros, it says that cancels of
-//! messages due before that time are missing. With a due time in the year 2100, its key says
-//! which cancels an earlier release has not recorded. Otherwise an id of zero stands for a
-//! transaction whose message has been withdrawn, and the hash is that of its mark. With a key
-//! hash, it is a change instead: a cancel or reschedule that the owner has made in place of the
-//! queue's proxy. Its hash is that of the selector, and its acceptance time is the new due time, or
-//! zero for a cancel. Without a key hash but with an acceptance time, it is the floor of a name.
-//! That field then has the time of its stamp.
+//! the same key.
+//!
+//! A tombstone without a topic has one of these meanings, so that earlier releases can read it:
+//!
+//! | It has | Meaning |
+//! |---|---|
+//! | a time and an acceptance time | a replaced message, of which nothing is kept |
+//! | an id, but no time | a cancel record that a compaction repeats, with its latest due time |
+//! | a key of zeros | the cancels of messages before its due time are missing |
+//! | a due time in 2100 | its key says which cancels an earlier release has not recorded |
+//! | id 0 | a withdrawn transaction, with the hash of its mark |
+//! | id 0 and an acceptance time | the floor of a name; that field has the time of its stamp |
+//! | id 0 and a key hash | a change that the owner has made in place of the queue's proxy |
+//!
+//! The hash of a change is that of its selector. Its acceptance time is the new due time, or zero
+//! for a cancel.
 
 use bytes::{Buf, BufMut, Bytes};
 

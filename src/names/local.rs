@@ -13,7 +13,7 @@ use crate::api::names::{
 use crate::dispatch::overrides::explain_name_target;
 use crate::intercept::schedule::name_hash;
 use crate::remoting::message_id;
-use crate::store::{CancelRecord, KeyRequest};
+use crate::store::{CancelRecord, KeyRequest, Replacement};
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::slowdown::RequestTimeout;
@@ -36,6 +36,10 @@ fn history_query_of(of: &TopicAndName) -> HistoryQuery {
 
 fn query_of(of: &TopicAndName) -> KeyQuery {
     KeyQuery::name(of.topic.as_bytes(), &of.name)
+}
+
+fn replacement_of(withdrawal: &NameWithdrawal) -> Replacement {
+    Replacement { stamp: withdrawal.below, latest_due_ms: withdrawal.latest_due_ms }
 }
 
 fn failure(cause: &LookupError) -> NameResult {
@@ -105,6 +109,7 @@ impl NameService {
         let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
         let mut result = NameResult {
             pending: records.len(),
+            latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
             highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default().max(floor),
             latest_half: self.table.latest_half.load(Ordering::Acquire),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
@@ -190,21 +195,21 @@ impl NameService {
         self.timers.record_changes(&withdrawal.key_hashes);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
-        let number = is_shared.then(|| name.request_replace(withdrawal.below));
+        let number = is_shared.then(|| name.request_replace(replacement_of(withdrawal)));
         let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
             return NameResult::undecided("an earlier withdrawal of the name has not finished");
         };
-        let (below, count) = match number.map(|number| name.unserved_replaces(number)) {
-            None => (withdrawal.below, 0),
+        let (by, count) = match number.map(|number| name.unserved_replaces(number)) {
+            None => (replacement_of(withdrawal), 0),
             Some(Some(requested)) => requested,
             Some(None) => return self.empty_result(),
         };
-        let mut records = match self.records_below(of, below, deadline).await {
+        let mut records = match self.records_below(of, by.stamp, deadline).await {
             Ok(records) => records,
             Err(cause) => return failure(&cause),
         };
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, records, withdrawal, deadline).await;
+        let result = self.withdraw_records(of, records, withdrawal, by, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
@@ -235,7 +240,14 @@ impl NameService {
         records: Vec<Found>,
     ) -> NameResult {
         self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(of, records, withdrawal, Instant::now() + STEP_TIMEOUT.get()).await
+        self.withdraw_records(
+            of,
+            records,
+            withdrawal,
+            replacement_of(withdrawal),
+            Instant::now() + STEP_TIMEOUT.get(),
+        )
+        .await
     }
 
     async fn withdraw_records(
@@ -243,11 +255,12 @@ impl NameService {
         of: &TopicAndName,
         records: Vec<Found>,
         withdrawal: &NameWithdrawal,
+        by: Replacement,
         deadline: Instant,
     ) -> NameResult {
         let is_replace = withdrawal.cause.has_replacement();
         let mut timers = Timer::join(records, Vec::new());
-        let operation = if is_replace { Operation::Replace } else { Operation::Cancel };
+        let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
         let apply = self.timers.apply(&mut timers, operation, deadline);
         let (stored, ()) = join(self.store_floor(of, withdrawal, deadline), apply).await;
         let mut result = NameResult { undecided: stored.err(), ..self.empty_result() };

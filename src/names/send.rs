@@ -76,6 +76,8 @@ struct NamePlan {
     current: Option<Source>,
     cancels_below: Option<Stamp>,
     replaces_below: Option<Stamp>,
+    /// That of the last submitted message, or zero.
+    latest_due_ms: EpochMs,
 }
 
 #[derive(Default)]
@@ -155,6 +157,10 @@ impl NamedSend {
                 (Member::Keep(name, mut hold) | Member::Replace(name, mut hold), Some(at)) => {
                     let stamp = stamper.next(&self.names[at], found[at].latest_time())?;
                     hold.set_name(&name, stamp);
+                    hold.inherit_latest_due(
+                        found[at].latest_due_ms.max(plan.names[at].latest_due_ms),
+                    );
+                    plan.names[at].latest_due_ms = hold.latest_due_ms();
                     plan.holds.push(hold);
                     plan.names[at].current = Some(submitted.clone());
                     plan.names[at].replaces_below = Some(stamp);
@@ -186,8 +192,9 @@ impl NamedSend {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
             let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
-                let key_hashes = found.key_hashes.clone();
-                let mut withdrawal = NameWithdrawal { below, cause, key_hashes, floor: None };
+                let mut withdrawal = NameWithdrawal::new(below, cause);
+                withdrawal.key_hashes.clone_from(&found.key_hashes);
+                withdrawal.latest_due_ms = plan.latest_due_ms;
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
                     withdrawal.key_hashes.push(name_hash(&name.of.name, name.of.topic.as_bytes()));
@@ -217,7 +224,7 @@ impl NamePlan {
             false => Outcome::Unreplicated { id, code: SLAVE_NOT_AVAILABLE },
         };
         let replaces_below = found.unfinished_replace();
-        Self { current: Some(Source::Known(outcome)), cancels_below: None, replaces_below }
+        Self { current: Some(Source::Known(outcome)), replaces_below, ..Self::default() }
     }
 
     fn cancel(&self) -> Option<(Stamp, WithdrawalCause)> {

@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
 use crate::api::names::{Stamp, TopicAndName};
 use crate::clock::EpochMs;
+use crate::store::Replacement;
 use crate::sync::Mutex;
 
 #[derive(Default)]
@@ -30,8 +31,8 @@ struct Entry {
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
-    /// The highest stamp below which a replace has asked to withdraw, and how many have asked.
-    requested: (Stamp, u64),
+    /// The latest message whose send has asked for a withdrawal, and how many have asked.
+    requested: (Replacement, u64),
     /// How many of those requests have been served.
     served: u64,
 }
@@ -150,18 +151,18 @@ impl NameUse {
         self.with_entry(|entry| (entry.floor <= stamp).then(submit))
     }
 
-    /// Lets whichever replace runs next withdraw the messages below this stamp too. Returns the
+    /// Lets whichever replace runs next withdraw what this message replaces too. Returns the
     /// number of the request.
-    pub(super) fn request_replace(&self, below: Stamp) -> u64 {
+    pub(super) fn request_replace(&self, by: Replacement) -> u64 {
         self.with_entry(|entry| {
             let (highest, count) = entry.requested;
-            entry.requested = (highest.max(below), count + 1);
+            entry.requested = (highest.max(by), count + 1);
             count + 1
         })
     }
 
-    /// The stamp and the number of the requests so far. `None` if this one has been served.
-    pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Stamp, u64)> {
+    /// The latest and the number of the requests so far. `None` if this one has been served.
+    pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Replacement, u64)> {
         self.with_entry(|entry| (entry.served < number).then_some(entry.requested))
     }
 
@@ -230,7 +231,7 @@ mod tests {
     fn a_withdrawal_serves_only_the_requests_from_before_its_start() {
         let table = Arc::<NameTable>::default();
         let order = table.enter(name("order-1"));
-        let stamp = |time| Stamp { time, store: 1 };
+        let stamp = |time| Replacement { stamp: Stamp { time, store: 1 }, latest_due_ms: 0 };
         let numbers = [5, 6].map(|time| order.request_replace(stamp(time)));
         assert_eq!(order.unserved_replaces(numbers[0]), Some((stamp(6), 2)));
         let late = order.request_replace(stamp(4));

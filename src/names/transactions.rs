@@ -71,8 +71,7 @@ impl NameService {
             below = below.min(found.highest);
             undecided = found.undecided;
         }
-        let cause = WithdrawalCause::Replace;
-        let withdrawal = NameWithdrawal { below, cause, key_hashes: Vec::new(), floor: None };
+        let withdrawal = NameWithdrawal::new(below, WithdrawalCause::Replace);
         let withdrawn = self.run_for_commit(&of, NameAction::Withdraw(withdrawal)).await;
         let Some(cause) = undecided.or(withdrawn.undecided) else { return Ok(()) };
         self.metrics.unconfirmed.inc();

@@ -4,7 +4,7 @@
 //!  0 u64 id │ 8 u64 hash │ 16 i64 due │ 24 u64 LSN │ 32 i64 latest due │ 40 u32 lane hash
 //! 44 u8 cause: a `Completion`, 4 replaced, 5 unknown, 6 forgotten, 7 transaction, 8 unrecorded,
 //!    9 unconfirmed, 10 unconfirmed and possibly sent, 11 settled, 12 key request
-//! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 u8 flags: 1 floor
+//! 45 u8 origins │ 46 u8 ended as: 1 replaced by name, 2 expired │ 47 u8 flags: 1 floor, 2 transient
 //! 48 u64 hash of the unique key, or zero; release bbe34d13 also wrote that of a name
 //! ```
 //!
@@ -39,6 +39,7 @@ const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
 const ANY_LANE: u32 = 0;
 
 const FLOOR_FLAG: u8 = 1;
+const TRANSIENT_FLAG: u8 = 2;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
 /// Stands for any transaction, in a record that says that theirs may be lost.
@@ -90,6 +91,9 @@ pub(crate) struct CancelRecord {
     pub(crate) unique_key_hash: Option<NonZeroU64>,
     /// Lets a later process finish an unconfirmed withdrawal as what it was.
     pub(crate) ended_as: Option<EndedAs>,
+    /// The floor of its name covers the message. So only this store needs the record, and only while
+    /// the message's own record is on disk.
+    pub(super) is_transient: bool,
 }
 
 /// A set of records that the key index finds without reading the others.
@@ -147,6 +151,7 @@ impl CancelRecord {
             cause,
             unique_key_hash: unique_key.map(unique_key_hash).and_then(NonZeroU64::new),
             ended_as: None,
+            is_transient: false,
         };
         let first_id = origins.first().map(|origin| origin.id).filter(|id| *id != record.key.id);
         let alias = first_id.map(|id| Self { key: MessageKey { id, ..record.key }, ..record });
@@ -312,6 +317,7 @@ impl CancelRecord {
             cause,
             unique_key_hash: None,
             ended_as: None,
+            is_transient: false,
         }
     }
 
@@ -357,7 +363,7 @@ impl CancelRecord {
 
     /// Whether a store passes the record on to its journal and to the target of an evacuation.
     pub(super) fn is_passed_on(&self) -> bool {
-        self.as_cancel().is_some()
+        (self.as_cancel().is_some() && !self.is_transient)
             || self.is_transaction()
             || self.floor_time().is_some()
             || matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
@@ -419,7 +425,8 @@ impl CancelRecord {
             Some(EndedAs::Replaced) => 1,
             Some(EndedAs::Expired) => 2,
         };
-        let flags = FLOOR_FLAG * u8::from(self.floor_time().is_some());
+        let flags = (FLOOR_FLAG * u8::from(self.floor_time().is_some()))
+            | (TRANSIENT_FLAG * u8::from(self.is_transient));
         out.extend([cause, self.origins, ended_as, flags]);
         out.put_u64s([self
             .floor_time()
@@ -455,6 +462,7 @@ impl CancelRecord {
                 2 => Some(EndedAs::Expired),
                 _ => None,
             },
+            is_transient: bytes.get(47)? & TRANSIENT_FLAG != 0,
         })
     }
 }

@@ -23,6 +23,7 @@ use super::error::HoldError;
 use super::far::grant_from_file;
 use super::handle::Store;
 use super::log::record::{self, RESCHEDULE_TRAILER_LEN};
+use super::marks::Replacement;
 use super::message::{Due, Hold, Place, TimerId};
 use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::key_index::NotReady;
@@ -172,9 +173,18 @@ impl Store {
     }
 
     /// Like [`Store::cancel_found`], for a message whose name has a later one.
-    pub(crate) fn replace_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
+    pub(crate) fn replace_found(
+        &self,
+        found: &Found,
+        by: Replacement,
+        maybe_sent: bool,
+    ) -> ChangeFuture {
         let mut removal = self.removal(&found.held, found.lsn);
         removal.set_ended_as(EndedAs::Replaced);
+        // The former owner of a message asks what has become of it.
+        if by.covers(&found.held.hold) && !found.held.hold.has_origin() {
+            removal.set_covered();
+        }
         self.remove_found(removal, found, maybe_sent)
     }
 

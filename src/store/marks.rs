@@ -28,7 +28,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::schedule::NEVER_EXPIRES;
+pub(crate) use self::schedule::{NEVER_EXPIRES, Replacement};
 use super::message::{Held, Hold, TimerId};
 use crate::api::names::Stamp;
 use crate::clock::EpochMs;
@@ -322,7 +322,7 @@ impl Hold {
     }
 
     /// The latest due time that the message has had, including its current one.
-    pub(super) fn latest_due_ms(&self) -> EpochMs {
+    pub(crate) fn latest_due_ms(&self) -> EpochMs {
         Mark::all(&self.keys).filter_map(Mark::into_latest_due).fold(self.due_ms, EpochMs::max)
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Removal {
     /// Their cause is set when they are written. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
+    /// See [`Self::set_covered`].
+    is_covered: bool,
     /// See [`CancelFallback::names`].
     names: Option<Vec<u64>>,
     queue: Arc<CommitQueue>,
@@ -101,6 +103,7 @@ impl Store {
             identity,
             cancels,
             transaction: None,
+            is_covered: false,
             names: None,
             queue: Arc::clone(&shared.queue),
             history: Arc::clone(&shared.history),
@@ -120,6 +123,13 @@ impl Removal {
             record.unique_key_hash = None;
             record.ended_as = Some(ended_as);
         }
+    }
+
+    /// The floor of a later message covers this one. So a confirmed withdrawal leaves no floor, a
+    /// short tombstone and a transient cancel record.
+    pub(super) fn set_covered(&mut self) {
+        self.is_covered = true;
+        self.identity.floor = None;
     }
 
     /// Completes the message as transferred to `proxy`.
@@ -157,10 +167,17 @@ impl Removal {
     pub(super) fn complete_locally(
         mut self,
         due: Option<Due>,
-        record: HistoryRecord,
+        mut record: HistoryRecord,
         done: DurableCallback,
     ) {
+        if record.is_short_tombstone() {
+            self.set_ended_as(EndedAs::Replaced);
+            (_, record) = self.history_record(record.completion());
+        }
         let (reminder, guard) = self.reminder.take().unzip();
+        let is_transient =
+            self.is_covered && reminder.is_none() && record.completion() == Completion::Cancelled;
+        self.cancels.iter_mut().for_each(|it| it.is_transient = is_transient);
         let mut records = self.records(CancelCause::Completed(record.completion()));
         let now_ms = self.history.now_ms();
         let settled = reminder.map(|it| it.with_cause(CancelCause::Settled));
@@ -233,7 +250,10 @@ impl WaitingCancel {
         let Some((replicator, lane)) = self.removal.journal.take() else {
             return self.finish(Replicated::Done);
         };
-        let tombstone = self.removal.history_record(self.completion);
+        let mut tombstone = self.removal.history_record(self.completion);
+        if self.removal.is_covered && self.completion == Completion::Cancelled {
+            tombstone.1.shorten();
+        }
         let related = self.removal.related_records();
         let names = self.removal.names.take();
         let waiting = Arc::new(Mutex::new(Some(self)));

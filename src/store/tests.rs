@@ -19,6 +19,7 @@ mod list;
 mod lookup_errors;
 mod pending_lookup;
 mod repeated_crashes;
+mod replaced;
 mod restored_copies;
 mod segment_removal;
 mod slot_compaction;

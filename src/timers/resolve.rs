@@ -17,7 +17,7 @@ use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
     CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
-    TimerId,
+    Replacement, TimerId,
 };
 use crate::util::slowdown::RequestTimeout;
 
@@ -39,7 +39,7 @@ pub(crate) enum Operation {
     Inspect,
     Cancel,
     /// A cancel because the message's name has a later one.
-    Replace,
+    Replace(Replacement),
     Reschedule(EpochMs),
 }
 
@@ -47,7 +47,7 @@ impl Operation {
     pub(super) fn new_due_ms(self) -> Option<EpochMs> {
         match self {
             Self::Reschedule(due_ms) => Some(due_ms),
-            Self::Inspect | Self::Cancel | Self::Replace => None,
+            Self::Inspect | Self::Cancel | Self::Replace(_) => None,
         }
     }
 }
@@ -220,7 +220,7 @@ impl TimerService {
     ) -> BoxFuture<'a, Result<TimerState, ChangeError>> {
         let change = match operation {
             Operation::Inspect => Ok(None),
-            Operation::Cancel | Operation::Replace
+            Operation::Cancel | Operation::Replace(_)
                 if self.store.unconfirmed_cancels() < MAX_UNCONFIRMED_CANCELS =>
             {
                 Ok(None)
@@ -251,9 +251,9 @@ impl TimerService {
                 .map_ok(state(TimerState::Cancelled))
                 .err_into()
                 .boxed(),
-            Operation::Replace => self
+            Operation::Replace(by) => self
                 .store
-                .replace_found(record, maybe_sent)
+                .replace_found(record, by, maybe_sent)
                 .map_ok(state(TimerState::Cancelled))
                 .err_into()
                 .boxed(),

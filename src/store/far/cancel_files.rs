@@ -1,5 +1,6 @@
 //! Cancel files keep cancel records until the latest due time of their messages has passed. Each
-//! is for one hour or day of due times, and is valid up to its length in the checkpoint.
+//! is for one hour or day of due times, and is valid up to its length in the checkpoint. Transient
+//! records have small files of their own; see `catalog/transient_cancels.rs`.
 //!
 //! ```text
 //! far/{number}.cancels
@@ -26,6 +27,8 @@ const KIND: FileKind = FileKind { magic: b"RMQTCNCL", version: 1, header_len: HE
 const HEADER_LEN: usize = 24;
 const BLOCK_HEADER_LEN: usize = 16;
 const MAX_BLOCK_RECORDS: usize = 4_096;
+/// A file of transient records takes no further appends from this size on.
+pub(super) const TRANSIENT_FILE_BYTES: u64 = 1 << 20;
 /// How many files are open at a time while appending.
 const MAX_OPEN_FILES: usize = 64;
 /// Records that are needed for longer are grouped by day instead of by hour.
@@ -49,6 +52,8 @@ pub(in super::super) struct CancelFile {
     pub(in super::super) len: u64,
     /// Whether it has records of messages that another store has accepted.
     pub(super) has_imports: bool,
+    /// Whether all its records are transient.
+    pub(super) is_transient: bool,
 }
 
 /// The due times before which finding no cancel record proves nothing.
@@ -60,11 +65,18 @@ pub(crate) struct CancelHorizon {
     pub(crate) imported_ms: EpochMs,
     /// The part of `own_ms` that is due to missing or corrupt files, not to expiry.
     pub(crate) damaged_ms: EpochMs,
+    /// A file of transient records is damaged, or has been reclaimed during the search.
+    pub(super) lacks_transient: bool,
 }
 
 impl Default for CancelHorizon {
     fn default() -> Self {
-        Self { own_ms: EpochMs::MIN, imported_ms: EpochMs::MIN, damaged_ms: EpochMs::MIN }
+        Self {
+            own_ms: EpochMs::MIN,
+            imported_ms: EpochMs::MIN,
+            damaged_ms: EpochMs::MIN,
+            lacks_transient: false,
+        }
     }
 }
 
@@ -142,9 +154,12 @@ impl CancelFiles {
             | CancelCause::Settled
             | CancelCause::KeyRequest => false,
         };
-        let mut by_slot = BTreeMap::<Slot, Vec<CancelRecord>>::new();
+        let mut by_slot = BTreeMap::<(Slot, bool), Vec<CancelRecord>>::new();
         for record in records {
-            by_slot.entry(slot_of(&record, now_ms)).or_default().push(record);
+            by_slot
+                .entry((slot_of(&record, now_ms), record.is_transient))
+                .or_default()
+                .push(record);
         }
         let by_slot: Vec<_> = by_slot.into_iter().collect();
         for group in by_slot.chunks(MAX_OPEN_FILES) {
@@ -169,11 +184,15 @@ impl CancelFiles {
     /// A missing or short file stays in the checkpoint, so that its loss remains known.
     fn open_or_create(
         &mut self,
-        slot: Slot,
+        (slot, is_transient): (Slot, bool),
         next_number: &mut u32,
         context: &AppendContext<'_>,
     ) -> io::Result<(File, &mut CancelFile)> {
-        if let Some(index) = self.files.iter().rposition(|file| file.slot == slot) {
+        let last =
+            self.files.iter().rposition(|it| (it.slot, it.is_transient) == (slot, is_transient));
+        let has_room =
+            |index: &usize| !is_transient || self.files[*index].len < TRANSIENT_FILE_BYTES;
+        if let Some(index) = last.filter(has_room) {
             let path = cancel_file_path(context.dir, self.files[index].number);
             match access::open_to_write(&path) {
                 Ok(file) if file.metadata()?.len() >= self.files[index].len => {
@@ -187,7 +206,7 @@ impl CancelFiles {
         *next_number += 1;
         let file = context.disk.create(&cancel_file_path(context.dir, number))?;
         let index = self.files.len();
-        self.files.push(CancelFile { number, slot, len: 0, has_imports: false });
+        self.files.push(CancelFile { number, slot, len: 0, has_imports: false, is_transient });
         Ok((file, &mut self.files[index]))
     }
 
@@ -234,7 +253,12 @@ impl CancelFiles {
         for file in self.files.iter().filter(overlaps) {
             for offsets in blocks.offsets_in(file) {
                 let end = offsets.end;
-                if file.read(far_dir, format, offsets, &mut |_, record| visit(record))? < end {
+                if file.read(far_dir, format, offsets, &mut |_, record| visit(record))? >= end {
+                    continue;
+                }
+                if file.is_transient {
+                    horizon.lacks_transient = true;
+                } else {
                     horizon.lose(file);
                     horizon.damaged_ms = horizon.damaged_ms.max(file.slot.end_ms());
                 }
@@ -250,8 +274,9 @@ impl CancelFiles {
         self.files.iter().map(|file| file.slot.end_ms()).filter(|end_ms| *end_ms > from_ms).min()
     }
 
+    /// Without the transient records.
     pub(in super::super) fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.len).sum()
+        self.files.iter().filter(|file| !file.is_transient).map(|file| file.len).sum()
     }
 }
 

@@ -3,6 +3,7 @@
 mod append;
 mod completions;
 mod load;
+mod transient_cancels;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -52,6 +53,8 @@ pub(super) struct Catalog {
     lost: u64,
     /// The slots whose loss markers the next commit creates.
     unmarked_losses: BTreeSet<Slot>,
+    /// How many bytes of transient cancel records the next commit may examine.
+    reclaim_budget: u64,
     /// Wall-clock time, updated before each commit.
     pub(super) now_ms: EpochMs,
 }
@@ -78,6 +81,7 @@ impl Catalog {
             retained,
             lost: 0,
             unmarked_losses: BTreeSet::new(),
+            reclaim_budget: 0,
             now_ms: EpochMs::MIN,
         };
         catalog.remove_unreferenced()?;
@@ -320,6 +324,7 @@ impl Catalog {
     ) -> io::Result<Lsn> {
         let mut cancels = self.checkpoint.cancels.clone();
         let expired = cancels.expire(self.now_ms);
+        let reclaimed = self.reclaim_transient(&mut cancels, &mut delta.cancels, oldest);
         let first_number = delta.next_number;
         let Self { dir, format, disk, now_ms, .. } = &*self;
         let context = AppendContext { dir, format, disk, now_ms: *now_ms, log_end: position };
@@ -336,7 +341,7 @@ impl Catalog {
         loss_markers::create(&self.dir, &self.unmarked_losses, &self.disk)?;
         self.unmarked_losses.clear();
         next.cancels = cancels;
-        dropped.extend(expired);
+        dropped.extend(expired.into_iter().chain(reclaimed));
         next.write(&self.dir, &self.format, &self.disk)?;
         let before = std::mem::replace(&mut self.checkpoint, next);
         self.apply_checkpoint(delta, dropped);

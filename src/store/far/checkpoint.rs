@@ -12,7 +12,7 @@
 //!      i64 slot start │ u64 bytes │ u64 messages │ u64 bytes split off │ u32 number │ u32 level
 //!      │ u32 sealed │ u32 generation of its completions + 1 │ u64 first LSN │ u64 last LSN
 //!    cancel files, 32 bytes each:
-//!      i64 slot start │ u64 bytes │ u32 number │ u32 level │ u32 has imports │ u32 zero
+//!      i64 slot start │ u64 bytes │ u32 number │ u32 level │ u32 has imports │ u32 transient
 //!    retained messages: u64 LSN each
 //!    u32 CRC-32 of all preceding bytes
 //! ```
@@ -207,7 +207,8 @@ impl Checkpoint {
         for file in cancel_files {
             out.put_i64(file.slot.start_ms);
             out.put_u64s([file.len]);
-            out.put_u32s([file.number, file.slot.level as u32, file.has_imports.into(), 0]);
+            out.put_u32s([file.number, file.slot.level as u32]);
+            out.put_u32s([file.has_imports.into(), file.is_transient.into()]);
         }
         for lsn in &self.retained {
             out.put_u64s([lsn.0]);
@@ -302,6 +303,7 @@ fn decode_cancel_file(bytes: &[u8]) -> Option<CancelFile> {
         len: u64_at(bytes, 8)?,
         number: u32_at(bytes, 16)?,
         has_imports: u32_at(bytes, 24)? != 0,
+        is_transient: u32_at(bytes, 28)? != 0,
     })
 }
 
@@ -317,7 +319,13 @@ mod tests {
         (file.messages, file.split, file.sealed, file.completions) = (3, 64, true, Some(0));
         file.include(Lsn(16));
         let cancels = CancelFiles {
-            files: vec![CancelFile { number: 5, slot, len: 92, has_imports: true }],
+            files: vec![CancelFile {
+                number: 5,
+                slot,
+                len: 92,
+                has_imports: true,
+                is_transient: true,
+            }],
             horizon: CancelHorizon { own_ms: 2, imported_ms: 1, ..CancelHorizon::default() },
             expired_before_s: 3,
             recorded_from: Lsn(8),

@@ -35,8 +35,8 @@ const RECORDS_PER_YIELD: usize = 64;
 const SYNC_BYTES: u64 = 2 << 20;
 /// A smaller gain is not worth a checkpoint.
 const MIN_RECLAIMED_BYTES: u64 = 64 << 10;
-/// A file whose slot ends sooner is about to be deleted anyway.
-const MIN_REMAINING_MS: i64 = 3_600_000;
+/// A file whose slot ends sooner is about to be sealed.
+const MIN_REMAINING_MS: i64 = 900_000;
 /// How often expired tombstones are deleted and unreadable files are tried again.
 const CLEANUP_INTERVAL_MS: u64 = 3_600_000;
 /// File numbers reserved at a time.

@@ -2,6 +2,7 @@
 
 use super::{Mark, words};
 use crate::api::names::Stamp;
+use crate::clock::EpochMs;
 use crate::store::message::Hold;
 
 /// The expiry of a message that has been restored after it had expired.
@@ -34,6 +35,13 @@ impl Hold {
         self.add_mark(&Mark::Stamp(stamp));
     }
 
+    /// Makes a new message's floor outlast the due times of the messages that it replaces.
+    pub(crate) fn inherit_latest_due(&mut self, latest_ms: EpochMs) {
+        if latest_ms > self.due_ms {
+            self.add_mark(&Mark::LatestDue(latest_ms));
+        }
+    }
+
     /// The greatest lateness that the producer accepts.
     pub(crate) fn expiry_ms(&self) -> Option<u64> {
         match self.mark_of_kind(b'x') {
@@ -51,5 +59,20 @@ impl Hold {
     /// them, and may rely on a signature that covers them.
     pub(crate) fn has_schedule(&self) -> bool {
         Mark::all(&self.keys).any(|mark| matches!(mark, Mark::Name(_) | Mark::Expiry(_)))
+    }
+}
+
+/// The message that takes a name from earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Replacement {
+    pub(crate) stamp: Stamp,
+    /// Its floor lasts at least until then. Zero if that is unknown.
+    pub(crate) latest_due_ms: EpochMs,
+}
+
+impl Replacement {
+    /// Whether its floor keeps an import from restoring the earlier message.
+    pub(in crate::store) fn covers(&self, earlier: &Hold) -> bool {
+        earlier.stamp().time < self.stamp.time && earlier.latest_due_ms() <= self.latest_due_ms
     }
 }

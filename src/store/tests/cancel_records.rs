@@ -22,7 +22,7 @@ pub(super) fn is_cancelled(fixture: &StoreFixture, id: TimerId) -> bool {
     causes.contains(&CancelCause::Completed(Completion::Cancelled))
 }
 
-fn far_files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn far_files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir.join("far")).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect()
 }
@@ -40,7 +40,7 @@ pub(super) fn roll_the_log(fixture: &mut StoreFixture, dir: &Path) {
 }
 
 /// Jumps past all due times, and returns the ids of the `expected` pending messages.
-fn deliver_all(mut fixture: StoreFixture, expected: usize) -> BTreeSet<TimerId> {
+pub(super) fn deliver_all(mut fixture: StoreFixture, expected: usize) -> BTreeSet<TimerId> {
     assert_eq!(fixture.store.pending(), expected as u64);
     fixture.clock.set_wall(NOW + 400 * DAY);
     let dues = fixture.wait_due(expected);

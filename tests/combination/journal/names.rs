@@ -4,6 +4,7 @@ mod access;
 mod audit;
 mod commands;
 mod expiry;
+mod heartbeats;
 mod modes;
 mod order;
 mod peers;

@@ -169,7 +169,8 @@ impl Catalog {
         let due_ms = start_ms..EpochMs::MAX;
         let all = CancelBlocks::default();
         let horizon = cancels.scan(&self.dir, &self.format, recent, due_ms, &all, &mut collect)?;
-        Ok((places, horizon.own_ms <= start_ms && state.first_lsn >= cancels.recorded_from))
+        let has_all = horizon.own_ms <= start_ms && !horizon.lacks_transient;
+        Ok((places, has_all && state.first_lsn >= cancels.recorded_from))
     }
 
     /// The next checkpoint writes the file's completions, even if there are none.

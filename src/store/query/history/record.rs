@@ -122,6 +122,21 @@ impl HistoryRecord {
         Some(record)
     }
 
+    /// Leaves only what a journal needs to drop a replaced message.
+    pub(in crate::store) fn shorten(&mut self) {
+        self.keys.clear();
+        if let Some(HistoryDetails { due_ms, accepted_ms, .. }) = self.details {
+            self.details =
+                Some(HistoryDetails { due_ms, accepted_ms, ..HistoryDetails::default() });
+        }
+    }
+
+    /// Whether it is from [`Self::shorten`].
+    pub(crate) fn is_short_tombstone(&self) -> bool {
+        let has_only_times = |it: &HistoryDetails| it.topic.is_empty() && it.accepted_ms != 0;
+        self.ending.at_ms != 0 && self.details.as_ref().is_some_and(has_only_times)
+    }
+
     /// Prepares a record from another store for this one, where its local id may name a different
     /// message.
     pub(crate) fn into_foreign(mut self, key: MessageKey) -> Self {

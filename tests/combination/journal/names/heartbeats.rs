@@ -1,0 +1,61 @@
+//! A replaced message leaves nothing in the journal, and still cannot be restored.
+
+use super::sender::named;
+use super::{NAME, Test};
+use crate::child_guard::poll_until;
+use crate::journal::{A, B, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::scenario::{HOUR, Kind};
+use crate::wire::response::OK;
+
+impl Test {
+    /// The bytes that a recovery of `A` reads after a compaction pass.
+    fn compact(&self) -> u64 {
+        assert_eq!(self.group.api(A, "POST", "journal/compact?name=a", "").status, 200);
+        let is_compacted =
+            || self.group.process(A).log().contains("journal compacted").then_some(());
+        poll_until(TIMEOUT, || "a compaction".into(), is_compacted);
+        self.group.journal(A, A)["replayBytes"].as_u64().unwrap()
+    }
+}
+
+#[test]
+fn a_recovery_reads_nothing_of_replaced_messages_whatever_their_due_times() {
+    let mut test = Test::journal_pair();
+    let heartbeat = |number: i64| named(NAME, "replace", HOUR * (1 + number % 3));
+    let heartbeats: Vec<_> = (0..1_000).map(heartbeat).collect();
+    for batch in heartbeats.chunks(100) {
+        assert_eq!(test.confirm(A, Kind::Batch, batch).code, OK);
+    }
+    // A cancel record has 86 bytes.
+    let bytes = test.compact();
+    assert!(bytes < 20_000, "{bytes}");
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    test.finish(&[&heartbeats[999]]);
+}
+
+#[test]
+fn an_import_skips_replaced_messages_however_their_successors_have_ended() {
+    let mut test = Test::journal_pair();
+    let names = ["pending", "delivered", "cancelled", "cancelled-by-id"];
+    for name in names {
+        test.accept(A, &named(name, "replace", 100 * HOUR));
+    }
+    let exported = test.group.members[A].endpoint.export(TOPIC);
+    let later = names.map(|name| named(name, "replace", HOUR * i64::from(name != "delivered")));
+    for message in &later {
+        test.accept(A, message);
+    }
+    test.await_state(A, &later[1], "delivered");
+    test.accept(A, &named("cancelled", "cancel", 0));
+    test.expect_exit(A, &["cancel", later[3].key()], 0);
+    test.compact();
+    test.group.lose(B);
+    test.group.lose(A);
+    test.start(A);
+    test.start(B);
+    test.group.await_pair();
+    assert_eq!(test.group.members[B].endpoint.import(&exported), ["known"; 4]);
+    test.finish(&[&later[0], &later[1]]);
+}
