@@ -412,19 +412,24 @@ impl Engine {
         }
     }
 
-    fn start_history(&self) -> std::io::Result<Option<thread::JoinHandle<()>>> {
-        let writer = HistoryWriter {
-            history: Arc::clone(&self.history),
-            disk: self.disk.clone(),
-            max_bytes: history::MAX_TOTAL_BYTES,
-            min_free: self.options.min_free,
-            gauge: self.metrics.store_history_bytes.clone(),
+    fn start_history(&self) -> std::io::Result<Vec<thread::JoinHandle<()>>> {
+        let start = |(history, max_bytes, gauge): (Arc<History>, _, _)| {
+            history.start();
+            let disk = self.disk.clone();
+            let writer =
+                HistoryWriter { history, disk, max_bytes, min_free: self.options.min_free, gauge };
+            spawn("store-history", move || writer.run())
         };
-        let enabled = !self.options.history.is_zero();
-        if enabled {
-            self.history.start();
-        }
-        enabled.then(|| spawn("store-history", move || writer.run())).transpose()
+        let gauge = self.metrics.store_history_bytes.clone();
+        let main = (Arc::clone(&self.history), history::MAX_TOTAL_BYTES, gauge);
+        let replaced = self.history.replaced.clone();
+        let replaced = replaced.map(|it| (it, history::MAX_REPLACED_BYTES, Default::default()));
+        [main]
+            .into_iter()
+            .chain(replaced)
+            .filter(|_| !self.options.history.is_zero())
+            .map(start)
+            .collect()
     }
 
     fn start_scrubber(&self) -> std::io::Result<Option<thread::JoinHandle<()>>> {

@@ -126,7 +126,7 @@ impl Removal {
     }
 
     /// The floor of a later message covers this one. So a confirmed withdrawal leaves no floor, a
-    /// short tombstone and a transient cancel record.
+    /// short tombstone, a transient cancel record and an entry in the history of replaced messages.
     pub(super) fn set_covered(&mut self) {
         self.is_covered = true;
         self.identity.floor = None;
@@ -182,7 +182,8 @@ impl Removal {
         let now_ms = self.history.now_ms();
         let settled = reminder.map(|it| it.with_cause(CancelCause::Settled));
         records.extend(settled.map(|it| it.kept_longer(now_ms, SETTLED_MARGIN_MS)));
-        let history = self.history;
+        let history =
+            self.history.replaced.clone().filter(|_| is_transient).unwrap_or(self.history);
         let on_durable = move |outcome: Result<(), HoldError>| {
             if outcome.is_ok() {
                 history.insert(&record);

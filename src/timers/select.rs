@@ -22,6 +22,8 @@ use crate::util::slowdown::RequestTimeout;
 
 /// Outcomes that are still unknown after this time are reported as undecided.
 pub(super) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
+/// A heartbeat replaces its message thousands of times a day.
+const MAX_COMPLETED_OF_NAME: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selector {
@@ -75,6 +77,9 @@ impl TimerService {
         let records = self.records(selector).await?;
         let history = self.history(selector, &records).await?;
         let mut timers = Timer::join(records, history);
+        if selector.schedule_name().is_some() {
+            timers.sort_by_key(|timer| (timer.accepted_ms, timer.local_id));
+        }
         self.inspect_or_fail(&mut timers).await?;
         if timers.is_empty() {
             Err(self.not_found(selector).await)
@@ -200,6 +205,7 @@ impl TimerService {
             };
             completed.retain(|it| it.held.hold.due_ms <= self.now_ms() || is_copy(it));
         }
+        let is_free_name = selector.schedule_name().is_some() && candidates.open.is_empty();
         let records = match candidates.open.is_empty() {
             true => self.all_records(selector, candidates).await?,
             false => candidates.into_records(),
@@ -217,6 +223,11 @@ impl TimerService {
         let mut timers = Timer::join(records, history);
         // A key may be in use again, so earlier messages are reported only if nothing else matches.
         timers.retain(|it| !has_records || it.record.is_some() || it.has_changed_owner());
+        if is_free_name && !has_transfers {
+            // A repeated change reports the same message as the first one.
+            timers =
+                Vec::from_iter(timers.into_iter().max_by_key(|it| (it.accepted_ms, it.local_id)));
+        }
         if is_counted {
             self.inspect(&mut timers).await;
             self.replace_reassigned(&mut timers).await;
@@ -273,6 +284,9 @@ impl TimerService {
 
     /// The records of all pending messages, and of completed ones if there are few enough.
     async fn records(&self, selector: &Selector) -> Result<Vec<Found>, LookupError> {
+        if selector.schedule_name().is_some() {
+            return Ok(self.candidates(selector, BULK_TIMEOUT.get()).await?.open);
+        }
         let mut records = self.store.lookup(&selector.query(), MAX_MESSAGES + 1).await?;
         if records.len() > MAX_MESSAGES {
             match self.candidates(selector, BULK_TIMEOUT.get()).await {
@@ -294,7 +308,8 @@ impl TimerService {
         records: &[Found],
     ) -> Result<Vec<HistoryRecord>, LookupError> {
         let query = selector.history_query(records);
-        let mut history = self.store.query_history(query, MAX_MESSAGES + 1).await?;
+        let limit = selector.schedule_name().map_or(MAX_MESSAGES + 1, |_| MAX_COMPLETED_OF_NAME);
+        let mut history = self.store.query_history(query, limit).await?;
         let is_truncated = history.len() > MAX_MESSAGES;
         selector.scope().filter_history(&mut history, records);
         if is_truncated && history.len() <= MAX_MESSAGES {
@@ -312,7 +327,7 @@ impl Selector {
     }
 
     /// Set if the key is the mark of a `SCHEDULE_NAME`.
-    pub(crate) fn schedule_name(&self) -> Option<&str> {
+    fn schedule_name(&self) -> Option<&str> {
         match Mark::parse(self.topic_and_key().1) {
             Some(Mark::Name(name)) => Some(name),
             _ => None,

@@ -13,13 +13,11 @@ use crate::api::{Merged, NoQuery};
 use crate::intercept::schedule::check_name;
 use crate::peers::Extent;
 use crate::store::{Filter, Mark};
-use crate::timers::{MAX_MESSAGES, Selector, Timer, add_contents, is_truncated};
+use crate::timers::{MAX_MESSAGES, Selector, add_contents, is_truncated};
 use crate::util::background::run_in_background;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_BODIES: usize = 100;
-/// A heartbeat replaces its message thousands of times a day.
-const MAX_COMPLETED_OF_NAME: usize = 100;
 
 pub(super) fn by_key(
     topic: Option<String>,
@@ -90,10 +88,7 @@ pub(super) async fn find_local(
     selector: &Selector,
     with_bodies: bool,
 ) -> Result<Messages, Problem> {
-    let (by, mut timers) = api.timers.find(selector).await?;
-    if selector.schedule_name().is_some() {
-        keep_latest_completed(&mut timers);
-    }
+    let (by, timers) = api.timers.find(selector).await?;
     let mut messages: Vec<_> = timers.iter().map(|it| it.describe(api.timers.now_ms())).collect();
     api.status.add_delivery_state(&timers, &mut messages).await;
     let stored: Vec<_> = timers
@@ -115,17 +110,6 @@ pub(super) async fn find_local(
             .inspect(|held| add_contents(message, &held.hold));
     }
     Ok(Messages { by: Some(by), messages, more: is_truncated(&timers), ..Messages::default() })
-}
-
-fn keep_latest_completed(timers: &mut Vec<Timer>) {
-    timers.sort_by_key(|timer| (timer.accepted_ms, timer.local_id));
-    let completed = timers.iter().filter(|timer| !timer.state.may_be_held()).count();
-    let mut excess = completed.saturating_sub(MAX_COMPLETED_OF_NAME);
-    timers.retain(|timer| {
-        let is_removed = excess > 0 && !timer.state.may_be_held();
-        excess -= usize::from(is_removed);
-        !is_removed
-    });
 }
 
 pub(crate) async fn list(State(api): Api, mut call: ApiCall) -> Result<Response, Problem> {

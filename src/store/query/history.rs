@@ -42,7 +42,7 @@ pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
 pub(crate) use self::record::{Completed, HistoryDetails, HistoryRecord};
 pub use self::record::{End, Ending};
-pub(crate) use self::writer::{HistoryWriter, MAX_TOTAL_BYTES};
+pub(crate) use self::writer::{HistoryWriter, MAX_REPLACED_BYTES, MAX_TOTAL_BYTES};
 use crate::api::messages::EndedAs;
 use crate::clock::{Clock, EpochMs};
 use crate::disk::failure::is_temporary;
@@ -52,6 +52,8 @@ use crate::store::key_hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
+/// Those of the main history and of [`History::replaced`], within the data directory.
+pub(crate) const DIRS: [&str; 2] = ["history", "history/replaced"];
 /// A block of this size is written immediately.
 const BLOCK_BYTES: usize = 256 << 10;
 /// A query with at most this many hashes is first checked against the filters alone.
@@ -225,6 +227,9 @@ pub(crate) struct History {
     tag_reader: OnceLock<TagReader>,
     /// Records up to this time may have been dropped, or lost in a crash.
     lossy_until_ms: Mutex<EpochMs>,
+    /// A small history of replaced messages, so that heartbeats evict no deliveries. It has its own
+    /// writer, and queries include it.
+    pub(in crate::store) replaced: Option<Arc<Self>>,
 }
 
 #[derive(Default)]
@@ -258,18 +263,19 @@ impl History {
         retention: Duration,
         damage_count: Counter,
     ) -> Self {
-        let files = HistoryFiles::new(data_dir, store_id, damage_count);
-        Self {
-            filters: FileFilters::new(files.dir.clone(), store_id),
-            files,
+        let [main, replaced] = DIRS.map(|dir| Self {
+            filters: FileFilters::new(data_dir.join(dir), store_id),
+            files: HistoryFiles::new(data_dir.join(dir), store_id, damage_count.clone()),
             retention,
             lossy_until_ms: Mutex::new(clock.wall_ms()),
-            clock,
+            clock: Arc::clone(&clock),
             buffer: Mutex::default(),
             wakeup: Condvar::new(),
             written: Condvar::new(),
             tag_reader: OnceLock::new(),
-        }
+            replaced: None,
+        });
+        Self { replaced: Some(replaced.into()), ..main }
     }
 
     fn lock(&self) -> MutexGuard<'_, WriteBuffer> {
@@ -284,6 +290,7 @@ impl History {
     pub(crate) fn stop(&self) {
         self.lock().running = false;
         self.wakeup.notify_one();
+        self.replaced.iter().for_each(|it| it.stop());
     }
 
     pub(crate) fn set_tag_reader(&self, read_tag: TagReader) {
@@ -388,7 +395,10 @@ impl History {
             return Ok(true);
         }
         drop(buffer);
-        Ok(self.filters.numbers()?.iter().any(|number| self.filters.may_contain(*number, hashes)))
+        if self.filters.numbers()?.iter().any(|number| self.filters.may_contain(*number, hashes)) {
+            return Ok(true);
+        }
+        self.replaced.as_ref().map_or(Ok(false), |it| it.may_contain(hashes))
     }
 
     /// Returns up to `limit` matching records, newest first. Blocks on disk reads.
@@ -428,6 +438,11 @@ impl History {
                 until_ms,
                 read_error,
             }));
+        }
+        let wants_deliveries = query.filter.as_ref().is_some_and(|it| it.end == End::Delivered);
+        if let Some(replaced) = self.replaced.as_ref().filter(|_| !wants_deliveries) {
+            // Its gaps are ignored, because any of its records may have been evicted anyway.
+            replaced.find(query, limit)?.records.into_iter().for_each(|it| found.add(it));
         }
         let gap = gaps.into_iter().max_by_key(|gap| (gap.read_error.is_some(), gap.until_ms));
         Ok(HistoryMatches { records: found.into_newest_first(), gap })

@@ -31,8 +31,11 @@ pub(super) fn inspect_history(
     format: Format,
     report: &mut InspectReport,
 ) -> io::Result<()> {
-    history::verify(dir, format.store_id, &mut |file: PathBuf, corruption: Corruption| {
+    let mut add = |file: PathBuf, corruption: Corruption| {
         let Corruption { offset, len, reason } = corruption;
         report.damaged.push(Damaged { file, offset, bytes: len, why: reason.to_owned() });
-    })
+    };
+    history::DIRS
+        .iter()
+        .try_for_each(|it| history::verify(&dir.join(it), format.store_id, &mut add))
 }

@@ -49,8 +49,8 @@ pub(super) struct HistoryFiles {
 }
 
 impl HistoryFiles {
-    pub(super) fn new(data_dir: &Path, store_id: u64, damage_count: Counter) -> Self {
-        Self { dir: data_dir.join("history"), store_id, damage_count, reported: Mutex::default() }
+    pub(super) fn new(dir: PathBuf, store_id: u64, damage_count: Counter) -> Self {
+        Self { dir, store_id, damage_count, reported: Mutex::default() }
     }
 
     /// Calls `visit` with the matching records of a file, and reports any damage or read error.
@@ -101,22 +101,21 @@ fn whole_file(reason: &'static str) -> Corruption {
     Corruption { offset: 0, len: 0, reason }
 }
 
-/// Reads all history files of a data directory, and passes each problem to `report`.
+/// Reads all history files of a directory, and passes each problem to `report`.
 pub(crate) fn verify(
-    data_dir: &Path,
+    dir: &Path,
     store_id: u64,
     report: &mut dyn FnMut(PathBuf, Corruption),
 ) -> io::Result<()> {
-    let dir = data_dir.join("history");
-    for number in list_files(&dir)?.into_keys() {
-        let damage = match file_reader::scan(&dir, number, store_id, &mut |_, _| {}) {
+    for number in list_files(dir)?.into_keys() {
+        let damage = match file_reader::scan(dir, number, store_id, &mut |_, _| {}) {
             Ok(scan) => scan.damage,
             Err(_) => vec![whole_file(UNREADABLE)],
         };
         for corruption in damage {
-            report(history_path(&dir, number), corruption);
+            report(history_path(dir, number), corruption);
         }
-        let filter = filter_path(&dir, number);
+        let filter = filter_path(dir, number);
         if bloom::is_intact(&filter, store_id).unwrap_or(Some(false)) == Some(false) {
             report(filter, whole_file(DAMAGED_FILTER));
         }

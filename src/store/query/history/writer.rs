@@ -18,8 +18,12 @@ use crate::store::encoding::{PutFields, i64_at, u32_of};
 
 /// Maximum size of all files and filters.
 pub(crate) const MAX_TOTAL_BYTES: u64 = 12 << 30;
+/// The same for the history of replaced messages: about 400,000 entries.
+pub(crate) const MAX_REPLACED_BYTES: u64 = 64 << 20;
 /// The size at which a file is rolled. Retention removes whole files.
 const MAX_FILE_BYTES: u64 = 32 << 20;
+/// A lookup reads whole files, and every heartbeat's name is in many of these.
+const MAX_REPLACED_FILE_BYTES: u64 = 2 << 20;
 const MAX_FILE_AGE_MS: i64 = 3_600_000;
 /// This part of the size limit is left for the next file. It takes up to 56 MiB with its filter.
 const RESERVED_FRACTION: u64 = 128;
@@ -39,13 +43,14 @@ struct ActiveFile {
     file: File,
     path: PathBuf,
     len: u64,
+    max_len: u64,
     start_ms: EpochMs,
     last_write_ms: EpochMs,
 }
 
 impl ActiveFile {
     fn is_full(&self, now_ms: EpochMs) -> bool {
-        self.len >= MAX_FILE_BYTES || !(0..MAX_FILE_AGE_MS).contains(&(now_ms - self.start_ms))
+        self.len >= self.max_len || !(0..MAX_FILE_AGE_MS).contains(&(now_ms - self.start_ms))
     }
 }
 
@@ -152,7 +157,9 @@ impl HistoryWriter {
         let path = history_path(dir, last + 1);
         let file = self.disk.create(&path)?;
         self.history.filters.set_active(last + 1);
-        Ok(ActiveFile { file, path, len: 0, start_ms: now_ms, last_write_ms: now_ms })
+        let is_main = self.history.replaced.is_some();
+        let max_len = if is_main { MAX_FILE_BYTES } else { MAX_REPLACED_FILE_BYTES };
+        Ok(ActiveFile { file, path, len: 0, max_len, start_ms: now_ms, last_write_ms: now_ms })
     }
 
     /// Writes the missing Bloom filters. Call only while no file is active.

@@ -55,6 +55,18 @@ fn what_matches_no_key_is_taken_as_a_name() {
 }
 
 #[test]
+fn a_repeated_cancel_does_not_report_an_earlier_delivery_of_the_name() {
+    let mut test = Test::single(&[]);
+    let delivered = named(NAME, "replace", 0);
+    test.accept(A, &delivered);
+    test.await_state(A, &delivered, "delivered");
+    test.apply(A, "replace");
+    for _ in 0..2 {
+        assert!(test.by_name("cancel", &[], 0).contains("never"));
+    }
+}
+
+#[test]
 fn a_lookup_has_the_pending_message_and_the_latest_completed_ones() {
     let mut test = Test::single(&[]);
     let batch: Vec<_> = (0..120).map(|_| named(NAME, "replace", HOUR)).collect();

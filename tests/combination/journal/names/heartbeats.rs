@@ -59,3 +59,15 @@ fn an_import_skips_replaced_messages_however_their_successors_have_ended() {
     assert_eq!(test.group.members[B].endpoint.import(&exported), ["known"; 4]);
     test.finish(&[&later[0], &later[1]]);
 }
+
+#[test]
+fn replaced_messages_have_a_history_of_their_own() {
+    let mut test = Test::single(&[]);
+    let old = test.apply(A, "replace");
+    test.apply(A, "replace");
+    test.group.stop(A);
+    let entries = std::fs::read_dir(test.group.data_dir(A).join("history")).unwrap();
+    assert_eq!(Vec::from_iter(entries.map(|it| it.unwrap().file_name())), ["replaced"]);
+    test.start(A);
+    assert_eq!(test.state(A, &old), "replaced");
+}
