@@ -132,7 +132,8 @@ impl Store {
         }
     }
 
-    async fn search_key(
+    /// Like [`Self::find_candidates`], but leaves unloaded journals and set-aside slots to the caller.
+    pub(crate) async fn search_key(
         &self,
         query: &KeyQuery,
         limit: usize,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 use super::resolve::{Operation, with_deadline};
@@ -11,9 +12,12 @@ use super::topic_scope::TopicScope;
 use super::unstored::Unstored;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
-use crate::store::KeyRequest;
-use crate::store::LookupNames;
-use crate::store::{Filter, HistoryQuery, LookupError, TimerId, unique_key_hash};
+use crate::store::{
+    Filter, Found, HistoryQuery, KeyQuery, KeyRequest, LookupError, LookupNames, Mark, TimerId,
+    unique_key_hash,
+};
+
+const CONCURRENT_SEARCHES: usize = 128;
 
 /// The distinct names of a request.
 struct Names<'a> {
@@ -29,6 +33,15 @@ impl Names<'_> {
         let keys = self.keys.iter().zip(is_refused).filter(|(_, is_refused)| !**is_refused);
         keys.flat_map(|(key, _)| self.scope.restrict(KeyRequest::new(self.topic, key, None)))
             .collect()
+    }
+
+    /// Set if every key is the mark of a `SCHEDULE_NAME`.
+    fn schedule_names(&self) -> Option<Vec<KeyQuery>> {
+        let query = |key: &&[u8]| match Mark::parse(key)? {
+            Mark::Name(name) => Some(KeyQuery::name(self.topic?, name)),
+            _ => None,
+        };
+        self.keys.iter().map(query).collect()
     }
 
     fn is_id_of(&self, at: usize, timer: &Timer) -> bool {
@@ -155,9 +168,33 @@ impl TimerService {
         }
     }
 
+    /// Leaves out the replaced messages, of which a name can have thousands.
+    async fn find_pending(
+        &self,
+        queries: &[KeyQuery],
+    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
+        let mut pending = Vec::new();
+        for page in queries.chunks(CONCURRENT_SEARCHES) {
+            let find = |query| self.store.search_key(query, MAX_BULK_RECORDS, BULK_TIMEOUT.get());
+            pending.extend(try_join_all(page.iter().map(find)).await?);
+        }
+        let numbered = pending.into_iter().enumerate();
+        Ok(numbered
+            .flat_map(|(at, it)| it.open.into_iter().map(move |it| ([at].into(), it)))
+            .collect())
+    }
+
     async fn match_all(&self, names: &Names<'_>) -> Result<Matches, LookupError> {
-        let mut records =
-            self.store.find_all(names.topic, &names.keys, &names.ids, MAX_BULK_RECORDS).await?;
+        let schedule_names = names.schedule_names();
+        let mut records = match &schedule_names {
+            Some(queries) => {
+                self.store.load_matches(|| LookupNames::new([], names.keys.iter().copied())).await;
+                self.find_pending(queries).await?
+            }
+            None => {
+                self.store.find_all(names.topic, &names.keys, &names.ids, MAX_BULK_RECORDS).await?
+            }
+        };
         records.retain(|(_, record)| names.scope.has_record(record));
         let (mut matched, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
         let mut has_record = vec![false; names.keys.len()];
@@ -170,14 +207,20 @@ impl TimerService {
         };
         let by_hash: HashMap<_, _> =
             wanted.clone().flat_map(|at| hashes(at).map(move |hash| (hash, at))).collect();
-        let wanted =
+        let mut wanted =
             HistoryQuery::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
+        wanted.skips_replaced = schedule_names.is_some();
         let mut history = if by_hash.is_empty() {
             Vec::new()
         } else {
             self.whole_history(wanted, MAX_BULK_RECORDS).await?
         };
         names.scope.filter_history(&mut history, &records);
+        if schedule_names.is_some() && !has_transfers {
+            // A repeated cancel reports only the latest message, as the first one did.
+            let mut seen = BTreeSet::new();
+            history.retain(|it| seen.insert(it.keys.iter().find_map(|hash| by_hash.get(hash))));
+        }
         let mut timers = Timer::join(records, history);
         for timer in &timers[matched.len()..] {
             let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);

@@ -74,6 +74,8 @@ pub(crate) struct HistoryQuery {
     filter: Option<HistoryFilter>,
     due_ms: Option<Range<EpochMs>>,
     ended_from_ms: Option<EpochMs>,
+    /// Leaves out [`History::replaced`].
+    pub(crate) skips_replaced: bool,
 }
 
 /// Selects the most recent records with a given kind of completion.
@@ -120,7 +122,11 @@ impl HistoryQuery {
     }
 
     pub(crate) fn recent(filter: HistoryFilter) -> Self {
-        Self { filter: Some(filter), ..Self::default() }
+        Self {
+            skips_replaced: filter.end == End::Delivered,
+            filter: Some(filter),
+            ..Self::default()
+        }
     }
 
     /// Returns the hashes of `key` as a unique key and as a message key in `topic`.
@@ -439,8 +445,7 @@ impl History {
                 read_error,
             }));
         }
-        let wants_deliveries = query.filter.as_ref().is_some_and(|it| it.end == End::Delivered);
-        if let Some(replaced) = self.replaced.as_ref().filter(|_| !wants_deliveries) {
+        if let Some(replaced) = self.replaced.as_ref().filter(|_| !query.skips_replaced) {
             // Its gaps are ignored, because any of its records may have been evicted anyway.
             replaced.find(query, limit)?.records.into_iter().for_each(|it| found.add(it));
         }

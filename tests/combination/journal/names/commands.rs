@@ -62,6 +62,8 @@ fn a_repeated_cancel_does_not_report_an_earlier_delivery_of_the_name() {
     test.await_state(A, &delivered, "delivered");
     test.apply(A, "replace");
     for _ in 0..2 {
+        let list = test.group.api(A, "POST", &format!("timers/cancel?topic={TOPIC}"), NAME);
+        assert_eq!(list.body, format!("never {NAME}\n"));
         assert!(test.by_name("cancel", &[], 0).contains("never"));
     }
 }
