@@ -29,6 +29,9 @@ const HALF_MESSAGE_PROPERTIES: [&str; 7] = [
     name::TRAN_PREPARED_QUEUE_OFFSET,
 ];
 
+/// Keeps a broker whose clock is behind from placing a half message before earlier requests.
+const BROKER_CLOCK_MARGIN_MS: u64 = 5_000;
+
 /// Where brokers keep half messages. The second is used with `transRocksDBEnable`, since 5.4.0.
 const HALF_TOPICS: [&str; 2] = ["RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC"];
 
@@ -86,7 +89,7 @@ pub(crate) fn stamped_name(half: &BrokerMessage) -> Option<(TopicAndName, Stamp)
         Some(Stamp { time: time.parse().ok()?, store: store.parse().ok()? })
     };
     let stamp = half.properties().get(name::SCHEDULE_STAMP).and_then(parse).unwrap_or(Stamp {
-        time: half.stored_ms.unsigned_abs().saturating_mul(1_000),
+        time: (half.stored_ms.unsigned_abs() + BROKER_CLOCK_MARGIN_MS).saturating_mul(1_000),
         store: half.log_offset.unsigned_abs(),
     });
     Some((TopicAndName { topic: destination(half)?.0.to_owned(), name }, stamp))

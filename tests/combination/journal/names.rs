@@ -12,6 +12,7 @@ mod saved_files;
 mod seeded;
 mod sender;
 mod transactions;
+mod upgrade;
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
