@@ -130,12 +130,15 @@ pub(crate) struct NameResult {
     /// How many messages a search has found.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pending: usize,
-    /// The highest stamp of those messages, and of the running withdrawals.
+    /// The highest stamp of those messages, of the running withdrawals and of the wanted floors.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) highest: Stamp,
     /// The latest due time that those messages, or the ones that they have replaced, have had.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) latest_due_ms: i64,
+    /// The time of the stamp of the name's latest half message, for a few seconds after its send.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) recent_half: u64,
     /// The time of the latest stamp that a proxy has given to a half message of any name.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) latest_half: u64,
@@ -171,6 +174,7 @@ impl NameResult {
         self.pending = self.pending.saturating_add(other.pending);
         self.highest = self.highest.max(other.highest);
         self.latest_due_ms = self.latest_due_ms.max(other.latest_due_ms);
+        self.recent_half = self.recent_half.max(other.recent_half);
         self.latest_half = self.latest_half.max(other.latest_half);
         self.survivor = self.survivor.into_iter().chain(other.survivor).max_by_key(|it| it.stamp);
         self.key_hashes.extend(other.key_hashes);

@@ -99,7 +99,7 @@ impl NameService {
             return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
         }
         // Before the lookup: once the entry is gone, its withdrawals have ended.
-        let floor = self.table.floor_of(of);
+        let running = self.table.find(of);
         let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
             Err(cause) => return (failure(&cause), Vec::new()),
@@ -110,12 +110,12 @@ impl NameService {
         let mut result = NameResult {
             pending: records.len(),
             latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
-            highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default().max(floor),
-            latest_half: self.table.latest_half.load(Ordering::Acquire),
+            highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
             undecided: self.explain_incomplete(of, search.ignores_evacuated),
             ..self.empty_result()
         };
+        result.include(running);
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
             result.survivor = Box::pin(self.as_survivor(newest)).await;
         }

@@ -144,6 +144,7 @@ impl NamedSend {
             let position = |name| self.names.binary_search_by_key(&name, |it| &it.of.name).ok();
             let at = member.name().and_then(position);
             let submitted = Source::Submitted(plan.holds.len());
+            let is_keep = matches!(member, Member::Keep(..));
             let source = match (member, at) {
                 (Member::Unnamed(hold), _) => {
                     plan.holds.push(hold);
@@ -155,7 +156,11 @@ impl NamedSend {
                     plan.names[at].current.clone()?
                 }
                 (Member::Keep(name, mut hold) | Member::Replace(name, mut hold), Some(at)) => {
-                    let stamp = stamper.next(&self.names[at], found[at].latest_time())?;
+                    let yields = is_keep && plan.names[at].cancels_below.is_none();
+                    let stamp = match stamper.before_half(&self.names[at], &found[at]) {
+                        Some(stamp) if yields => stamp,
+                        _ => stamper.next(&self.names[at], found[at].latest_time())?,
+                    };
                     hold.set_name(&name, stamp);
                     hold.inherit_latest_due(
                         found[at].latest_due_ms.max(plan.names[at].latest_due_ms),
@@ -327,8 +332,9 @@ impl NameService {
         let ([name], [found]) = (&send.names[..], &found[..]) else {
             unreachable!("a half message has one name");
         };
-        let stamp =
-            self.table.stamp(send.arrival_ms, store, |it| it.next(name, found.latest_time()));
+        // This leaves room for the stamp of a `keep`.
+        let after = found.latest_time().saturating_add(1);
+        let stamp = self.table.stamp(send.arrival_ms, store, |it| it.next(name, after));
         let stamp = stamp.ok_or(NO_STAMP_LEFT)?;
         self.expect_commit(&name.of, stamp);
         Ok(stamp)

@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
-use crate::api::names::{Stamp, TopicAndName};
+use crate::api::names::{NameResult, Stamp, TopicAndName};
 use crate::clock::EpochMs;
 use crate::store::Replacement;
 use crate::sync::Mutex;
@@ -15,8 +15,8 @@ use crate::sync::Mutex;
 #[derive(Default)]
 pub(super) struct NameTable {
     entries: Mutex<HashMap<TopicAndName, Entry>>,
-    /// See [`crate::api::names::NameResult::latest_half`].
-    pub(super) latest_half: AtomicU64,
+    /// See [`NameResult::latest_half`].
+    latest_half: AtomicU64,
 }
 
 #[derive(Default)]
@@ -28,6 +28,8 @@ struct Entry {
     highest: Stamp,
     /// The highest stamp below which a request has withdrawn messages.
     floor: Stamp,
+    /// See [`NameResult::recent_half`].
+    half: u64,
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
@@ -73,9 +75,12 @@ impl NameTable {
         NameUse { table: Arc::clone(self), of }
     }
 
-    /// See [`NameUse::floor`].
-    pub(super) fn floor_of(&self, of: &TopicAndName) -> Stamp {
-        self.entries.lock().get(of).map(|entry| entry.floor).unwrap_or_default()
+    /// What the running requests add to a search for the name.
+    pub(super) fn find(&self, of: &TopicAndName) -> NameResult {
+        let entry = self.entries.lock().get(of).map(|entry| (entry.floor, entry.half));
+        let (highest, recent_half) = entry.unwrap_or_default();
+        let latest_half = self.latest_half.load(Ordering::Acquire);
+        NameResult { highest, recent_half, latest_half, ..NameResult::default() }
     }
 
     /// Enters all names at once, so that no two sends wait for each other. Also returns the sends
@@ -106,6 +111,14 @@ impl NameTable {
 }
 
 impl Stamper<'_> {
+    /// For a `keep`: a stamp that lets an open transaction replace its message. `None` if there is no
+    /// such transaction.
+    pub(super) fn before_half(&self, name: &NameUse, found: &NameResult) -> Option<Stamp> {
+        let time = found.recent_half.checked_sub(1)?;
+        let highest = self.entries.get(&name.of)?.floor.max(found.highest);
+        (time > highest.time).then_some(Stamp { time, ..self.now })
+    }
+
     /// A stamp after `known_time`, and above those of the running requests. `None` if there is none.
     pub(super) fn next(&mut self, name: &NameUse, known_time: u64) -> Option<Stamp> {
         let entry = self.entries.get_mut(&name.of)?;
@@ -127,6 +140,11 @@ impl NameUse {
     /// Whether no other request has used the name since this one began.
     pub(super) fn is_only_user(&self) -> bool {
         self.with_entry(|entry| entry.total_users == 1)
+    }
+
+    pub(super) fn set_half(&self, stamp: Stamp) {
+        self.table.latest_half.fetch_max(stamp.time, Ordering::AcqRel);
+        self.with_entry(|entry| entry.half = stamp.time);
     }
 
     /// Call it before the messages below this stamp are searched and withdrawn.

@@ -1,7 +1,6 @@
 //! Commits a named transaction. Its place among the requests of its name is that of its half
 //! message, because the application cannot see when its commit arrives.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -28,8 +27,8 @@ impl NameService {
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
     /// commit needs no response from a peer.
     pub(super) fn expect_commit(&self, of: &TopicAndName, stamp: Stamp) {
-        self.table.latest_half.fetch_max(stamp.time, Ordering::AcqRel);
         let name = self.table.enter(of.clone());
+        name.set_half(stamp);
         tokio::spawn(sleep(HALF_ENTRY_LIFETIME).map(|()| drop(name)));
     }
 

@@ -187,3 +187,16 @@ fn a_commit_replaces_the_message_of_a_peer_that_was_down() {
     test.await_transactions();
     test.finish(&[&half.0]);
 }
+
+#[test]
+fn a_keep_that_overtakes_a_commit_yields_to_it() {
+    for decision in [Decision::Commit, Decision::Rollback] {
+        let mut test = Test::new(Setup::default());
+        test.start_peers();
+        let half = test.prepare(named(NAME, "replace", HOUR));
+        let kept = test.apply(B, "keep");
+        test.end(&half, decision);
+        test.await_transactions();
+        test.finish(&[if decision == Decision::Commit { &half.0 } else { &kept }]);
+    }
+}
