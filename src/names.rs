@@ -21,6 +21,7 @@ use futures_util::future::join;
 use self::rounds::RoundQueue;
 pub(crate) use self::send::{Applied, Member, NamedSend};
 use self::table::{NameTable, NameUse};
+pub(crate) use self::transactions::NamedCommit;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
@@ -35,7 +36,7 @@ pub(crate) struct NameService {
     metrics: NameMetrics,
     table: Arc<NameTable>,
     send_rounds: RoundQueue,
-    /// Separate, because the search of a `keep` waits for commits. Imports use it too.
+    /// Separate, because the search of a `keep` waits for commits. Half messages and imports use it too.
     commit_rounds: RoundQueue,
 }
 

@@ -122,7 +122,7 @@ impl NameService {
         if let Some((journal, newest)) =
             self.journal.as_ref().zip(newest).filter(|_| search.wants_floor)
         {
-            // It makes a commit void, so it should survive this proxy. Only a second fault loses it.
+            // It can make a commit void, so its append gets time to finish.
             drop(Box::pin(journal.confirm(&newest.held.hold.lane, newest.lsn)).await);
         }
         (result, records)

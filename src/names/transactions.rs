@@ -11,6 +11,7 @@ use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
+use crate::clock::EpochMs;
 use crate::store::{Hold, HoldError, Outcome};
 
 /// Well above the 3 s after its half message in which a commit counts as prompt.
@@ -22,6 +23,19 @@ const FIND_HIGHEST: NameAction = NameAction::Find(NameSearch {
     ignores_evacuated: true,
     wants_floor: true,
 });
+
+/// What a commit has done with its named message.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) enum NamedCommit {
+    /// An earlier commit or process has handled it.
+    #[default]
+    Unknown,
+    /// A later request has replaced or cancelled it.
+    Void,
+    Held {
+        latest_due_ms: EpochMs,
+    },
+}
 
 impl NameService {
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
@@ -39,7 +53,7 @@ impl NameService {
         (of, stamp): (TopicAndName, Stamp),
         mut hold: Hold,
         is_prompt: bool,
-    ) -> Result<Option<Outcome>, String> {
+    ) -> Result<Option<(Outcome, NamedCommit)>, String> {
         let name = self.table.enter(of);
         let found = self.run_for_commit(&name.of, FIND_HIGHEST).await;
         if found.highest > stamp {
@@ -48,29 +62,35 @@ impl NameService {
             return Err(cause);
         }
         hold.set_name(&name.of.name, stamp);
+        hold.inherit_latest_due(found.latest_due_ms);
+        let held = NamedCommit::Held { latest_due_ms: hold.latest_due_ms() };
         let submit = || self.timers.store.submit_async(hold);
         let Some(stored) = name.unless_withdrawn(stamp, submit) else { return Ok(None) };
         let outcome = stored.await.unwrap_or(Outcome::Refused(HoldError::Closed));
         if matches!(outcome, Outcome::Unconfirmed { .. }) {
             self.keep_until_synced(vec![name]);
         }
-        Ok(Some(outcome))
+        Ok(Some((outcome, held)))
     }
 
     /// Withdraws the messages that a committed one replaces. Call it once that is journaled.
     pub(crate) async fn finish_commit(
         &self,
-        (of, mut below): (TopicAndName, Stamp),
-        may_be_repeated: bool,
+        (of, stamp): (TopicAndName, Stamp),
+        commit: NamedCommit,
     ) -> Result<(), String> {
+        let mut withdrawal = NameWithdrawal::new(stamp, WithdrawalCause::Replace);
         let mut undecided = None;
-        if may_be_repeated {
-            // Release bbe34d13 may have held the message itself with a lower stamp.
-            let found = self.run_for_commit(&of, FIND_HIGHEST).await;
-            below = below.min(found.highest);
-            undecided = found.undecided;
+        match commit {
+            NamedCommit::Void => return Ok(()),
+            NamedCommit::Held { latest_due_ms } => withdrawal.latest_due_ms = latest_due_ms,
+            NamedCommit::Unknown => {
+                // Release bbe34d13 may have held the message itself with a lower stamp.
+                let found = self.run_for_commit(&of, FIND_HIGHEST).await;
+                withdrawal.below = stamp.min(found.highest);
+                undecided = found.undecided;
+            }
         }
-        let withdrawal = NameWithdrawal::new(below, WithdrawalCause::Replace);
         let withdrawn = self.run_for_commit(&of, NameAction::Withdraw(withdrawal)).await;
         let Some(cause) = undecided.or(withdrawn.undecided) else { return Ok(()) };
         self.metrics.unconfirmed.inc();

@@ -46,6 +46,7 @@ use crate::intercept::half_message::{destination, has_delay_property, stamped_na
 use crate::intercept::schedule::keys_with_name;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::Metrics;
+use crate::names::NamedCommit;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::response::{SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
@@ -116,7 +117,7 @@ struct Commit {
     key: TransactionKey,
     /// Stays true if the proxy restarts in observe mode, so that the message is not early.
     is_delayed: bool,
-    /// The message is on disk; only the rollback remains.
+    /// The message is on disk or void, so its half message is rolled back.
     is_held: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
@@ -130,6 +131,7 @@ struct Commit {
     all_keys: Option<PendingCommit>,
     /// An earlier run received it, and may have completed it just before a crash.
     is_resumed: bool,
+    named: NamedCommit,
 }
 
 impl Commit {
@@ -146,6 +148,7 @@ impl Commit {
             identity: None,
             all_keys: None,
             is_resumed: false,
+            named: NamedCommit::Unknown,
         }
     }
 
@@ -166,6 +169,7 @@ impl Commit {
 struct Holding {
     /// Its record in this store, if the journal may still have to replicate it.
     record: Option<Box<Found>>,
+    named: NamedCommit,
 }
 
 impl LocalRequests {
@@ -280,13 +284,13 @@ impl LocalRequests {
             }
             let holding = self.hold_once(&half, marks, commit).await?;
             commit.is_held = holding.is_some();
-            commit.unreplicated = holding.and_then(|it| it.record);
+            Holding { record: commit.unreplicated, named: commit.named } =
+                holding.unwrap_or_default();
         }
         if commit.is_held {
             self.await_journal(&mut commit.unreplicated).await?;
             if let Some(name) = stamped_name(&half) {
-                let finish =
-                    self.parts.names.finish_commit(name, self.may_be_repeated(&half, commit));
+                let finish = self.parts.names.finish_commit(name, commit.named);
                 Box::pin(finish).await.map_err(CommitError::Retry)?;
             }
             roll_back(&client, request, grant, timeout).await?;

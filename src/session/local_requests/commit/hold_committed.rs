@@ -16,6 +16,7 @@ use crate::intercept::hold::signed_record;
 use crate::intercept::order::is_ordered;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::metrics::Why;
+use crate::names::NamedCommit;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::session::local_requests::LocalRequests;
 use crate::store::{Found, Held, Hold, Lsn, Outcome};
@@ -138,22 +139,22 @@ impl LocalRequests {
             hold.set_expiry_ms(lateness_ms);
         }
         let record = parts.journal.as_ref().map(|_| Hold { body: Bytes::new(), ..hold.clone() });
-        let outcome = match name.clone() {
+        let (outcome, named) = match name.clone() {
             Some(name) => {
                 let held = Box::pin(parts.names.hold_committed(name, hold, !may_be_repeated));
                 match held.await.map_err(CommitError::Retry)? {
-                    None => return Ok(Ok(Holding::default())),
-                    outcome => outcome,
+                    None => return Ok(Ok(Holding { record: None, named: NamedCommit::Void })),
+                    Some((outcome, named)) => (Some(outcome), named),
                 }
             }
-            None => parts.store.submit_async(hold).await,
+            None => (parts.store.submit_async(hold).await, NamedCommit::Unknown),
         };
         match outcome {
             Some(Outcome::Held(id) | Outcome::Unreplicated { id, .. }) => {
                 parts.metrics.intercept_held.get_or_create(&Why { why: kind }).inc();
                 parts.metrics.intercept_accepted.inc();
                 let found = |hold| Box::new(Found { lsn: Lsn(id.0), held: Held { id, hold } });
-                Ok(Ok(Holding { record: record.map(found) }))
+                Ok(Ok(Holding { record: record.map(found), named }))
             }
             Some(Outcome::Unconfirmed { why, .. }) => {
                 for mark in marks.written {

@@ -141,7 +141,9 @@ impl LocalRequests {
         }
         let found = self.parts.timers.find_transaction(real_topic(half), &marks.searched).await?;
         let gap = match found {
-            TransactionSearch::Held(record) => return Ok(Some(Holding { record })),
+            TransactionSearch::Held(record) => {
+                return Ok(Some(Holding { record, ..Holding::default() }));
+            }
             TransactionSearch::NotFound(gap) => gap,
         };
         let earliest_ms = half.born_ms.min(half.stored_ms).saturating_sub(CLOCK_TOLERANCE_MS);
