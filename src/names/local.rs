@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join, join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,7 +20,7 @@ use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::slowdown::RequestTimeout;
 
 /// Less than a peer waits for the response.
-const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
+pub(super) const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// A name has one message, apart from those of unfinished sends.
 const MAX_KEY_HASHES: usize = 16;
 /// A round is over by then.
@@ -263,7 +264,10 @@ impl NameService {
         let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
         let apply = self.timers.apply(&mut timers, operation, deadline);
         let (stored, ()) = join(self.store_floor(of, withdrawal, deadline), apply).await;
-        let mut result = NameResult { undecided: stored.err(), ..self.empty_result() };
+        let mut result = NameResult {
+            undecided: stored.err().map(|err| err.to_string()),
+            ..self.empty_result()
+        };
         let mut completed = Vec::new();
         for timer in &timers {
             let id = || message_id::short(timer.id.0);
@@ -304,14 +308,28 @@ impl NameService {
         of: &TopicAndName,
         withdrawal: &NameWithdrawal,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), LookupError> {
         let Some(NameFloor { until_ms, broker }) = &withdrawal.floor else { return Ok(()) };
         let time = withdrawal.below.time;
         let floor = CancelRecord::floor(of.topic.as_bytes(), &of.name, time, *until_ms, broker);
-        let store = timeout_at(deadline, self.timers.store.add_cancels(vec![floor]));
         let append = self.journal.as_ref().map(|it| it.add_floor(broker, &floor));
-        let (stored, _) = Box::pin(join(store, OptionFuture::from(append))).await;
-        stored.map_err(|_| LookupError::Busy.to_string())?.map_err(|err| err.to_string())
+        Box::pin(join(self.write_floors(vec![floor], deadline), OptionFuture::from(append))).await.0
+    }
+
+    pub(super) async fn write_floors(
+        &self,
+        floors: Vec<CancelRecord>,
+        deadline: Instant,
+    ) -> Result<(), LookupError> {
+        let store = &self.timers.store;
+        if self.peers.is_enabled() && store.rejection().is_some() {
+            // The peers store them too, so a full disk must not fail every cancel.
+            drop(store.add_cancels(floors).now_or_never());
+            return Ok(());
+        }
+        Ok(timeout_at(deadline, store.add_cancels(floors))
+            .await
+            .map_err(|_| LookupError::Busy)??)
     }
 
     fn empty_result(&self) -> NameResult {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::table::{NameUse, Progress, Stamper};
+use super::transactions::floor_until_ms;
 use crate::api::names::{
     NameAction, NameFloor, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
@@ -15,7 +16,7 @@ use crate::api::names::{
 use crate::clock::EpochMs;
 use crate::intercept::schedule::name_hash;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{CHECK_BACK_WINDOWS_MS, Found, Hold, Lsn, Outcome, TimerId};
+use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
 /// A later send is rejected: its producer may have given up, and sent a newer message.
@@ -183,15 +184,6 @@ impl NamedSend {
         Some(plan)
     }
 
-    /// It outlasts the check-backs of every earlier half message. Long outages of a broker are only
-    /// provided for while named transactions are in use.
-    fn floor_of_cancel(&self, found: &NameResult) -> NameFloor {
-        let [usual_ms, longest_ms] = CHECK_BACK_WINDOWS_MS;
-        let latest_half_ms = (found.latest_half / 1_000).cast_signed();
-        let until_ms = (self.arrival_ms + usual_ms).max(latest_half_ms + longest_ms);
-        NameFloor { until_ms, broker: self.broker.clone() }
-    }
-
     /// The cancels, and then the replaces.
     fn withdrawals(&self, plan: &Plan, found: &[NameResult]) -> [Vec<NameStep>; 2] {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
@@ -203,7 +195,8 @@ impl NamedSend {
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
                     withdrawal.key_hashes.push(name_hash(&name.of.name, name.of.topic.as_bytes()));
-                    withdrawal.floor = Some(self.floor_of_cancel(found));
+                    let until_ms = floor_until_ms(self.arrival_ms, found);
+                    withdrawal.floor = Some(NameFloor { until_ms, broker: self.broker.clone() });
                 }
                 let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })

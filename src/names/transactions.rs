@@ -4,15 +4,16 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::NameService;
+use super::local::STEP_TIMEOUT;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
 use crate::clock::EpochMs;
-use crate::store::{Hold, HoldError, Outcome};
+use crate::store::{CHECK_BACK_WINDOWS_MS, CancelRecord, Hold, HoldError, LookupError, Outcome};
 
 /// Well above the 3 s after its half message in which a commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -37,7 +38,35 @@ pub(crate) enum NamedCommit {
     },
 }
 
+/// The floor of a cancel outlasts the check-backs of every earlier half message. Long outages of a
+/// broker are only provided for while named transactions are in use.
+pub(super) fn floor_until_ms(now_ms: EpochMs, found: &NameResult) -> EpochMs {
+    let [usual_ms, longest_ms] = CHECK_BACK_WINDOWS_MS;
+    (now_ms + usual_ms).max((found.latest_half / 1_000).cast_signed() + longest_ms)
+}
+
 impl NameService {
+    /// For a cancel over HTTP, which every proxy runs: makes the open transactions of these names void.
+    pub(crate) async fn cancel_transactions(
+        &self,
+        topic: &str,
+        names: &[&str],
+    ) -> Result<(), LookupError> {
+        let now_ms = self.timers.now_ms();
+        let cancel = |name: &&str| {
+            let entry =
+                self.table.enter(TopicAndName { topic: topic.into(), name: (*name).into() });
+            let running = self.table.find(&entry.of);
+            let stamp = self.table.stamp(now_ms, 0, |it| it.next(&entry, running.latest_time()))?;
+            entry.raise_floor(stamp);
+            let until_ms = floor_until_ms(now_ms, &running);
+            // Without a broker, no journal queue gets it.
+            Some((CancelRecord::floor(topic.as_bytes(), name, stamp.time, until_ms, ""), entry))
+        };
+        let (floors, _entries): (_, Vec<_>) = names.iter().filter_map(cancel).unzip();
+        self.write_floors(floors, Instant::now() + STEP_TIMEOUT.get()).await
+    }
+
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
     /// commit needs no response from a peer.
     pub(super) fn expect_commit(&self, of: &TopicAndName, stamp: Stamp) {

@@ -103,8 +103,11 @@ impl Store {
         &self,
         names: &[(&str, &str)],
     ) -> Result<Vec<u64>, LookupError> {
-        // The floor of a message that has just been delivered may still be queued.
-        self.sync().await?;
+        // The floor of a message that has just been delivered may still be queued. A full disk
+        // could block the sync.
+        if self.rejection().is_none() {
+            self.sync().await?;
+        }
         let key_of = |(topic, name): &(&str, &str)| CancelRecord::name_key(topic.as_bytes(), name);
         let matches = self.find_cancels(names.iter().map(key_of).collect()).await?;
         let highest = |key| matches.of(key).iter().filter_map(CancelRecord::floor_time).max();

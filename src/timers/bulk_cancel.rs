@@ -37,11 +37,7 @@ impl Names<'_> {
 
     /// Set if every key is the mark of a `SCHEDULE_NAME`.
     fn schedule_names(&self) -> Option<Vec<KeyQuery>> {
-        let query = |key: &&[u8]| match Mark::parse(key)? {
-            Mark::Name(name) => Some(KeyQuery::name(self.topic?, name)),
-            _ => None,
-        };
-        self.keys.iter().map(query).collect()
+        self.keys.iter().map(|key| Some(KeyQuery::name(self.topic?, Mark::name_in(key)?))).collect()
     }
 
     fn is_id_of(&self, at: usize, timer: &Timer) -> bool {

@@ -328,10 +328,7 @@ impl Selector {
 
     /// Set if the key is the mark of a `SCHEDULE_NAME`.
     fn schedule_name(&self) -> Option<&str> {
-        match Mark::parse(self.topic_and_key().1) {
-            Some(Mark::Name(name)) => Some(name),
-            _ => None,
-        }
+        Mark::name_in(self.topic_and_key().1)
     }
 
     fn history_query(&self, records: &[Found]) -> HistoryQuery {

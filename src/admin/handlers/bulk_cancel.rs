@@ -61,6 +61,10 @@ async fn cancel_lines(
     lines: &[&str],
     call: ApiCall,
 ) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
+    let names: Option<Vec<_>> = lines.iter().map(|it| Mark::name_in(it.as_bytes())).collect();
+    if let Some((topic, names)) = topic.zip(names) {
+        api.names.cancel_transactions(topic, &names).await?;
+    }
     // Peers of every release read plain lines.
     let plain = CancelListQuery { topic: topic.map(Into::into), ..CancelListQuery::default() };
     let request = call.request.clone().query(&plain).body(lines.join("\n"));

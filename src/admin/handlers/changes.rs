@@ -145,6 +145,12 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
         ChangeQuery::Key(it) => by_key(Some(it.topic), it.key, it.tag, &call)?,
         ChangeQuery::Name(it) => by_schedule_name(Some(it.topic), &it.name, &call)?,
     };
+    // With a wrong `expect`, the request must change nothing. A peer has checked it already.
+    if let (ChangeQuery::Name(it), Operation::Cancel) = (&query, operation)
+        && (expect.is_none() || call.is_forwarded())
+    {
+        Box::pin(api.names.cancel_transactions(&it.topic, &[&it.name])).await?;
+    }
     if !call.peers.has_peers() {
         return change(api, &selector, operation, expect, call).await;
     }

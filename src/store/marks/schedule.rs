@@ -8,6 +8,16 @@ use crate::store::message::Hold;
 /// The expiry of a message that has been restored after it had expired.
 pub(crate) const NEVER_EXPIRES: u64 = u64::MAX;
 
+impl<'a> Mark<'a> {
+    /// The name, if the word is the mark of one.
+    pub(crate) fn name_in(word: &'a [u8]) -> Option<&'a str> {
+        match Self::parse(word)? {
+            Self::Name(name) => Some(name),
+            _ => None,
+        }
+    }
+}
+
 impl Hold {
     /// Parses no other mark, because every delivery and replace asks for these.
     fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {

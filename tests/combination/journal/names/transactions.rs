@@ -4,7 +4,7 @@ use super::sender::{named, with_expiry};
 use super::{NAME, Test, assert_response};
 use crate::child_guard::{now_ms, poll_until};
 use crate::clock::Clock;
-use crate::journal::{A, B};
+use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
 use crate::wire::request::{END_TRANSACTION, VIEW};
@@ -199,4 +199,19 @@ fn a_keep_that_overtakes_a_commit_yields_to_it() {
         test.await_transactions();
         test.finish(&[if decision == Decision::Commit { &half.0 } else { &kept }]);
     }
+}
+
+#[test]
+fn an_operators_cancel_by_name_covers_an_open_transaction() {
+    let mut test = Test::journal_pair();
+    test.apply(B, "replace");
+    let halves = [NAME, "listed"].map(|name| test.prepare(named(name, "replace", 0)));
+    test.expect_exit(B, &["cancel", NAME, "--topic", TOPIC], 0);
+    let list = test.group.api(B, "POST", &format!("timers/cancel?topic={TOPIC}"), "listed");
+    assert_eq!(list.status, 200);
+    for half in &halves {
+        test.end(half, Decision::Commit);
+    }
+    test.await_transactions();
+    test.finish(&[]);
 }
