@@ -5,7 +5,7 @@
 //! 'k' key ─► due time, length of the topic, topic, hash of each lookup key
 //! 'n' hash of a lookup key, key ─► nothing
 //! 'h' ring position ─► a tombstone record    't' hash of a transaction mark ─► acceptance time
-//! 'c' latest due time, key ─► the tombstone record of a cancel
+//! 'c' latest due time, key ─► the tombstone record of a cancel; a floor has its time for an id
 //! 'w' hash in the cancel record of a transaction ─► the time until which it is needed
 //! 's' ─► the checkpoint, as JSON             'o' ─► the overrides, as JSON
 //! ```
@@ -440,7 +440,9 @@ fn put_cancel(
 ) {
     let record = tombstone.to_cancel_record(key, "");
     let due_ms = record.map(|it| it.latest_due_ms).unwrap_or_default();
-    batch.put(&[cancels_from(due_ms), key_bytes(key)].concat(), encoded);
+    // A compaction can repeat a floor after a higher one of its name.
+    let id = record.and_then(|it| it.floor_time()).map_or(key.id, TimerId);
+    batch.put(&[cancels_from(due_ms), key_bytes(MessageKey { id, ..key })].concat(), encoded);
     if record.is_some_and(|record| record.is_transaction()) {
         batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }

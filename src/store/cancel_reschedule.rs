@@ -181,7 +181,7 @@ impl Store {
     ) -> ChangeFuture {
         let mut removal = self.removal(&found.held, found.lsn);
         removal.set_ended_as(EndedAs::Replaced);
-        // The former owner of a message asks what has become of it.
+        // A former owner reports the message as transferred, so its outcome must stay in the history.
         if by.covers(&found.held.hold) && !found.held.hold.has_origin() {
             removal.set_covered();
         }

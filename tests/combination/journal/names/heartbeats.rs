@@ -3,7 +3,7 @@
 use super::sender::named;
 use super::{NAME, Test};
 use crate::child_guard::poll_until;
-use crate::journal::{A, B, TOPIC};
+use crate::journal::{A, B, TOPIC, journal_topic};
 use crate::runner::TIMEOUT;
 use crate::scenario::{HOUR, Kind};
 use crate::wire::response::OK;
@@ -70,4 +70,18 @@ fn replaced_messages_have_a_history_of_their_own() {
     assert_eq!(Vec::from_iter(entries.map(|it| it.unwrap().file_name())), ["replaced"]);
     test.start(A);
     assert_eq!(test.state(A, &old), "replaced");
+}
+
+#[test]
+fn a_replace_outlasts_the_loss_of_its_tombstone_at_the_broker() {
+    let mut test = Test::journal_pair();
+    test.apply(A, "replace");
+    let offset = test.broker.end_offset(&journal_topic(A));
+    let newest = test.apply(A, "replace");
+    test.broker.truncate(&journal_topic(A), offset);
+    let is_refilled = || test.group.process(A).log().contains("journal compacted").then_some(());
+    poll_until(TIMEOUT, || "a refill".into(), is_refilled);
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.finish(&[&newest]);
 }
