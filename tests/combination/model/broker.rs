@@ -247,8 +247,12 @@ impl Broker {
 
     /// Each check-back stores the half message again, without its flag, and names the new offsets.
     pub(super) fn check_backs(&mut self) -> Vec<Packet> {
-        let limit = now_ms() - CHECK_INTERVAL_MS;
-        let halves: Vec<_> = self.open.extract_if(.., |half| half.stored_ms <= limit).collect();
+        // A response that takes longer than the interval names an old offset, and ends nothing.
+        let is_due = |half: &mut Record| {
+            let intervals = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0).clamp(1, 5);
+            half.stored_ms + intervals * CHECK_INTERVAL_MS <= now_ms()
+        };
+        let halves: Vec<_> = self.open.extract_if(.., is_due).collect();
         let check = |mut half: Record| {
             let count = half.number("TRANSACTION_CHECK_TIMES").unwrap_or(0);
             half.set("TRANSACTION_CHECK_TIMES", count + 1);
