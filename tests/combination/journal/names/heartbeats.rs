@@ -40,7 +40,7 @@ fn an_import_skips_replaced_messages_however_their_successors_have_ended() {
     let mut test = Test::journal_pair();
     let names = ["pending", "delivered", "cancelled", "cancelled-by-id"];
     for name in names {
-        test.accept(A, &named(name, "replace", 100 * HOUR));
+        test.accept(A, &named(name, "replace", 90 * HOUR));
     }
     let exported = test.group.members[A].endpoint.export(TOPIC);
     let later = names.map(|name| named(name, "replace", HOUR * i64::from(name != "delivered")));
