@@ -60,7 +60,9 @@ public final class SpringRecipes {
     /** Returns false if a cancel was too late. Retries for 45 s, which outlasts a takeover. */
     boolean send(Message<?> message) throws Exception {
         long deadlineMs = System.currentTimeMillis() + 45_000;
+        boolean isCancel = "cancel".equals(message.getHeaders().get("SCHEDULE_MODE"));
         Object dueMs = message.getHeaders().get("__STARTDELIVERTIME");
+        if (dueMs == null && !isCancel) throw new IllegalArgumentException("set __STARTDELIVERTIME");
         while (true) {
             Exception failure;
             try {
@@ -68,7 +70,7 @@ public final class SpringRecipes {
                 if (status == SendStatus.SEND_OK) return true;
                 failure = new IllegalStateException("unconfirmed: " + status);
                 // The message is held. Once it is due, every further attempt would arrive too.
-                if (dueMs == null || Long.parseLong(dueMs.toString()) <= System.currentTimeMillis()) throw failure;
+                if (!isCancel) deadlineMs = Math.min(deadlineMs, Long.parseLong(dueMs.toString()) - 5_000);
             } catch (MessagingException e) {
                 int code = responseCode(e.getCause());
                 if (code == 604) return false;
@@ -85,4 +87,8 @@ public final class SpringRecipes {
         return e instanceof MQClientException ? ((MQClientException) e).getResponseCode() : -1;
     }
     // END docs/guide/named-messages.md
+
+    void sendWithoutDueTime(String body) throws Exception {
+        send(MessageBuilder.withPayload(body).build());
+    }
 }

@@ -1,7 +1,10 @@
-//! The recipes of docs/guide/named-messages.md, run with the Java clients and RocketMQ-Spring.
+//! The recipes of docs/guide/named-messages.md, run with Java, RocketMQ-Spring, Go and Python.
 
 mod recipes;
+mod takeover;
+mod watchdog;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -14,9 +17,14 @@ use crate::proxy::ProxyProcess;
 use recipes::{RecipeClient, Recipes};
 
 const PAGE: &str = "docs/guide/named-messages.md";
-/// In the order in which the page shows each recipe.
-const SOURCES: [&str; 2] =
-    ["tests/clients/java/src/recipes/JavaRecipes.java", "tests/clients/spring/SpringRecipes.java"];
+/// The line above a code block of the page, and the file in tests/clients that has its code.
+const SOURCES: [(&str, &str); 5] = [
+    ("Java:", "java/src/recipes/JavaRecipes.java"),
+    ("Java consumer:", "java/src/recipes/Watchdog.java"),
+    ("RocketMQ-Spring:", "spring/SpringRecipes.java"),
+    ("Go:", "go/recipes.go"),
+    ("Python:", "python/recipes.py"),
+];
 
 // The recipes have these values built in, so the tests pass them times in the past.
 const PAYMENT_TIMEOUT_MS: i64 = 1_800_000;
@@ -33,53 +41,83 @@ fn guide_shows_the_code_that_runs() {
     let page = read(PAGE);
     let (_, rest) = page.split_once("\n## Recipes\n").expect("a section with recipes");
     let section = rest.split("\n## ").next().unwrap();
-    let blocks: Vec<_> = section.split("```").skip(1).step_by(2).collect();
-    for (position, name) in SOURCES.into_iter().enumerate() {
-        let shown: Vec<_> = blocks
-            .iter()
-            .skip(position)
-            .step_by(SOURCES.len())
-            .map(|block| block.strip_prefix("java\n").expect("a Java block"))
-            .collect();
-        let source = read(name);
-        let (_, code) = source.split_once(&format!("    // BEGIN {PAGE}\n")).expect(name);
-        let (code, _) = code.split_once(&format!("    // END {PAGE}\n")).expect(name);
-        let lines = code.lines().map(|line| line.strip_prefix("    ").unwrap_or(line));
-        let shown = shown.join("\n");
-        assert_eq!(shown.lines().collect::<Vec<_>>(), lines.collect::<Vec<_>>(), "{name}");
+    let parts: Vec<_> = section.split("```").collect();
+    let mut shown = BTreeMap::<_, Vec<_>>::new();
+    for (text, block) in parts.iter().zip(&parts[1..]).step_by(2) {
+        let label = text.trim_end().lines().last().unwrap();
+        shown.entry(label).or_default().extend(block.lines().skip(1).filter(|it| !it.is_empty()));
     }
+    for (label, name) in SOURCES {
+        let source = read(&format!("tests/clients/{name}"));
+        let (_, code) = source.split_once(&format!(" BEGIN {PAGE}\n")).expect(name);
+        let (code, _) = code.split_once(&format!(" END {PAGE}\n")).expect(name);
+        let (code, comment) = code.rsplit_once('\n').expect(name);
+        let indent = comment.trim_end_matches(['/', '#']);
+        let lines = code.lines().filter(|it| !it.is_empty());
+        let lines: Vec<_> = lines.map(|it| it.strip_prefix(indent).unwrap_or(it)).collect();
+        assert_eq!(shown.remove(label), Some(lines), "{name}");
+    }
+    assert!(shown.is_empty(), "no test runs {shown:?}");
 }
 
 #[test]
 fn recipes_work_with_java_4_3_0() {
-    check_recipes(&RecipeClient::java("4.3.0"));
+    check_recipes(RecipeClient::Java("4.3.0"));
 }
 
 #[test]
 fn recipes_work_with_java_4_9_7() {
-    check_recipes(&RecipeClient::java("4.9.7"));
+    check_recipes(RecipeClient::Java("4.9.7"));
 }
 
 #[test]
 fn recipes_work_with_java_5_3_3() {
-    check_recipes(&RecipeClient::java("5.3.3"));
+    check_recipes(RecipeClient::Java("5.3.3"));
 }
 
 #[test]
 #[ignore = "needs a large download; run tests/run.sh interop"]
 fn recipes_work_with_spring() {
-    check_recipes(&RecipeClient::spring());
+    check_recipes(RecipeClient::Spring);
 }
 
-/// The checks share one Java process, because JVMs start slowly.
-fn check_recipes(client: &RecipeClient) {
+#[test]
+fn recipes_work_with_go() {
+    check_recipes(RecipeClient::Go);
+}
+
+#[test]
+fn recipes_work_with_python() {
+    if let Some(python) = RecipeClient::python() {
+        check_recipes(python);
+    }
+}
+
+/// The checks share one process, because JVMs start slowly.
+fn check_recipes(client: RecipeClient) {
     let harness = harness::lock();
     let topic = harness.topic("Recipes", 1);
     let mut proxy = harness.proxy();
     let mut recipes = Recipes::start(client, &harness.cluster.scratch(), &proxy.namesrv, &topic);
-    check_deliveries(&harness, &proxy, &mut recipes, &topic);
-    check_late_cancel(&mut proxy, &mut recipes, &topic);
-    check_silent_peer(&harness, &mut proxy, &mut recipes, client);
+    let reply = recipes.call("sendWithoutDueTime body");
+    assert!(reply.starts_with("threw ") && reply.contains("set __STARTDELIVERTIME"), "{reply}");
+    // Go and Python have only the order timeout, whose deliveries the takeover test checks.
+    if matches!(client, RecipeClient::Java(_) | RecipeClient::Spring) {
+        check_deliveries(&harness, &proxy, &mut recipes, &topic);
+    }
+    // Python cannot see code 604.
+    if client != RecipeClient::Python {
+        check_late_cancel(&mut proxy, &mut recipes, &topic);
+    }
+
+    let mut peer = harness.proxy();
+    peer.kill();
+    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+    check_due_message_is_sent_once(&proxy, &mut recipes);
+    // The other helpers retry in the takeover test.
+    if client == RecipeClient::Spring {
+        check_retries(&proxy, &mut peer, &mut recipes);
+    }
 }
 
 fn check_deliveries(harness: &Harness, proxy: &ProxyProcess, recipes: &mut Recipes, topic: &str) {
@@ -145,39 +183,46 @@ fn check_late_cancel(proxy: &mut ProxyProcess, recipes: &mut Recipes, topic: &st
     assert_eq!(recipes.call("orderPaid last"), "returned false");
 }
 
-/// Codes 10 and 2: the helper sends again until the peer is back, unless the message is due.
-fn check_silent_peer(
-    harness: &Harness,
-    proxy: &mut ProxyProcess,
-    recipes: &mut Recipes,
-    client: &RecipeClient,
-) {
-    let mut peer = harness.proxy();
-    peer.kill();
-    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+/// Code 10: every further attempt would arrive too, also one that starts just before the due time.
+fn check_due_message_is_sent_once(proxy: &ProxyProcess, recipes: &mut Recipes) {
+    let error = match recipes.client {
+        RecipeClient::Python => "No route info",
+        RecipeClient::Go => "unconfirmed: status 1",
+        _ => "unconfirmed: FLUSH_DISK_TIMEOUT",
+    };
+    // Afterwards, the client is connected and the proxy knows the broker's settings.
+    await_condition("a first send to be held", || {
+        recipes.call(&format!("orderPlaced first {}", now_ms() - PAYMENT_TIMEOUT_MS));
+        proxy.metric("names_unconfirmed_total") > 0
+    });
+    for due_in_ms in [0, 900] {
+        let before = proxy.metric("names_unconfirmed_total");
+        let placed_ms = now_ms() + due_in_ms - PAYMENT_TIMEOUT_MS;
+        let reply = recipes.call(&format!("orderPlaced due-in-{due_in_ms} {placed_ms}"));
+        assert!(reply.starts_with("threw ") && reply.contains(error), "{reply}");
+        assert_eq!(proxy.metric("names_unconfirmed_total"), before + 1);
+    }
+}
 
-    let reply = recipes.call(&format!("heartbeat overdue {}", now_ms() - SILENCE_MS));
-    assert!(reply.starts_with("threw ") && reply.contains("FLUSH_DISK_TIMEOUT"), "{reply}");
-    assert_eq!(proxy.metric("names_unconfirmed_total"), 1);
-
+/// Codes 10 and 2: the helper sends again until the peer is back.
+fn check_retries(proxy: &ProxyProcess, peer: &mut ProxyProcess, recipes: &mut Recipes) {
     let heartbeat = format!("heartbeat unconfirmed {}", now_ms() + 3_600_000);
     for (command, requests, expected) in [
         (heartbeat.as_str(), 1, "returned"),
-        ("orderPaid undecided", client.attempts_when_busy, "returned true"),
+        // The client itself makes three attempts after code 2.
+        ("orderPaid undecided", 3, "returned true"),
     ] {
         let unconfirmed = || proxy.metric("names_unconfirmed_total");
         let enough = unconfirmed() + ATTEMPTS_DURING_OUTAGE * requests;
-        std::thread::scope(|scope| {
-            let reply = scope.spawn(|| recipes.call(command));
-            await_condition("several attempts", || unconfirmed() >= enough);
-            peer.restart();
-            assert_eq!(reply.join().unwrap(), expected);
-        });
+        recipes.begin(command);
+        await_condition("several attempts", || unconfirmed() >= enough);
+        peer.restart();
+        assert_eq!(recipes.reply(), expected);
         peer.kill();
     }
 }
 
-fn await_condition(what: &str, is_met: impl Fn() -> bool) {
+fn await_condition(what: &str, mut is_met: impl FnMut() -> bool) {
     poll_until(RECEIVE_TIMEOUT, || what.to_owned(), || is_met().then_some(()));
 }
 

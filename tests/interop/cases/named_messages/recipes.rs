@@ -1,5 +1,5 @@
-//! Controls the Java process that runs the guide's recipes. The protocol is documented in
-//! tests/clients/java/src/recipes/Runner.java.
+//! Controls a process that runs the guide's recipes. The protocol is documented in
+//! tests/clients/README.md.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -8,40 +8,72 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use crate::child_guard::{append_to, tail};
 use crate::cluster::{JVM_FLAGS, dir_variable, from_env};
 
-/// A stock client, and the class that has its recipes.
-pub(super) struct RecipeClient {
-    class_path: String,
-    class: &'static str,
-    /// How often the client library itself sends a request that gets code 2.
-    pub(super) attempts_when_busy: u64,
+const PYTHON_VAR: &str = "ROCKETMQ_TIMER_PROXY_TEST_CLIENT_PYTHON";
+
+/// A stock client with its recipes.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum RecipeClient {
+    Java(&'static str),
+    /// Java 4.9.7 with the consumer for offline detection.
+    Watchdog,
+    Spring,
+    Go,
+    Python,
 }
 
 impl RecipeClient {
-    pub(super) fn java(version: &str) -> RecipeClient {
-        let jars = from_env(&dir_variable("JARS", version));
-        let classes = from_env(&dir_variable("CLASSES", version));
-        RecipeClient {
-            class_path: format!("{}:{}/*", classes.display(), jars.display()),
-            class: "recipes.JavaRecipes",
-            attempts_when_busy: if version.starts_with("4.") { 1 } else { 3 },
-        }
+    /// `None` if tests/run.sh has left the client out, as it does except on x86-64.
+    pub(super) fn python() -> Option<RecipeClient> {
+        std::env::var_os(PYTHON_VAR).map(|_| Self::Python)
     }
 
-    pub(super) fn spring() -> RecipeClient {
-        let dir = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_SPRING")
-            .expect("run this test through tests/run.sh interop, which provides RocketMQ-Spring");
-        // The runner is among the classes of every Java version, and uses no client itself.
-        let runner = from_env(&dir_variable("CLASSES", "5.3.3"));
-        RecipeClient {
-            class_path: format!("{dir}:{dir}/jars/*:{}", runner.display()),
-            class: "SpringRecipes",
-            attempts_when_busy: 3,
+    /// The reply to a confirmed cancel.
+    pub(super) fn cancelled(self) -> &'static str {
+        if self == Self::Python { "returned" } else { "returned true" }
+    }
+
+    fn command(self, home: &Path) -> Command {
+        match self {
+            Self::Java(version) => java(home, &class_path(version), "recipes.JavaRecipes"),
+            Self::Watchdog => java(home, &class_path("4.9.7"), "recipes.WatchdogRecipes"),
+            Self::Spring => {
+                let dir = std::env::var("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_SPRING").expect(
+                    "run this test through tests/run.sh interop, which provides RocketMQ-Spring",
+                );
+                // The runner is among the classes of every Java version, and uses no client itself.
+                let runner = from_env(&dir_variable("CLASSES", "5.3.3"));
+                java(home, &format!("{dir}:{dir}/jars/*:{}", runner.display()), "SpringRecipes")
+            }
+            Self::Go => {
+                let mut command = Command::new(from_env("ROCKETMQ_TIMER_PROXY_TEST_GO"));
+                command.arg("recipes");
+                command
+            }
+            Self::Python => {
+                let mut command = Command::new("python3");
+                command.arg(from_env(PYTHON_VAR).join("recipes.py")).env("HOME", home);
+                command
+            }
         }
     }
+}
+
+fn class_path(version: &str) -> String {
+    let jars = from_env(&dir_variable("JARS", version));
+    let classes = from_env(&dir_variable("CLASSES", version));
+    format!("{}:{}/*", classes.display(), jars.display())
+}
+
+fn java(home: &Path, class_path: &str, class: &str) -> Command {
+    let mut command = Command::new("java");
+    command.args(JVM_FLAGS).arg(format!("-Duser.home={}", home.display()));
+    command.args(["-cp", class_path, "recipes.Runner", class]);
+    command
 }
 
 /// The process exits when its stdin closes, so it never outlives the test process.
 pub(super) struct Recipes {
+    pub(super) client: RecipeClient,
     process: Child,
     stdin: ChildStdin,
     stdout: BufReader<ChildStdout>,
@@ -50,29 +82,32 @@ pub(super) struct Recipes {
 
 impl Recipes {
     /// Returns when the producer has started. Client logs go to `home`.
-    pub(super) fn start(client: &RecipeClient, home: &Path, namesrv: &str, topic: &str) -> Recipes {
+    pub(super) fn start(client: RecipeClient, home: &Path, namesrv: &str, topic: &str) -> Recipes {
         let log = home.join("stderr.log");
-        let mut process = Command::new("java")
-            .args(JVM_FLAGS)
-            .arg(format!("-Duser.home={}", home.display()))
-            .args(["-cp", client.class_path.as_str(), "recipes.Runner"])
-            .args([client.class, namesrv, topic])
+        let mut process = client
+            .command(home)
+            .args([namesrv, topic])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(append_to(&log))
             .spawn()
-            .expect("java starts");
+            .expect("the runner starts");
         let stdin = process.stdin.take().expect("stdin is piped");
         let stdout = BufReader::new(process.stdout.take().expect("stdout is piped"));
-        let mut recipes = Recipes { process, stdin, stdout, log };
-        assert_eq!(recipes.read_line(), "ready");
+        let mut recipes = Recipes { client, process, stdin, stdout, log };
+        assert_eq!(recipes.reply(), "ready");
         recipes
     }
 
     /// Runs `METHOD ID [EPOCH_MS]` and returns the reply. The client's timeouts limit the wait.
     pub(super) fn call(&mut self, command: &str) -> String {
+        self.begin(command);
+        self.reply()
+    }
+
+    /// Starts a call without waiting for its reply.
+    pub(super) fn begin(&mut self, command: &str) {
         writeln!(self.stdin, "{command}").expect("the runner is running");
-        self.read_line()
     }
 
     /// Calls a recipe that sends a message, and asserts that it succeeds.
@@ -80,7 +115,8 @@ impl Recipes {
         assert_eq!(self.call(&format!("{method} {id} {time_ms}")), "returned", "{method} {id}");
     }
 
-    fn read_line(&mut self) -> String {
+    /// The reply of the call that ends next.
+    pub(super) fn reply(&mut self) -> String {
         let mut line = String::new();
         let length = self.stdout.read_line(&mut line).expect("the runner prints text");
         assert_ne!(length, 0, "the runner has exited: {}", tail(&self.log, 4000));

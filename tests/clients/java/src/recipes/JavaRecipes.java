@@ -63,7 +63,9 @@ public final class JavaRecipes {
     /** Returns false if a cancel was too late. Retries for 45 s, which outlasts a takeover. */
     boolean send(Message message) throws Exception {
         long deadlineMs = System.currentTimeMillis() + 45_000;
+        boolean isCancel = "cancel".equals(message.getUserProperty("SCHEDULE_MODE"));
         Object dueMs = message.getUserProperty("__STARTDELIVERTIME");
+        if (dueMs == null && !isCancel) throw new IllegalArgumentException("set __STARTDELIVERTIME");
         while (true) {
             Exception failure;
             try {
@@ -71,8 +73,8 @@ public final class JavaRecipes {
                 if (status == SendStatus.SEND_OK) return true;
                 failure = new IllegalStateException("unconfirmed: " + status);
                 // The message is held. Once it is due, every further attempt would arrive too.
-                if (dueMs == null || Long.parseLong(dueMs.toString()) <= System.currentTimeMillis()) throw failure;
-            } catch (MQBrokerException | MQClientException | RemotingException e) {
+                if (!isCancel) deadlineMs = Math.min(deadlineMs, Long.parseLong(dueMs.toString()) - 5_000);
+            } catch (MQBrokerException | MQClientException | RemotingException | IllegalStateException e) {
                 int code = responseCode(e);
                 if (code == 604) return false;
                 if (code == 13 || code == 16) throw e;
@@ -88,4 +90,8 @@ public final class JavaRecipes {
         return e instanceof MQClientException ? ((MQClientException) e).getResponseCode() : -1;
     }
     // END docs/guide/named-messages.md
+
+    void sendWithoutDueTime(String body) throws Exception {
+        send(new Message(topic, body.getBytes(UTF_8)));
+    }
 }

@@ -11,8 +11,7 @@ import java.time.Instant;
 /**
  * Calls the recipes of docs/guide/named-messages.md: {@code Runner CLASS NAMESRV TOPIC}.
  *
- * <p>It prints {@code ready}, then reads lines of the form {@code METHOD ID [EPOCH_MS]} until stdin closes.
- * The reply to each is {@code returned [VALUE]} or {@code threw EXCEPTION}.
+ * <p>tests/clients/README.md describes its input and output.
  */
 public final class Runner {
     public static void main(String[] args) {
@@ -24,7 +23,8 @@ public final class Runner {
             replies.println("ready");
             BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
             for (String line = input.readLine(); line != null; line = input.readLine()) {
-                replies.println(call(recipes, line.split(" ")));
+                String[] words = line.split(" ");
+                new Thread(() -> replies.println(call(recipes, words))).start();
             }
         } catch (Throwable failure) {
             failure.printStackTrace();
@@ -34,13 +34,13 @@ public final class Runner {
         System.exit(0);
     }
 
-    private static String call(Object recipes, String[] words) throws ReflectiveOperationException {
+    private static String call(Object recipes, String[] words) {
         boolean hasTime = words.length > 2;
         Class<?>[] types = hasTime ? new Class<?>[] {String.class, Instant.class} : new Class<?>[] {String.class};
         Object[] values = hasTime ? new Object[] {words[1], Instant.ofEpochMilli(Long.parseLong(words[2]))} : new Object[] {words[1]};
-        Method method = recipes.getClass().getDeclaredMethod(words[0], types);
-        method.setAccessible(true);
         try {
+            Method method = recipes.getClass().getDeclaredMethod(words[0], types);
+            method.setAccessible(true);
             Object value = method.invoke(recipes, values);
             return value == null ? "returned" : "returned " + value;
         } catch (InvocationTargetException failure) {
@@ -49,6 +49,8 @@ public final class Runner {
                 text.append(' ').append(cause);
             }
             return text.toString().replace('\n', ' ');
+        } catch (ReflectiveOperationException failure) {
+            return "threw " + failure;
         }
     }
 }

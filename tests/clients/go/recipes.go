@@ -1,0 +1,107 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/apache/rocketmq-client-go/v2"
+	"github.com/apache/rocketmq-client-go/v2/primitive"
+	"github.com/apache/rocketmq-client-go/v2/producer"
+)
+
+// BEGIN docs/guide/named-messages.md
+func orderPlaced(producer rocketmq.Producer, topic, orderID string, placedAt time.Time) error {
+	dueMs := placedAt.Add(30 * time.Minute).UnixMilli()
+	message := primitive.NewMessage(topic, []byte("close "+orderID))
+	message.WithProperty("__STARTDELIVERTIME", strconv.FormatInt(dueMs, 10))
+	message.WithProperty("SCHEDULE_NAME", "payment-timeout:"+orderID)
+	_, err := send(producer, message)
+	return err
+}
+
+func orderPaid(producer rocketmq.Producer, topic, orderID string) (bool, error) {
+	message := primitive.NewMessage(topic, []byte("cancel"))
+	message.WithProperty("SCHEDULE_NAME", "payment-timeout:"+orderID)
+	message.WithProperty("SCHEDULE_MODE", "cancel")
+	return send(producer, message)
+}
+
+// send returns false, nil if a cancel was too late. It retries for 45 s, which outlasts a takeover.
+func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) {
+	deadlineMs := time.Now().UnixMilli() + 45_000
+	isCancel := message.GetProperty("SCHEDULE_MODE") == "cancel"
+	dueMs, err := strconv.ParseInt(message.GetProperty("__STARTDELIVERTIME"), 10, 64)
+	if err != nil && !isCancel {
+		return false, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
+	}
+	for {
+		result, err := producer.SendSync(context.Background(), message)
+		switch {
+		case err == nil && result.Status == primitive.SendOK:
+			return true, nil
+		case err == nil:
+			err = fmt.Errorf("unconfirmed: status %d", result.Status)
+			// The message is held. Once it is due, every further attempt would arrive too.
+			if !isCancel && dueMs-5_000 < deadlineMs {
+				deadlineMs = dueMs - 5_000
+			}
+		case strings.HasPrefix(err.Error(), "CODE: 604,"):
+			return false, nil
+		case strings.HasPrefix(err.Error(), "CODE: 13,"), strings.HasPrefix(err.Error(), "CODE: 16,"):
+			return false, err
+		}
+		if time.Now().UnixMilli() > deadlineMs {
+			return false, err
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+// END docs/guide/named-messages.md
+
+// runRecipes calls the guide's recipes, as tests/clients/README.md describes.
+func runRecipes(nameServers, topic string) error {
+	resolver := primitive.NewPassthroughResolver(strings.Split(nameServers, ";"))
+	sender, err := rocketmq.NewProducer(producer.WithNsResolver(resolver), producer.WithGroupName("go-"+topic))
+	if err != nil {
+		return err
+	}
+	if err := sender.Start(); err != nil {
+		return err
+	}
+	fmt.Println("ready")
+	input := bufio.NewScanner(os.Stdin)
+	for input.Scan() {
+		go func(words []string) {
+			reply, err := callRecipe(sender, topic, words)
+			if err != nil {
+				reply = fmt.Sprintf("threw %q", err)
+			}
+			fmt.Println(reply)
+		}(strings.Fields(input.Text()))
+	}
+	return input.Err()
+}
+
+func callRecipe(sender rocketmq.Producer, topic string, words []string) (string, error) {
+	switch words[0] {
+	case "orderPlaced":
+		placedMs, err := strconv.ParseInt(words[2], 10, 64)
+		if err != nil {
+			return "", err
+		}
+		return "returned", orderPlaced(sender, topic, words[1], time.UnixMilli(placedMs))
+	case "orderPaid":
+		inTime, err := orderPaid(sender, topic, words[1])
+		return fmt.Sprintf("returned %t", inTime), err
+	case "sendWithoutDueTime":
+		_, err := send(sender, primitive.NewMessage(topic, []byte(words[1])))
+		return "returned", err
+	}
+	return "", fmt.Errorf("unknown method %s", words[0])
+}

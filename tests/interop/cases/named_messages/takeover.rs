@@ -1,0 +1,111 @@
+//! The retry helpers of all clients during one takeover, at the default lease and route refresh.
+
+use serde_json::Value;
+
+use crate::child_guard::{now_ms, poll_until};
+use crate::harness::{Harness, RECEIVE_TIMEOUT, find};
+use crate::http::blocking_request;
+use crate::ports::ReservedPorts;
+use crate::process::Settings;
+use crate::proxy::ProxyProcess;
+
+use super::recipes::{RecipeClient, Recipes};
+use super::{PAYMENT_TIMEOUT_MS, await_condition};
+
+/// Each client runs twice. At the proxy that is killed, it gets connection errors until its next
+/// route refresh. At the standby, it gets codes 10 and 2 until the takeover.
+#[test]
+fn helpers_outlast_a_takeover() {
+    // Journals would stay on the shared cluster.
+    let harness = Harness::start("4.9.7");
+    let topic = harness.topic("Takeover", 1);
+    let (admin_a, admin_b) = (ReservedPorts::new(1), ReservedPorts::new(1));
+    let mut owner = start_member(&harness, "a", &admin_a, &admin_b);
+    let mut standby = start_member(&harness, "b", &admin_b, &admin_a);
+    await_pair(&standby);
+
+    let mut clients = Vec::from_iter(RecipeClient::python());
+    clients.extend([RecipeClient::Go, RecipeClient::Java("4.9.7"), RecipeClient::Java("5.3.3")]);
+    let start_clients = |namesrv: &str| -> Vec<Recipes> {
+        let start = |&client| Recipes::start(client, &harness.cluster.scratch(), namesrv, &topic);
+        clients.iter().map(start).collect()
+    };
+    // Clients choose a name server at random, so leave them only the owner.
+    standby.stop();
+    let mut runners = start_clients(&format!("{};{}", owner.namesrv, standby.namesrv));
+    let placed_ms = now_ms();
+    for number in 0..2 * clients.len() {
+        for order in [format!("moved-{number}"), format!("paid-{number}")] {
+            runners[number % clients.len()].must_send("orderPlaced", &order, placed_ms);
+        }
+    }
+    standby.restart();
+    runners.extend(start_clients(&standby.namesrv));
+    await_pair(&standby);
+    let consumer = harness.direct_consumer(&topic);
+    let unconfirmed = standby.metric("names_unconfirmed_total");
+
+    owner.kill();
+    let moved_ms = placed_ms + 60_000;
+    for (number, runner) in runners.iter_mut().enumerate() {
+        runner.begin(&format!("orderPlaced moved-{number} {moved_ms}"));
+        runner.begin(&format!("orderPaid paid-{number}"));
+    }
+    for (number, runner) in runners.iter_mut().enumerate() {
+        let mut replies = [runner.reply(), runner.reply()];
+        replies.sort();
+        let client = runner.client;
+        assert_eq!(replies, ["returned", client.cancelled()], "runner {number}, {client:?}");
+    }
+    assert!(standby.metric("names_unconfirmed_total") > unconfirmed);
+    assert_eq!(standby.metric("journal_owned"), 2);
+
+    // Deliver whatever is left: one message for each moved order, and none for a paid one.
+    for timer in pending(&standby, &topic) {
+        assert_eq!(timer["dueMs"], moved_ms + PAYMENT_TIMEOUT_MS, "{timer}");
+        let path = format!("/api/v1/timers/{}", timer["id"].as_str().unwrap());
+        // With the timeouts of a release, a busy machine can leave a change undecided.
+        await_condition("the reschedule", || {
+            blocking_request(&standby.admin, "PATCH", &path, r#"{"due": "0s"}"#).status != 503
+        });
+    }
+    let messages = consumer.messages(runners.len(), RECEIVE_TIMEOUT);
+    for number in 0..runners.len() {
+        find(&messages, &format!("close moved-{number}"));
+    }
+    await_condition("all deliveries", || pending(&standby, &topic).is_empty());
+    assert_eq!(harness.stored_count(&topic, 1), i64::try_from(runners.len()).unwrap());
+}
+
+fn start_member(
+    harness: &Harness,
+    name: &str,
+    admin: &ReservedPorts,
+    peer: &ReservedPorts,
+) -> ProxyProcess {
+    let flags = ["--journal", "--name", name, "--standby-for", "a,b", "--peers", &peer.address()];
+    ProxyProcess::start_configured(&harness.cluster.namesrv, |settings| {
+        // With longer timeouts, a request would wait for the takeover instead of failing.
+        Settings { admin: admin.address(), has_short_timeouts: true, ..settings }.flags(&flags)
+    })
+}
+
+/// Waits until each proxy owns its journal and stands by for the other.
+fn await_pair(proxy: &ProxyProcess) {
+    let rows = || get_list(proxy, "/api/v1/journal", "journals");
+    let is_settled = |row: &&Value| {
+        let role = if row["name"] == row["journal"] { "owner" } else { "standby" };
+        row["role"] == role && row["owner"] == row["journal"]
+    };
+    let is_pair = || (rows().iter().filter(is_settled).count() == 4).then_some(());
+    poll_until(RECEIVE_TIMEOUT, || format!("a pair: {:?}", rows()), is_pair);
+}
+
+fn pending(proxy: &ProxyProcess, topic: &str) -> Vec<Value> {
+    get_list(proxy, &format!("/api/v1/timers?topic={topic}"), "messages")
+}
+
+fn get_list(proxy: &ProxyProcess, path: &str, field: &str) -> Vec<Value> {
+    let response: Value = serde_json::from_str(&proxy.admin_get(path)).unwrap();
+    response[field].as_array().expect(field).clone()
+}
