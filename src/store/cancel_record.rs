@@ -105,6 +105,8 @@ pub(super) enum CancelSearch {
     Unconfirmed,
     /// Those that say which records may be missing.
     Gaps,
+    /// Also reads the files of transient records, which are not indexed.
+    Transient,
 }
 
 impl CancelSearch {
@@ -113,6 +115,7 @@ impl CancelSearch {
             Self::Key(key) => xxh3_64_with_seed(&key.id.0.to_le_bytes(), key.hash),
             Self::Unconfirmed => 1,
             Self::Gaps => 3,
+            Self::Transient => 4,
         }
     }
 }

@@ -138,7 +138,7 @@ impl Store {
             (has_result || it.is_unconfirmed()) && due_times.contains_key(&it.place.1)
         };
         let key_of = |it: &&Found| CancelSearch::Key(MessageKey::of(it.held.id, &it.held.hold));
-        let searches = records.iter().map(key_of).collect();
+        let searches = records.iter().map(key_of).chain([CancelSearch::Transient]).collect();
         let (mut records, _) = self.scan_cancels(Some(searches), due_ms, is_wanted).await?;
         // A result replaces the unconfirmed cancel.
         records.sort_by_key(|record| !record.is_unconfirmed());
@@ -259,8 +259,11 @@ impl Store {
                     records.push(*record);
                 }
             };
-            let blocks =
+            let wants_transient =
+                searches.iter().flatten().any(|it| *it == CancelSearch::Transient);
+            let mut blocks =
                 searches.map(|it| finder.key_index.locate_cancels(&it)).unwrap_or_default();
+            blocks.skips_transient = !wants_transient;
             let files = finder.files();
             let horizon = checkpoint
                 .cancels

@@ -53,7 +53,7 @@ pub(in super::super) struct CancelFile {
     /// Whether it has records of messages that another store has accepted.
     pub(super) has_imports: bool,
     /// Whether all its records are transient.
-    pub(super) is_transient: bool,
+    pub(in super::super) is_transient: bool,
 }
 
 /// The due times before which finding no cancel record proves nothing.
@@ -110,13 +110,15 @@ pub(in super::super) struct CancelBlocks {
     pub(in super::super) indexed: BTreeMap<u32, u64>,
     /// The file number and offset of each indexed block that may have a match.
     pub(in super::super) matches: BTreeSet<(u32, u64)>,
+    pub(in super::super) skips_transient: bool,
 }
 
 impl CancelBlocks {
     fn offsets_in(&self, file: &CancelFile) -> impl Iterator<Item = Range<u64>> {
         let indexed = self.indexed.get(&file.number).map_or(0, |len| file.len.min(*len));
         let matches = self.matches.range((file.number, 0)..(file.number, indexed));
-        let rest = Some(indexed..file.len).filter(|rest| !rest.is_empty());
+        let is_skipped = self.skips_transient && file.is_transient;
+        let rest = Some(indexed..file.len).filter(|rest| !rest.is_empty() && !is_skipped);
         matches.map(|(_, offset)| *offset..offset + 1).chain(rest)
     }
 }

@@ -103,6 +103,7 @@ impl KeyDatabase {
         far_dir: &Path,
         format: &Format,
     ) -> io::Result<bool> {
+        let files: Vec<_> = files.iter().filter(|file| !file.is_transient).collect();
         let numbers = files.iter().map(|file| file.number).collect::<BTreeSet<_>>();
         self.live_cancel_files.store(Some(numbers.into()));
         let indexed = self.indexed_cancels()?;
