@@ -184,23 +184,25 @@ impl Finder {
     }
 
     fn locate_in_slots(&self, searches: &[PageSearch]) -> Result<Vec<Vec<SlotLocation>>, NotReady> {
-        let requests = searches.iter().map(|search| &search.request);
-        let topics = match requests.clone().any(|it| it.query.searches_all_topics()) {
+        let topics = match searches.iter().any(|it| it.request.query.searches_all_topics()) {
             true => self.key_index.topics()?,
             false => Vec::new(),
         };
         self.key_index.with_cursor(|cursor| {
-            let locate = |request: &PageRequest| {
+            let locate = |PageSearch { request, in_log }: &PageSearch| {
                 let mut locations = Vec::new();
                 for hash in request.query.hashes(&topics) {
                     cursor.locate(hash, request.from, request.limit + 1, &mut locations)?;
                 }
-                for lsn in request.positions() {
+                let is_in_log = |lsn| in_log.records.iter().rev().any(|it| it.lsn == lsn);
+                for lsn in
+                    request.positions().filter(|it| !(request.query.is_name && is_in_log(*it)))
+                {
                     cursor.locate_record(lsn, &mut locations)?;
                 }
                 Ok(locations)
             };
-            requests.map(locate).collect()
+            searches.iter().map(locate).collect()
         })
     }
 
