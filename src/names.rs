@@ -6,6 +6,7 @@
 //!
 //! A name's state is its pending records and its floor. `docs/design/names.md` explains the protocol.
 
+mod floors;
 mod local;
 mod rounds;
 mod searches;

@@ -70,20 +70,12 @@ pub(crate) struct NameWithdrawal {
     /// The hashes of the withdrawn messages' unique keys. A cancel adds the hash of its name. A late
     /// send that has one of them is rejected.
     pub(crate) key_hashes: Vec<u64>,
-    /// For a cancel: each proxy stores `below` as a floor.
+    /// For a cancel: each proxy stores `below` as a floor until then.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) floor: Option<NameFloor>,
+    pub(crate) floor_until_ms: Option<i64>,
     /// For a replace: the floor of the new message lasts at least until then. Zero if unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) latest_due_ms: i64,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct NameFloor {
-    pub(crate) until_ms: i64,
-    /// The broker whose journal queue keeps it.
-    pub(crate) broker: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -97,7 +89,7 @@ pub(crate) enum WithdrawalCause {
 
 impl NameWithdrawal {
     pub(crate) fn new(below: Stamp, cause: WithdrawalCause) -> Self {
-        Self { below, cause, key_hashes: Vec::new(), floor: None, latest_due_ms: 0 }
+        Self { below, cause, key_hashes: Vec::new(), floor_until_ms: None, latest_due_ms: 0 }
     }
 }
 
@@ -168,6 +160,11 @@ pub(crate) struct NameResult {
 impl NameResult {
     pub(crate) fn undecided(cause: impl ToString) -> Self {
         Self { undecided: Some(cause.to_string()), ..Self::default() }
+    }
+
+    /// This proxy's own store could not be searched.
+    pub(crate) fn failure(cause: impl ToString) -> Self {
+        Self { has_failed: true, ..Self::undecided(cause) }
     }
 
     pub(crate) fn include(&mut self, other: Self) {

@@ -191,14 +191,24 @@ impl Journal {
         join_all(brokers.iter().map(add)).await.into_iter().collect()
     }
 
-    /// Appends a floor, unless the broker is down. The other proxies store it too, so a frozen broker
-    /// only delays this.
-    pub(crate) async fn add_floor(&self, broker: &str, floor: &CancelRecord) {
+    /// The broker whose queue should keep new floors: the most responsive one.
+    pub(crate) fn broker_for_floors(&self) -> Option<String> {
+        let rank = |queue: &Arc<Queue>| {
+            let outbox = queue.outbox.lock();
+            (!outbox.is_writable(), outbox.lag())
+        };
+        let own = self.queues.of_journal(&self.context.settings.name);
+        own.into_iter().min_by_key(rank).map(|queue| queue.broker.clone())
+    }
+
+    /// Appends floors, unless the broker is down. The other proxies store them too, so a frozen
+    /// broker only delays this.
+    pub(crate) async fn add_floors(&self, broker: &str, floors: &[CancelRecord]) {
         let queue = self.queues.of_lane(broker);
         if queue.outbox.lock().is_writable() {
-            let mut record = Vec::new();
-            put_cancel(&mut record, floor);
-            drop(timeout(FLOOR_TIMEOUT.get(), queue.append(record)).await);
+            let mut records = Vec::new();
+            floors.iter().for_each(|floor| put_cancel(&mut records, floor));
+            drop(timeout(FLOOR_TIMEOUT.get(), queue.append(records)).await);
         }
     }
 

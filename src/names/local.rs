@@ -2,20 +2,20 @@
 
 use std::sync::atomic::Ordering;
 
-use futures_util::FutureExt;
-use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
+use super::floors::Floor;
 use crate::api::names::{
-    NameAction, NameFloor, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp,
-    Survivor, TopicAndName,
+    NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
+    TopicAndName,
 };
 use crate::dispatch::overrides::explain_name_target;
 use crate::intercept::schedule::name_hash;
 use crate::remoting::message_id;
-use crate::store::{CancelRecord, KeyRequest, Replacement};
 use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
+use crate::store::{KeyRequest, Replacement};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::slowdown::RequestTimeout;
 
@@ -43,10 +43,6 @@ fn replacement_of(withdrawal: &NameWithdrawal) -> Replacement {
     Replacement { stamp: withdrawal.below, latest_due_ms: withdrawal.latest_due_ms }
 }
 
-fn failure(cause: &LookupError) -> NameResult {
-    NameResult { has_failed: true, ..NameResult::undecided(cause) }
-}
-
 impl NameService {
     pub(crate) async fn run_here(&self, steps: &[NameStep]) -> NameResults {
         let run = async |NameStep { of, action }: &NameStep| match action {
@@ -63,30 +59,8 @@ impl NameService {
         };
         let mut results = join_all(steps.iter().map(run)).await;
         // After the search, because a message leaves its floor before it disappears.
-        self.add_floors(steps, &mut results).await;
+        self.find_floors(steps, &mut results).await;
         NameResults { results }
-    }
-
-    async fn add_floors(&self, steps: &[NameStep], results: &mut [NameResult]) {
-        let wanted = steps.iter().zip(results).filter(|(step, _)| step.wants_floor());
-        let (names, results): (Vec<_>, Vec<_>) =
-            wanted.map(|(NameStep { of, .. }, result)| ((&*of.topic, &*of.name), result)).unzip();
-        if names.is_empty() {
-            return;
-        }
-        let is_loading = self.journal.as_ref().is_some_and(|it| it.is_loading_cancels());
-        let floors = Box::pin(self.timers.store.find_floors(&names)).await;
-        for (at, result) in results.into_iter().enumerate() {
-            match &floors {
-                Ok(times) => {
-                    result.highest = result.highest.max(Stamp { time: times[at], store: 0 })
-                }
-                Err(cause) => result.include(failure(cause)),
-            }
-            if is_loading {
-                result.include(NameResult::undecided("a journal is being loaded"));
-            }
-        }
     }
 
     /// Also returns the records.
@@ -103,7 +77,7 @@ impl NameService {
         let running = self.table.find(of);
         let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
-            Err(cause) => return (failure(&cause), Vec::new()),
+            Err(cause) => return (NameResult::failure(cause), Vec::new()),
         };
         let newest = records.iter().max_by_key(|it| it.held.hold.stamp());
         let unique_keys = records.iter().rev().map(|it| &it.held.hold.unique_key);
@@ -207,7 +181,7 @@ impl NameService {
         };
         let mut records = match self.records_below(of, by.stamp, deadline).await {
             Ok(records) => records,
-            Err(cause) => return failure(&cause),
+            Err(cause) => return NameResult::failure(cause),
         };
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
         let result = self.withdraw_records(of, records, withdrawal, by, deadline).await;
@@ -263,7 +237,12 @@ impl NameService {
         let mut timers = Timer::join(records, Vec::new());
         let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
         let apply = self.timers.apply(&mut timers, operation, deadline);
-        let (stored, ()) = join(self.store_floor(of, withdrawal, deadline), apply).await;
+        let floor = withdrawal.floor_until_ms.map(|until_ms| Floor {
+            of,
+            stamp: withdrawal.below,
+            until_ms,
+        });
+        let (stored, ()) = join(self.store_floors(floor.as_slice(), deadline), apply).await;
         let mut result = NameResult {
             undecided: stored.err().map(|err| err.to_string()),
             ..self.empty_result()
@@ -301,35 +280,6 @@ impl NameService {
         self.timers.store.forget_completed(&query_of(of), &completed);
         let incomplete = || self.explain_incomplete(of, false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
-    }
-
-    async fn store_floor(
-        &self,
-        of: &TopicAndName,
-        withdrawal: &NameWithdrawal,
-        deadline: Instant,
-    ) -> Result<(), LookupError> {
-        let Some(NameFloor { until_ms, broker }) = &withdrawal.floor else { return Ok(()) };
-        let time = withdrawal.below.time;
-        let floor = CancelRecord::floor(of.topic.as_bytes(), &of.name, time, *until_ms, broker);
-        let append = self.journal.as_ref().map(|it| it.add_floor(broker, &floor));
-        Box::pin(join(self.write_floors(vec![floor], deadline), OptionFuture::from(append))).await.0
-    }
-
-    pub(super) async fn write_floors(
-        &self,
-        floors: Vec<CancelRecord>,
-        deadline: Instant,
-    ) -> Result<(), LookupError> {
-        let store = &self.timers.store;
-        if self.peers.is_enabled() && store.rejection().is_some() {
-            // The peers store them too, so a full disk must not fail every cancel.
-            drop(store.add_cancels(floors).now_or_never());
-            return Ok(());
-        }
-        Ok(timeout_at(deadline, store.add_cancels(floors))
-            .await
-            .map_err(|_| LookupError::Busy)??)
     }
 
     fn empty_result(&self) -> NameResult {

@@ -10,7 +10,7 @@ use super::NameService;
 use super::table::{NameUse, Progress, Stamper};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
-    NameAction, NameFloor, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
+    NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
 use crate::clock::EpochMs;
@@ -195,8 +195,7 @@ impl NamedSend {
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
                     withdrawal.key_hashes.push(name_hash(&name.of.name, name.of.topic.as_bytes()));
-                    let until_ms = floor_until_ms(self.arrival_ms, found);
-                    withdrawal.floor = Some(NameFloor { until_ms, broker: self.broker.clone() });
+                    withdrawal.floor_until_ms = Some(floor_until_ms(self.arrival_ms, found));
                 }
                 let action = NameAction::Withdraw(withdrawal);
                 Some(NameStep { of: name.of.clone(), action })

@@ -7,13 +7,14 @@ use futures_util::FutureExt;
 use tokio::time::{Instant, sleep};
 
 use super::NameService;
+use super::floors::Floor;
 use super::local::STEP_TIMEOUT;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
 use crate::clock::EpochMs;
-use crate::store::{CHECK_BACK_WINDOWS_MS, CancelRecord, Hold, HoldError, LookupError, Outcome};
+use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
 
 /// Well above the 3 s after its half message in which a commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -53,18 +54,15 @@ impl NameService {
         names: &[&str],
     ) -> Result<(), LookupError> {
         let now_ms = self.timers.now_ms();
-        let cancel = |name: &&str| {
-            let entry =
-                self.table.enter(TopicAndName { topic: topic.into(), name: (*name).into() });
+        let of = |name: &&str| TopicAndName { topic: topic.into(), name: (*name).into() };
+        let entries: Vec<_> = names.iter().map(|name| self.table.enter(of(name))).collect();
+        let floors = Vec::from_iter(entries.iter().filter_map(|entry| {
             let running = self.table.find(&entry.of);
-            let stamp = self.table.stamp(now_ms, 0, |it| it.next(&entry, running.latest_time()))?;
+            let stamp = self.table.stamp(now_ms, 0, |it| it.next(entry, running.latest_time()))?;
             entry.raise_floor(stamp);
-            let until_ms = floor_until_ms(now_ms, &running);
-            // Without a broker, no journal queue gets it.
-            Some((CancelRecord::floor(topic.as_bytes(), name, stamp.time, until_ms, ""), entry))
-        };
-        let (floors, _entries): (_, Vec<_>) = names.iter().filter_map(cancel).unzip();
-        self.write_floors(floors, Instant::now() + STEP_TIMEOUT.get()).await
+            Some(Floor { of: &entry.of, stamp, until_ms: floor_until_ms(now_ms, &running) })
+        }));
+        self.store_floors(&floors, Instant::now() + STEP_TIMEOUT.get()).await
     }
 
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt

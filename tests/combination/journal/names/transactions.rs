@@ -133,7 +133,7 @@ fn a_cancel_is_confirmed_while_a_commit_is_open_and_outlasts_a_crash() {
 #[test]
 fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     let mut test = Test::journal_pair();
-    let names = ["cancelled", "replaced", "delivered", "untouched"];
+    let names = ["cancelled", "replaced", "delivered", "untouched", NAME];
     let halves = names.map(|name| test.prepare(named(name, "replace", HOUR)));
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
     for half in &halves {
@@ -145,6 +145,7 @@ fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     let replacement = named("replaced", "replace", HOUR);
     test.accept(B, &replacement);
     test.accept(B, &named("cancelled", "cancel", 0));
+    test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 4);
     test.group.lose(A);
     test.group.lose(B);
     test.broker.heal();

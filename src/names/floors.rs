@@ -1,0 +1,74 @@
+//! Stores the floors of cancels by name, and finds the stored floors of a name.
+
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, join};
+use tokio::time::{Instant, timeout_at};
+
+use super::NameService;
+use crate::api::names::{NameResult, NameStep, Stamp, TopicAndName};
+use crate::clock::EpochMs;
+use crate::store::{CancelRecord, LookupError};
+
+pub(super) struct Floor<'a> {
+    pub(super) of: &'a TopicAndName,
+    pub(super) stamp: Stamp,
+    pub(super) until_ms: EpochMs,
+}
+
+impl NameService {
+    pub(super) async fn store_floors(
+        &self,
+        floors: &[Floor<'_>],
+        deadline: Instant,
+    ) -> Result<(), LookupError> {
+        if floors.is_empty() {
+            return Ok(());
+        }
+        let broker = self.journal.as_ref().and_then(|it| it.broker_for_floors());
+        let record = |Floor { of, stamp, until_ms }: &Floor<'_>| {
+            let broker = broker.as_deref().unwrap_or_default();
+            CancelRecord::floor(of.topic.as_bytes(), &of.name, stamp.time, *until_ms, broker)
+        };
+        let records: Vec<_> = floors.iter().map(record).collect();
+        let queue = self.journal.as_ref().zip(broker.as_deref());
+        let append = OptionFuture::from(queue.map(|(it, broker)| it.add_floors(broker, &records)));
+        Box::pin(join(self.write_floors(records.clone(), deadline), append)).await.0
+    }
+
+    async fn write_floors(
+        &self,
+        records: Vec<CancelRecord>,
+        deadline: Instant,
+    ) -> Result<(), LookupError> {
+        let write = self.timers.store.add_cancels(records);
+        if self.peers.is_enabled() && self.timers.store.rejection().is_some() {
+            // The peers store them too, so a full disk must not fail every cancel.
+            drop(write.now_or_never());
+            return Ok(());
+        }
+        Ok(timeout_at(deadline, write).await.map_err(|_| LookupError::Busy)??)
+    }
+
+    /// Raises the highest stamp in the result of each step that wants its floor.
+    pub(super) async fn find_floors(&self, steps: &[NameStep], results: &mut [NameResult]) {
+        let wanted = steps.iter().zip(results).filter(|(step, _)| step.wants_floor());
+        let (names, results): (Vec<_>, Vec<_>) =
+            wanted.map(|(NameStep { of, .. }, result)| ((&*of.topic, &*of.name), result)).unzip();
+        if names.is_empty() {
+            return;
+        }
+        let is_loading = self.journal.as_ref().is_some_and(|it| it.is_loading_cancels());
+        let floors = Box::pin(self.timers.store.find_floors(&names)).await;
+        for (at, result) in results.into_iter().enumerate() {
+            match &floors {
+                Ok(times) => {
+                    result.highest = result.highest.max(Stamp { time: times[at], store: 0 })
+                }
+                Err(cause) => result.include(NameResult::failure(cause)),
+            }
+            if is_loading {
+                result.include(NameResult::undecided("a journal is being loaded"));
+            }
+        }
+    }
+}
