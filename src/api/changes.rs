@@ -208,6 +208,13 @@ impl Results {
         self.candidates.extend(other.candidates);
     }
 
+    /// For the results of one name, which is free again after a delivery.
+    pub(crate) fn drop_earlier_deliveries(&mut self) {
+        self.match_transfers();
+        let latest_ms = self.messages.iter().filter_map(|it| it.accepted_ms).max();
+        self.messages.retain(|it| it.outcome != Outcome::Delivered || it.accepted_ms >= latest_ms);
+    }
+
     /// Drops each transferred message whose new owner has reported on it.
     pub(crate) fn match_transfers(&mut self) {
         if self.transferred.is_empty() {

@@ -212,11 +212,6 @@ impl TimerService {
             self.whole_history(wanted, MAX_BULK_RECORDS).await?
         };
         names.scope.filter_history(&mut history, &records);
-        if schedule_names.is_some() && !has_transfers {
-            // A repeated cancel reports only the latest message, as the first one did.
-            let mut seen = BTreeSet::new();
-            history.retain(|it| seen.insert(it.keys.iter().find_map(|hash| by_hash.get(hash))));
-        }
         let mut timers = Timer::join(records, history);
         for timer in &timers[matched.len()..] {
             let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);

@@ -205,8 +205,7 @@ impl TimerService {
             };
             completed.retain(|it| it.held.hold.due_ms <= self.now_ms() || is_copy(it));
         }
-        let is_free_name = selector.schedule_name().is_some() && candidates.open.is_empty();
-        let records = match candidates.open.is_empty() {
+        let records = match candidates.open.is_empty() && selector.schedule_name().is_none() {
             true => self.all_records(selector, candidates).await?,
             false => candidates.into_records(),
         };
@@ -223,11 +222,6 @@ impl TimerService {
         let mut timers = Timer::join(records, history);
         // A key may be in use again, so earlier messages are reported only if nothing else matches.
         timers.retain(|it| !has_records || it.record.is_some() || it.has_changed_owner());
-        if is_free_name && !has_transfers {
-            // A repeated change reports the same message as the first one.
-            timers =
-                Vec::from_iter(timers.into_iter().max_by_key(|it| (it.accepted_ms, it.local_id)));
-        }
         if is_counted {
             self.inspect(&mut timers).await;
             self.replace_reassigned(&mut timers).await;

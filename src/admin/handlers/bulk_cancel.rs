@@ -97,7 +97,10 @@ async fn cancel_unmatched_by_name(
     let marks: Vec<_> = marks.iter().map(String::as_str).collect();
     let (Merged { body, unanswered, problems }, call) =
         cancel_lines(api, topic, &marks, call).await?;
-    unmatched.into_iter().zip(body.0).for_each(|(result, by_name)| *result = by_name);
+    for (result, by_name) in unmatched.into_iter().zip(body.0) {
+        *result = by_name;
+        result.results.drop_earlier_deliveries();
+    }
     merged.add_missing(Merged { body: (), unanswered, problems });
     Ok(call)
 }

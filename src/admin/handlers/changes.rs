@@ -309,6 +309,9 @@ fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
     let is_partial = merged.is_partial();
     let Changed { by, results, .. } = &mut merged.body;
     results.match_transfers();
+    if call.has_param("name") {
+        results.drop_earlier_deliveries();
+    }
     if results.messages.is_empty() && *by != MatchedBy::Filter {
         match results.transferred.first() {
             Some(_) if call.peers.has_peers() => {}

@@ -56,9 +56,9 @@ fn what_matches_no_key_is_taken_as_a_name() {
 
 #[test]
 fn a_repeated_cancel_does_not_report_an_earlier_delivery_of_the_name() {
-    let mut test = Test::single(&[]);
+    let mut test = Test::journal_pair();
     let delivered = named(NAME, "replace", 0);
-    test.accept(A, &delivered);
+    test.accept(B, &delivered);
     test.await_state(A, &delivered, "delivered");
     test.apply(A, "replace");
     for _ in 0..2 {
