@@ -17,6 +17,8 @@ use crate::proxy::ProxyProcess;
 use recipes::{RecipeClient, Recipes};
 
 const PAGE: &str = "docs/guide/named-messages.md";
+/// Continues the recipes of `PAGE` with the other clients and the helpers.
+const REFERENCE: &str = "docs/reference/recipes.md";
 /// The line above a code block of the page, and the file in tests/clients that has its code.
 const SOURCES: [(&str, &str); 5] = [
     ("Java:", "java/src/recipes/JavaRecipes.java"),
@@ -40,7 +42,7 @@ fn guide_shows_the_code_that_runs() {
     let read = |name: &str| fs::read_to_string(root.join(name)).unwrap();
     let page = read(PAGE);
     let (_, rest) = page.split_once("\n## Recipes\n").expect("a section with recipes");
-    let section = rest.split("\n## ").next().unwrap();
+    let section = rest.split("\n## ").next().unwrap().to_owned() + &read(REFERENCE);
     let parts: Vec<_> = section.split("```").collect();
     let mut shown = BTreeMap::<_, Vec<_>>::new();
     for (text, block) in parts.iter().zip(&parts[1..]).step_by(2) {
