@@ -135,6 +135,7 @@ fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     let mut test = Test::journal_pair();
     let names = ["cancelled", "replaced", "delivered", "untouched", NAME];
     let halves = names.map(|name| test.prepare(named(name, "replace", HOUR)));
+    test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 4);
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
     for half in &halves {
         assert_eq!(test.end(half, Decision::Commit), BUSY);
@@ -145,7 +146,6 @@ fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     let replacement = named("replaced", "replace", HOUR);
     test.accept(B, &replacement);
     test.accept(B, &named("cancelled", "cancel", 0));
-    test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 4);
     test.group.lose(A);
     test.group.lose(B);
     test.broker.heal();
