@@ -15,7 +15,7 @@ fn readme_figures_match_the_benchmarks() {
         let numbers = section.split(|c: char| !c.is_ascii_digit() && !".,".contains(c));
         let numbers = numbers.map(|word| word.trim_matches(['.', ',']));
         let figures: Vec<_> = numbers.filter(|it| it.matches(['.', ',']).count() == 1).collect();
-        assert_eq!(figures.len(), 6, "{readme}: {figures:?}");
+        assert_eq!(figures.len(), 9, "{readme}: {figures:?}");
         for figure in figures {
             assert!(benchmarks.contains(&format!("| {figure}")), "{readme}: {figure} is outdated");
         }
