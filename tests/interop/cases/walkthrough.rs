@@ -1,19 +1,12 @@
-//! `tests/run.sh walkthrough` runs the English walkthrough, so its translation must not differ.
+//! `tests/run.sh walkthrough` runs each code block of the walkthrough on the host that it names.
 
-const ENGLISH: &str = include_str!("../../../docs/guide/production.md");
-const CHINESE: &str = include_str!("../../../docs/guide/production.zh-CN.md");
+const PAGE: &str = include_str!("../../../docs/guide/production.md");
 
 #[test]
-fn both_languages_have_the_same_commands_and_links() {
-    let blocks = |page: &'static str| page.split("```").skip(1).step_by(2).collect::<Vec<_>>();
-    assert!(blocks(ENGLISH).len() > 10);
-    assert_eq!(blocks(CHINESE), blocks(ENGLISH));
-    for block in blocks(ENGLISH) {
+fn every_code_block_names_its_host() {
+    let blocks: Vec<_> = PAGE.split("```").skip(1).step_by(2).collect();
+    assert!(blocks.len() > 10);
+    for block in blocks {
         assert!(block.starts_with("sh\n# 10.0.0."), "this would not be run: {block}");
     }
-    // The first link leads to the other language.
-    let links = |page: &'static str| {
-        page.split("](").skip(2).map(|rest| rest.split(')').next()).collect::<Vec<_>>()
-    };
-    assert_eq!(links(CHINESE), links(ENGLISH));
 }

@@ -34,6 +34,33 @@ fn both_readmes_have_the_same_links_and_commands() {
     assert_eq!(outline("README.zh-CN.md"), outline("README.md"));
 }
 
+/// The code, the levels of the headings, and the links.
+fn outline(text: &str) -> Vec<String> {
+    let mut items = Vec::new();
+    let mut is_fenced = false;
+    for line in text.lines() {
+        is_fenced ^= line.trim_start().starts_with("```");
+        if is_fenced || line.starts_with("    ") {
+            items.push(line.to_owned());
+        } else if line.starts_with('#') {
+            items.push(line.chars().take_while(|c| *c == '#').collect());
+        } else {
+            items.extend(links(line).map(|link| link.replace(".zh-CN", "")));
+        }
+    }
+    items
+}
+
+#[test]
+fn the_chinese_guide_has_the_same_headings_code_and_links() {
+    let mut pages = documents();
+    pages.retain(|(name, _)| name.starts_with("docs/guide/") && !name.contains(".zh-CN"));
+    assert!(pages.len() > 20);
+    for (name, english) in pages {
+        assert_eq!(outline(&read(&name.replace(".md", ".zh-CN.md"))), outline(&english), "{name}");
+    }
+}
+
 #[test]
 fn delivery_rules_name_existing_tests() {
     let page = read("docs/design/rule-tests.md");
@@ -68,7 +95,11 @@ fn links_and_paths_exist() {
         for link in links(&text) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
-            let has_anchor = |text: String| anchors(&text).any(|it| it == anchor);
+            let has_anchor = |text: String| {
+                // A translation declares the English anchors.
+                text.contains(&format!("<a id=\"{anchor}\">"))
+                    || anchors(&text).any(|it| it == anchor)
+            };
             let is_valid = match anchor {
                 "" => target.exists(),
                 _ => std::fs::read_to_string(target).is_ok_and(has_anchor),
