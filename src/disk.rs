@@ -205,7 +205,7 @@ impl Disk {
 
     #[expect(clippy::disallowed_methods, reason = "syncs before and after the rename")]
     fn publish_all(&self, dir: &Path, files: &[(&File, &Path)]) -> io::Result<()> {
-        // Opened first, so that no temporary error follows a rename.
+        // Open the directory first, so that a temporary error cannot occur after a rename.
         let handle = access::open(dir)?;
         let temporaries: Vec<_> = files.iter().map(|(_, path)| temporary(path)).collect();
         let written = files.iter().zip(&temporaries);

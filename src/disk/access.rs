@@ -1,7 +1,8 @@
-//! Opens and reads files, and repeats the attempts that say nothing about the file.
+//! Opens and reads files, and retries after transient errors.
 //!
-//! A thread that would take a failed open for a missing or corrupt file calls
-//! [`wait_during_shortages`]. On other threads, a shortage is an error at once.
+//! A *shortage* is a lack of file descriptors or memory. A thread calls [`wait_during_shortages`]
+//! if it would mistake a failed open for a missing or corrupt file. Other threads get the error
+//! immediately.
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions, ReadDir};
@@ -89,7 +90,7 @@ fn is_io_error(err: &io::Error) -> bool {
     Errno::from_io_error(err) == Some(Errno::IO)
 }
 
-/// Repeats `operation` during a shortage, if this thread waits for those.
+/// Retries `operation` during a shortage, if this thread has called [`wait_during_shortages`].
 pub(super) fn outlast_shortage<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let may_wait = || IS_STOPPING.with_borrow(|test| test.as_ref().is_some_and(|test| !test()));
     let mut attempts = 0_u32;

@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::io::Errno;
 
-/// The errors that end when the process or the host has resources again.
+/// Errors caused by a temporary lack of resources in the process or on the host.
 const SHORTAGES: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN];
 const FULL_DISKS: [Errno; 2] = [Errno::NOSPC, Errno::DQUOT];
 
@@ -12,7 +12,7 @@ const FULL_DISKS: [Errno; 2] = [Errno::NOSPC, Errno::DQUOT];
 pub(crate) enum Failure {
     /// Temporary: the disk is full, or a quota is exceeded.
     Full,
-    /// Temporary: no descriptor or memory is available. It says nothing about the file.
+    /// Temporary: no descriptor or memory is available. The file itself may be intact.
     Shortage,
     /// A sync has failed, for whatever reason. The kernel may have dropped the data, so a later
     /// sync would prove nothing.
@@ -20,7 +20,7 @@ pub(crate) enum Failure {
     Permanent,
 }
 
-/// The source of an error whose class no longer follows from an error number.
+/// Carries the [`Failure`] class inside an `io::Error` that has no OS error number.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 struct Classified {

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use super::failure::Failure;
 use super::{Disk, access};
 
-/// The reserve grows in steps of this size, so that it takes whatever little is free.
+/// The reserve grows in steps of this size, so that it can partly refill on a nearly full disk.
 const STEP_BYTES: u64 = 16 << 10;
-/// Released beyond a write's size, for partial blocks and the file system's own records.
+/// Extra space to release for a write. It covers partial blocks and file system metadata.
 const MARGIN_BYTES: u64 = 256 << 10;
 
-/// The file's contents mean nothing, and it may be deleted at any time.
+/// A placeholder file. It is never read, and may be deleted at any time.
 pub(crate) struct SpaceReserve {
     disk: Disk,
     path: PathBuf,
@@ -25,7 +25,7 @@ impl SpaceReserve {
         Self { disk, path, full_len }
     }
 
-    /// Grows the reserve to its full size. After an error, it keeps what it has got.
+    /// Grows the reserve to its full size. An error leaves it partly filled.
     pub(crate) fn refill(&self) -> io::Result<()> {
         let file = match access::open_to_write(&self.path) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => self.disk.create(&self.path)?,

@@ -26,7 +26,7 @@ use crate::sync::Mutex;
 const MAX_FILE_BYTES: u64 = 160 << 20;
 const VERSION_EXTENSION: &str = "version";
 
-/// What the loss of a file means.
+/// How a damaged or missing file is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     /// The value can be learned again, so a corrupt file is logged and reads as absent.
@@ -37,7 +37,7 @@ pub(crate) enum Policy {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
-    /// Says nothing about the contents: a later read may succeed.
+    /// The read failed. The file may be intact, and a later read may succeed.
     #[error("cannot read {}: {cause}", .path.display())]
     Unreadable { path: PathBuf, cause: io::Error },
     #[error("{}: {damage}", .path.display())]
@@ -152,7 +152,8 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> StateFile<T> {
         let recorded = read_version(path)?.unwrap_or_default();
         known.generation = known.generation.max(recorded).saturating_add(1);
         disk.replace(path, &encoding::to_text(value, known.generation)?)?;
-        // The value is durable, so the save has succeeded. The next one tries this again.
+        // The value is durable, so the save succeeds even if this write fails. The next save
+        // retries it.
         let version = encoding::to_text(&NoFields {}, known.generation)?;
         match disk.replace(&version_path(path), &version) {
             Ok(()) => known.hash = Some(hash),
@@ -187,7 +188,7 @@ impl UntypedFile {
     }
 }
 
-/// The state files in `dir`, including those of which only the version file is left.
+/// Lists the state files in `dir`. A missing file is included if its version file exists.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

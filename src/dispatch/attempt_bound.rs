@@ -25,7 +25,7 @@ use crate::store::{Hold, Lsn, Store, TimerId};
 use crate::sync::Mutex;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How far ahead a heartbeat is. It is less than a reboot takes.
+/// How far in the future a heartbeat's recorded time is. A reboot takes longer than this.
 const HEARTBEAT_LEAD_MS: i64 = 20_000;
 /// Covers the rounding of both clocks, and small corrections.
 const OFFSET_SLACK_MS: i64 = 50;
@@ -38,14 +38,14 @@ pub(crate) struct AttemptBound {
     store: Store,
     /// The bounds of earlier processes, oldest first.
     earlier: Vec<Period>,
-    /// The estimate for the processes that ran without the file.
+    /// The estimated bound for processes that ran before the file existed.
     unrecorded: Option<Period>,
     /// The latest wall time at which this process may have started an attempt.
     reached_ms: AtomicI64,
-    /// The file covers wall times up to the time since boot plus this.
+    /// The saved clock offset. The bound on disk is the time since boot plus this offset.
     recorded_offset_ms: AtomicI64,
     write_requested: Notify,
-    /// Whether the last write has been made. The lock serializes the writes.
+    /// Whether the final write at shutdown has started. The lock serializes the writes.
     is_closed: Mutex<bool>,
 }
 
@@ -84,7 +84,8 @@ impl AttemptBound {
             // This release has written the record, so the file was lost.
             return true;
         }
-        // A write after the clock went back has replaced the file's time, but not the record's.
+        // A write after the clock was set back lowers the file's modification time. The record's
+        // accept time is unaffected, so check that too.
         hold.due_ms <= period.until_ms.max(hold.accepted_ms.saturating_add(NEAR_RANGE_MS))
     }
 
@@ -143,10 +144,10 @@ impl AttemptBound {
     fn unrecorded(&self) -> Option<Period> {
         let estimate = self.unrecorded?;
         if estimate.log_end.is_some() {
-            // An earlier start has completed it.
+            // An earlier start has already finalized the estimate.
             return Some(estimate);
         }
-        // File times can be replaced, but the store shows which messages have been near.
+        // Modification times are unreliable, so also use the recovered near boundary.
         let period = self.with_end(estimate);
         let near_ms = self.store.recovered_near_ms().unwrap_or(EpochMs::MAX);
         Some(Period { until_ms: period.until_ms.max(near_ms), ..period })
@@ -171,13 +172,14 @@ impl AttemptBound {
         let boot_ms = since_boot_ms();
         let wall_ms = self.clock.wall_ms();
         let offset_ms = wall_ms.saturating_sub(boot_ms).saturating_add(OFFSET_SLACK_MS);
-        // In this order, so that every attempt under a higher offset is in `reached_ms`.
+        // Lower the offset before reading `reached_ms`, so that the value read includes every
+        // attempt that the higher offset allowed.
         self.recorded_offset_ms.fetch_min(offset_ms, SeqCst);
         let reached_ms = self.reached_ms.load(SeqCst);
         let running = Running::new(boot_ms, offset_ms, wall_ms.saturating_add(HEARTBEAT_LEAD_MS));
         let running = Some(running).filter(|_| !is_last);
         let earlier = self.periods().collect();
-        // During recovery, the next start must begin with the same estimate.
+        // Save the original estimate until recovery finishes, so that a restart reuses it.
         let unrecorded = self.unrecorded().filter(|it| it.log_end.is_some()).or(self.unrecorded);
         let state = State { earlier, reached_ms, running, unrecorded };
         state.write(self.store.disk(), &self.file)?;

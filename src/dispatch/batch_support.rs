@@ -40,7 +40,7 @@ pub(super) struct BatchSupport {
     /// False with `--storm-batches off`.
     enabled: bool,
     target: Option<Arc<BatchTarget>>,
-    /// The kind of broker that rejected a batch, and the time until which it gets none.
+    /// The kind of broker that rejected a batch, and the time when batching may resume.
     rejected: Option<(BrokerKind, Duration)>,
 }
 

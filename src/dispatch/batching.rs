@@ -68,9 +68,9 @@ struct SharedFields {
 /// Which messages may share a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Combine {
-    /// Only if consumers cannot tell.
+    /// Only messages with the same born timestamp, so consumers see no difference.
     SameBornTime,
-    /// During a burst that single sends cannot keep up with.
+    /// Messages with any born timestamp. Used in bursts, when single sends are too slow.
     AnyBornTime,
 }
 

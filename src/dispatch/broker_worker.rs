@@ -236,7 +236,8 @@ impl<S: Source> BrokerWorker<S> {
             if master.is_replaced() {
                 return Err(master.replaced_outcome());
             }
-            // Last, because a message that is saved and not completed would be saved twice.
+            // Check expiry last. If a later step failed, the retry would save the expired messages
+            // again.
             let expiry = ExpiryCheck::run(expirer.as_deref(), &held, &permits, &*clock).await;
             Ok(LoadedJobs { client, config, held, expiry })
         })

@@ -1,4 +1,4 @@
-//! Keeps a message from its broker if it is later than its expiry allows.
+//! Prevents the delivery of messages that have passed their expiry deadline.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::send_attempt::SendOutcome;
 use crate::clock::{Clock, EpochMs};
 use crate::store::{Due, Held, Hold, Lsn, ReadError};
 
-/// Decides when messages expire, and takes over those that have.
+/// Decides when messages expire, and saves and completes the expired ones.
 pub(crate) trait Expirer: Send + Sync {
     /// The last time at which the message may be sent. `None` if it never expires.
     fn deadline_ms(&self, hold: &Hold) -> Option<EpochMs>;
@@ -19,12 +19,13 @@ pub(crate) trait Expirer: Send + Sync {
     /// Returns when the messages are durable in a file.
     fn save(&self, messages: Vec<Held>) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Completes a saved message, which no lane has any more. `maybe_sent`: an attempt of this
-    /// process got no response. Must not block.
+    /// Completes a saved message that is leaving its lane. `maybe_sent` is true if an attempt by
+    /// this process got no response. Must not block.
     fn complete(&self, due: Due, held: &Held, maybe_sent: bool);
 }
 
-/// What the expiry means for the messages of one read. Most reads have no message that can expire.
+/// The deadline or expiry outcome of each message in one read. Messages that cannot expire have no
+/// entry, so the map is usually empty.
 #[derive(Default)]
 pub(super) struct ExpiryCheck(HashMap<Lsn, Result<EpochMs, SendOutcome>>);
 
@@ -38,7 +39,8 @@ impl ExpiryCheck {
     ) -> Self {
         let Some(expirer) = expirer else { return Self::default() };
         let now_ms = clock.wall_ms();
-        // Otherwise a new owner may have delivered or rescheduled the message.
+        // Expiry requires the lease, because a new owner may have delivered or rescheduled the
+        // message.
         let has_lease = |permit: &Option<Arc<DeliveryPermit>>| {
             permit.as_ref().is_none_or(|it| it.allows(clock.wall_ms()))
         };

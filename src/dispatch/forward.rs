@@ -65,7 +65,8 @@ pub(super) fn batchable_send(
     // After a reschedule, or beside another delay property, this time can still be ahead.
     let can_keep_timer =
         has(Capability::HonorsTimerOutMs) && timer.is_some_and(|time| time <= due_ms);
-    // Earlier releases held such messages for any 4.x build, and a change would strand them.
+    // Earlier releases held such messages for any 4.x build. Editing one would invalidate the
+    // sender's signature and make it undeliverable.
     let was_held_for_4x = signer == Signer::SenderVerbatim
         && version.is_some_and(|it| BrokerKind::of_version(it).predates_5x());
     let has_live_delay = seconds.or(millis).is_some() && !ignores_timers && !was_held_for_4x;

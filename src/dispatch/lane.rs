@@ -26,7 +26,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Without batching, a message this late no longer waits for the previous response.
 const PIPELINE_AFTER_MS: EpochMs = 1_000;
 const MAX_BATCH_MESSAGES: usize = 256;
-/// A burst lasts from this many waiting messages until the lane has started all of them.
+/// A burst begins when this many messages are waiting. It ends when the lane has none waiting.
 const BURST_MESSAGES: usize = 256;
 /// A batch exceeds this only if its first message does.
 const MAX_BATCH_BYTES: usize = 1 << 20;

@@ -40,8 +40,8 @@ impl MasterWatch {
         }
     }
 
-    /// Reads the connected broker's configuration, and checks that it is this broker. Another one
-    /// can have the address before the name servers say so.
+    /// Reads the connected broker's configuration and verifies its name. Another broker may have
+    /// taken over the address before the name servers report the change.
     pub(super) async fn identify(&self, client: &Client) -> Result<Arc<BrokerConfig>, SendOutcome> {
         let config = self.prepare(client.broker_config(SILENCE_TIMEOUT)).await?;
         let Some(other) = config.name_other_than(&self.broker) else { return Ok(config) };

@@ -123,7 +123,8 @@ impl OverrideStore {
         tokio::spawn(async move { this.apply(change).await }).await?
     }
 
-    /// Returns whether any target was selected. `select` gets its store id and its address.
+    /// Removes the name targets for which `select(store_id, address)` is true. Returns whether
+    /// there were any.
     pub(crate) async fn remove_name_targets(
         self: &Arc<Self>,
         select: impl Fn(&str, &str) -> bool,
@@ -145,8 +146,8 @@ impl OverrideStore {
         self.save_error.load_full()
     }
 
-    /// After a failed write, saves the unchanged overrides in the background. Otherwise the error
-    /// would outlast its repair until the next change.
+    /// After a failed write, saves the unchanged overrides in the background. This clears the error
+    /// once the disk is repaired, without waiting for the next change.
     pub(crate) fn recheck_storage(self: &Arc<Self>) {
         if self.save_error().is_none() {
             return;

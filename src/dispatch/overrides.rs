@@ -48,7 +48,7 @@ pub(crate) struct Overrides {
     /// The current name of each renamed broker, by its former name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) renamed: BTreeMap<String, String>,
-    /// Where each journal queue of a renamed broker was last continued, by broker and journal.
+    /// The latest move of each journal queue of a renamed broker, by broker and journal.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) moves: BTreeMap<String, BTreeMap<String, QueueMove>>,
     /// The journal queues of this proxy's group, by journal and broker.
@@ -63,8 +63,8 @@ pub(crate) struct Overrides {
     /// Release bbe34d13 has written this field. It is accepted and not kept.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) saved_files: BTreeMap<String, serde_json::Value>,
-    /// The addresses of the proxies other than peers that named messages were evacuated to, by store
-    /// id. No name is confirmed meanwhile.
+    /// The addresses of evacuation targets that are not peers and may have named messages, by store
+    /// id. No name is confirmed while this map has an entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) name_targets: BTreeMap<String, String>,
     #[serde(default)]
@@ -206,7 +206,7 @@ impl DeliveryGates {
         }
     }
 
-    /// Returns the charge for a delivery that was started and sent nothing.
+    /// Returns the rate limit token of a delivery that was started but not sent.
     pub(super) fn refund(&mut self, topic: &Bytes) {
         if let Some(bucket) = self.buckets.get_mut(topic) {
             bucket.tokens += 1.0;

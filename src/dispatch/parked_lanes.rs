@@ -1,4 +1,4 @@
-//! `parked.json`: up to which message each lane has parked.
+//! `parked.json`: the last parked message of each lane.
 //!
 //! A restart or a redrive retries parked messages. If they are still rejected, they are parked again
 //! within seconds, instead of being late for another `--park-after`.
@@ -63,7 +63,7 @@ impl ParkedLanes {
         (Self(sender), save)
     }
 
-    /// How long the message is retried, if `usual` is `--park-after`.
+    /// How long to retry the message before parking it. `usual` is the value of `--park-after`.
     pub(super) fn park_after(&self, lane: &LaneKey, message: Due, usual: Duration) -> Duration {
         let last = self.0.borrow().lanes.get(&name_of(lane)).copied();
         let was_parked = last.is_some_and(|last| {

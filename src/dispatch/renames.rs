@@ -27,7 +27,7 @@ use crate::upstream::new_topics::NewTopics;
 use crate::upstream::pool::Pool;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// For brokers that have not responded, or have no message yet.
+/// The probe interval for brokers that have not responded, or whose commit log is empty.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What is known about the brokers without a master, by name.
@@ -88,7 +88,7 @@ impl RenameDetector {
         let mut table = self.parts.cluster.watch();
         let mut answered = self.parts.cluster.answered();
         loop {
-            // The saved table says nothing about which brokers are gone.
+            // Wait for a name server. The saved table cannot show which brokers are gone.
             if answered.wait_for(|answered| *answered).await.is_err() {
                 return;
             }
@@ -156,7 +156,7 @@ impl RenameDetector {
                 // The table may have changed during the requests.
                 if masters_of(&self.parts.cluster) == self.masters {
                     stores.rename(old, new);
-                    // First, because deliveries start with the redirect.
+                    // Do this first, because deliveries start as soon as the redirect exists.
                     self.parts.new_topics.set_renamed(stores.former_names());
                     self.add_redirect(old, new).await?;
                 }

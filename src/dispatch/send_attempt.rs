@@ -110,7 +110,7 @@ pub(super) enum SendOutcome {
     Early,
     /// The stored record cannot be read or decoded; nothing was sent.
     Unreadable { error: String },
-    /// The message is saved in a file instead; nothing was sent. It has no body here.
+    /// The message expired and was saved to a file; nothing was sent. This value omits the body.
     Expired(Box<Held>),
     /// The message has expired, but cannot be saved; nothing was sent.
     ExpiredUnsaved,
@@ -186,7 +186,7 @@ pub(super) async fn deliver(
         return SendOutcome::Early;
     }
     if jobs.iter().any(|job| job.deadline_ms < wall_ms) {
-        // It is saved when it is read again.
+        // The next attempt reads the message again and expires it.
         return SendOutcome::NotStarted;
     }
     // All jobs are from one lane.

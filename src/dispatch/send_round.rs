@@ -23,7 +23,7 @@ use crate::upstream::client::Client;
 
 /// A message below this size is never too large for a single-message batch.
 const SAFE_BATCH_BYTES: usize = 64 << 10;
-/// Single sends do not keep up if this many remain after [`SLOW_ROUND`].
+/// A round combines its messages if this many requests remain after [`SLOW_ROUND`].
 const SLOW_ROUND_REQUESTS: usize = 16;
 const SLOW_ROUND: Duration = Duration::from_millis(50);
 

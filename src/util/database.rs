@@ -49,7 +49,8 @@ pub(crate) fn check_free_space(disk: &Disk, existing_dir: &Path) -> io::Result<(
     Ok(())
 }
 
-/// Fails unless a database in `dir`, which need not exist, can be opened or can start a file.
+/// Checks that the disk has room to open a database in `dir` or to add a file to it. `dir` need not
+/// exist.
 pub(crate) fn check_room(disk: &Disk, dir: &Path) -> io::Result<()> {
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     check_free_space(disk, existing)?;

@@ -35,7 +35,7 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
     }
 }
 
-/// Counts the requests to check the files at once. Like a signal, they concern the whole process.
+/// Counts the requests for an immediate check of the files. They apply to the whole process.
 static POLL_REQUESTS: LazyLock<watch::Sender<u64>> = LazyLock::new(watch::Sender::default);
 
 /// Makes every [`PollTimer`] expire.

@@ -1,4 +1,4 @@
-//! Lets tests run the proxy on a slow or busy machine, with the results of a fast one.
+//! Scales timeouts, so that tests give the same results on a slow or busy machine.
 //!
 //! Most waits of a request are short, because a client gives up after 3 s. In an unoptimized
 //! build, `ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN` multiplies each [`RequestTimeout`] by the same

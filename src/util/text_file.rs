@@ -1,4 +1,4 @@
-//! Reads the text files that people write, as their editors save them.
+//! Reads user-edited text files in their common encodings and line endings.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -25,8 +25,8 @@ pub(crate) fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
     }
 }
 
-/// Like [`decode`], but every line ends with LF, and none starts with the byte order mark of a
-/// file that was appended.
+/// Like [`decode`], but converts line endings to LF. Also strips byte order marks from the start of
+/// each line, where concatenating files leaves them.
 pub(crate) fn decode_lines(bytes: &[u8]) -> io::Result<String> {
     let text = decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n");
     if let Some(line) = text.lines().position(|line| line.contains('\0')) {

@@ -16,7 +16,8 @@ use crate::disk::state_file::{LoadError, Policy, StateFile, encoding};
 use crate::store::Lsn;
 
 const FILE_BYTES: usize = 512;
-/// As many as fit. More than one remains only while the clock is behind an earlier bound.
+/// The number of periods that fit in the file. Several are needed only while the clock is behind an
+/// earlier bound.
 const MAX_PERIODS: usize = 3;
 /// How far ahead the near boundary can be. A message is attempted only after it has become near,
 /// and that takes a write: of its record, or of its slot's index.
@@ -24,7 +25,8 @@ pub(super) const NEAR_RANGE_MS: i64 = 15 * 60_000;
 /// File times on a network disk come from another clock.
 const FILE_TIME_TOLERANCE_MS: i64 = 1_000;
 
-/// No record before `log_end` was attempted after `until_ms` by the processes of this period.
+/// The attempt bound of one or more earlier processes. They attempted the records before `log_end`
+/// no later than `until_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Period {
     /// `None` until a recovery has finished.
@@ -54,8 +56,9 @@ pub(super) fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("attempts.json")
 }
 
-/// For a directory without the file, such as one of an earlier release: how far its newest file is
-/// ahead of the clock. That is negative unless the clock has been set back. `None` for a new one.
+/// Returns the newest modification time in the data directory minus the current time. The result is
+/// negative unless the clock has been set back. Returns `None` if `attempts.json` exists or the
+/// directory is new.
 pub(crate) fn last_write_lead_ms(data_dir: &Path) -> Option<i64> {
     if path(data_dir).exists() || !data_dir.join("timerlog").exists() {
         return None;

@@ -165,7 +165,7 @@ impl<S: Source> Dispatcher<S> {
         self
     }
 
-    /// Records how far the clock got while deliveries were attempted. Follows [`Self::with_gates`].
+    /// Records the wall time of delivery attempts in `bound`. Call this after [`Self::with_gates`].
     pub(crate) fn with_attempt_bound(mut self, bound: Arc<AttemptBound>) -> Self {
         self.gates.attempts = Some(AttemptGate::new(bound));
         self

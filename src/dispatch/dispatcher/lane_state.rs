@@ -39,7 +39,7 @@ pub(super) enum QueueChoice {
     Remapped(i32),
 }
 
-/// What the jobs that a lane starts together have in common.
+/// Options shared by all jobs that a lane starts together.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct JobOptions {
     /// Replaces the queue that the producer chose.

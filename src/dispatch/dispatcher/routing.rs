@@ -85,7 +85,8 @@ impl<S: Source> Dispatcher<S> {
         };
         let home = state.routing.home;
         let broker = other.unwrap_or(home);
-        // A route only steers producers away. A drained broker still stores what it is sent.
+        // A broker that the route lists as not writable may still accept sends. So block the lane
+        // only after the broker has rejected one.
         let is_listed_unwritable = choice == Choice::Nobody;
         let unwritable = is_listed_unwritable && state.routing.write_rejected;
         let changed = state.routing.unwritable != unwritable;
@@ -117,7 +118,8 @@ impl<S: Source> Dispatcher<S> {
             }
         }
         if changed {
-            // A mere trial keeps its backoff, or the lookups of two lanes would wake each other.
+            // Keep the backoff while the route lists the broker as not writable. Otherwise two
+            // lanes would keep waking each other with their route lookups.
             if !is_listed_unwritable {
                 state.lane.hurry(now);
             }

@@ -7,7 +7,7 @@ use crate::store::{Due, Lsn, SpillRequest, Withdrawal, Withdrawn};
 impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
     pub(super) fn shed(&mut self, shed: SpillRequest) {
-        // A slot file would not remember the attempt.
+        // Do not spill a message with an unconfirmed attempt: slot files do not record attempts.
         let can_spill = |due: &Due| shed.takes(due) && !self.unconfirmed.contains(due.lsn);
         let mut spilled = Vec::new();
         for state in self.lanes.values_mut() {

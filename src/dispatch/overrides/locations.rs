@@ -1,5 +1,6 @@
-//! Where the journal queues of renamed brokers are. A redirect cannot say that, because an operator
-//! may point it anywhere. These facts are saved and replicated with the overrides.
+//! Tracks the locations of the journal queues of renamed brokers. They are saved and replicated
+//! with the overrides. Redirects cannot serve this purpose, because an operator may point them at
+//! any broker.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use utoipa::ToSchema;
 use super::{Override, Overrides};
 use crate::clock::EpochMs;
 
-/// An owner has continued a queue under another broker name than before.
+/// Records that a journal queue's owner now writes to it under a different broker name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub(crate) struct QueueMove {
     /// Increases with each move of the queue.
@@ -35,7 +36,7 @@ impl Overrides {
         self.moves.get(broker)?.get(journal)
     }
 
-    /// It follows the last move even if clocks differ.
+    /// Records a move. Its time is adjusted to follow the previous move, even if clocks differ.
     pub(crate) fn record_move(&mut self, journal: &str, broker: &str, mut next: QueueMove) {
         if let Some(last) = self.last_move(journal, broker) {
             next.at_ms = next.at_ms.max(last.at_ms.saturating_add(1));
@@ -43,7 +44,7 @@ impl Overrides {
         self.moves.entry(broker.to_owned()).or_default().insert(journal.to_owned(), next);
     }
 
-    /// The names under which the store with this queue is known to have run.
+    /// The recorded later names of the broker that stores this queue.
     pub(crate) fn recorded_locations(&self, journal: &str, broker: &str) -> Vec<&String> {
         let moved_to = self.last_move(journal, broker).map(|it| &it.to);
         let renamed_again = moved_to.and_then(|name| self.renamed.get(name));

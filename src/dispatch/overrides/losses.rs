@@ -1,5 +1,5 @@
 //! The journal queues that have lost entries. They are saved and replicated with the overrides, so
-//! the report outlasts restarts and disks until an operator acknowledges it.
+//! a report survives restarts and disk replacements until an operator acknowledges it.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,5 +1,5 @@
-//! Which proxies belong to a group. It is saved and replicated
-//! with the overrides, so a proxy with an empty disk knows it too.
+//! The membership of a proxy group. It is saved and replicated with the overrides, so a proxy that
+//! starts with an empty disk learns it too.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -11,7 +11,7 @@ use crate::clock::EpochMs;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Membership {
-    /// It has shut down empty, or an operator has given its disk up.
+    /// The proxy shut down with no messages, or an operator declared its disk lost.
     Removed,
     Member,
 }

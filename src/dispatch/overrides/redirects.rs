@@ -19,7 +19,7 @@ impl Overrides {
         }
     }
 
-    /// Points the redirects that lead to `old` to `new`, because deliveries follow only one.
+    /// Changes every redirect target from `old` to `new`. Deliveries do not follow redirect chains.
     pub(crate) fn replace_target(&mut self, old: &str, new: &str, now_ms: EpochMs) {
         let affected = self.redirects.iter().filter(|(_, to)| *to == old);
         for from in affected.map(|(from, _)| from.clone()).collect::<Vec<_>>() {
@@ -34,7 +34,8 @@ impl Overrides {
         }
     }
 
-    /// Removes a broker's redirect, and points its former names back to it if they went along.
+    /// Removes a broker's redirect. Its former names are redirected back to the broker if they had
+    /// the same target.
     pub(crate) fn remove_redirect(&mut self, broker: &str, now_ms: EpochMs) {
         let target = self.redirects.get(broker).cloned();
         for (former, current) in self.renamed.clone() {
@@ -54,8 +55,8 @@ pub(crate) fn redirect_command(from: &str, to: &str) -> String {
     format!("redirect {} {}", shell_word(from), shell_word(to))
 }
 
-/// Another master of the same cluster. If that is unknown, all masters must be in one.
-/// `masters` has the cluster of each master.
+/// Picks another master in `cluster`. If `cluster` is `None`, picks one only if all masters are in
+/// the same cluster. `masters` maps each master to its cluster.
 pub(crate) fn default_target<'a>(
     from: &str,
     cluster: Option<&String>,
@@ -66,7 +67,8 @@ pub(crate) fn default_target<'a>(
     masters.iter().find(|(name, its)| *name != from && *its == cluster).map(|(name, _)| name)
 }
 
-/// The quoted command for `to`, or else with a placeholder and the masters to choose from.
+/// Formats a redirect command in backticks. Without `to`, it uses a placeholder and lists the
+/// masters to choose from.
 pub(crate) fn suggest_redirect(
     from: &str,
     to: Option<&String>,

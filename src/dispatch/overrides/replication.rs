@@ -12,7 +12,7 @@ use crate::clock::EpochMs;
 const REMOVAL_RETENTION_MS: i64 = 30 * 86_400_000;
 
 type VersionMap = BTreeMap<String, EpochMs>;
-/// By the two names of a journal queue.
+/// One value per journal queue, keyed by journal and broker name. The key order depends on the map.
 type ByQueue<T> = BTreeMap<String, BTreeMap<String, T>>;
 
 /// When each override was last set or removed. Those of release 89519ed have no entry.
@@ -38,7 +38,7 @@ pub(crate) enum Override {
     ForcedRedirect(String),
     /// The current name of a renamed broker.
     Renamed(Option<String>),
-    /// The address of a proxy that has got named messages, for its store id.
+    /// The address of an evacuation target for named messages. The override's name is its store id.
     NameTarget(Option<String>),
 }
 
@@ -81,7 +81,7 @@ impl Overrides {
         self.rates.retain(|_, rate| *rate > 0);
     }
 
-    /// Only what concerns the journal queues and their proxies.
+    /// Returns a copy with only the entries about journal queues and their proxies.
     pub(crate) fn locations(&self) -> Self {
         Self {
             renamed: self.renamed.clone(),
@@ -167,7 +167,7 @@ fn forget_removals<T>(
     versions.retain(|name, at_ms| *at_ms > oldest_ms || values.contains_key(name));
 }
 
-/// For values that are ordered by the time of their change.
+/// Keeps the greater value for each name. `T` must be ordered by its time of change.
 fn keep_latest<T: Ord + Clone>(own: &mut BTreeMap<String, T>, others: &BTreeMap<String, T>) {
     for (name, other) in others {
         if Some(other) > own.get(name) {

@@ -1,5 +1,5 @@
 //! The roster: the journal queues of a group of proxies. It is saved and replicated with the
-//! overrides, so every queue tells a proxy with an empty disk of all the others.
+//! overrides, so a proxy with an empty disk can discover all queues from any one of them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,10 +15,10 @@ pub(crate) struct RosterEntry {
     at_ms: i64,
     /// The name of the proxy that last had its messages. Null once it has left the roster.
     owner: Option<String>,
-    /// An operator has given its messages up.
+    /// Whether an operator has dropped the queue and accepted the loss of its messages.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     dropped: bool,
-    /// Its owner at that time.
+    /// The queue's owner when it was dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dropped_owner: Option<String>,
 }
@@ -26,11 +26,11 @@ pub(crate) struct RosterEntry {
 /// What the roster says about a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Listing<'a> {
-    /// It may have messages, which this proxy had last.
+    /// The queue may have messages. The value is the name of its last owner.
     Owned(&'a str),
     /// It was empty or retired when it left the roster.
     Ended,
-    /// An operator has given its messages up.
+    /// An operator has dropped the queue and accepted the loss of its messages.
     Dropped,
 }
 
@@ -87,7 +87,8 @@ impl Overrides {
         })
     }
 
-    /// It follows the last change even if clocks differ.
+    /// Sets a queue's listing. Its time is adjusted to follow the last change, even if clocks
+    /// differ.
     pub(crate) fn set_listing(
         &mut self,
         journal: &str,
