@@ -28,12 +28,13 @@ use crate::clock::EpochMs;
 
 pub(super) const CANCEL_RECORD_LEN: usize = 56;
 
-/// How long the two records of a transaction are kept. A broker stops checking back after about 15
-/// minutes, but one that was down does so until it deletes the half message, by default after 72
-/// hours. The records are in different files, so either may be lost.
+/// How long the two records of a transaction are kept. A broker normally stops checking back after
+/// about 15 minutes. After an outage, it can check back until it deletes the half message, by
+/// default after 72 hours. The records are in different files, so one survives the loss of the
+/// other.
 pub(crate) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
 
-/// The year 2100. A fixed time keeps all such records in one file.
+/// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
 const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
 /// The lane hash of a record that belongs in every journal queue of its store.
 const ANY_LANE: u32 = 0;
@@ -42,36 +43,36 @@ const FLOOR_FLAG: u8 = 1;
 const TRANSIENT_FLAG: u8 = 2;
 
 const NO_KEY: MessageKey = MessageKey { id: TimerId(0), hash: 0 };
-/// Stands for any transaction, in a record that says that theirs may be lost.
+/// The key of a marker that says that transaction records may have been lost.
 const ANY_TRANSACTION: MessageKey = MessageKey { hash: 1, ..NO_KEY };
 const NO_PLACE: Place = (EpochMs::MIN, Lsn(0));
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CancelCause {
-    /// A delivery is recorded only if another proxy has made it.
+    /// The message has completed. A delivery gets a record only if another proxy made it.
     Completed(Completion),
     /// A reschedule has replaced the record at this place. The message is still pending.
     Replaced,
     /// An earlier release has completed or replaced the record.
     Unknown,
-    /// Not about one message: a former owner's cancels up to the latest due time may be missing.
+    /// A gap marker: a former owner's cancel records up to `latest_due_ms` may be missing.
     Forgotten,
-    /// The key is that of a transaction mark, whose message has been withdrawn.
+    /// A transaction's message was withdrawn. The key is derived from its transaction mark.
     Transaction,
-    /// Not about one message: a release without cancel records may have cancelled any message with
-    /// an id of one store before the key's id. If that is zero, it may have cancelled any message
-    /// that was accepted before the time in the key's hash.
+    /// A gap marker: an earlier release may have cancelled messages without writing cancel records.
+    /// It covers one store's ids below `key.id`. If `key.id` is zero, `key.hash` is a time, and the
+    /// marker covers all messages accepted before it.
     Unrecorded,
     /// The message was cancelled here before its journal had the tombstone, so a takeover may undo
     /// that. A later record of [`Self::Completed`] has the result.
     Unconfirmed { maybe_sent: bool },
-    /// The unconfirmed cancel of the record at this place has its result.
+    /// The unconfirmed cancel at `place` has been resolved.
     Settled,
-    /// Not about one message: release bbe34d13 has confirmed a change by key although a proxy had
-    /// not responded. The hashes are those of its [`super::KeyRequest`].
+    /// Release bbe34d13 confirmed a change by key although a proxy had not responded. The record's
+    /// hashes identify a [`super::KeyRequest`] instead of a message.
     KeyRequest,
-    /// The key is that of a name. No commit or import may hold a message of it whose stamp has an
-    /// earlier time.
+    /// The floor of the name that the key identifies. A commit or import must not hold a message
+    /// with that name and a stamp before `time`.
     Floor { time: u64 },
 }
 
@@ -89,21 +90,22 @@ pub(crate) struct CancelRecord {
     pub(crate) cause: CancelCause,
     /// Lets a proxy that returns after a takeover find out whether a send's retry was cancelled.
     pub(crate) unique_key_hash: Option<NonZeroU64>,
-    /// Lets a later process finish an unconfirmed withdrawal as what it was.
+    /// Whether the message was replaced or expired. It is needed to finish an unconfirmed
+    /// withdrawal after a restart.
     pub(crate) ended_as: Option<EndedAs>,
-    /// The floor of its name covers the message. So only this store needs the record, and only while
-    /// the message's own record is on disk.
+    /// Whether the floor of the message's name already covers it. If so, only this store needs the
+    /// cancel record, and only while the message's own record is on disk.
     pub(super) is_transient: bool,
 }
 
 /// A set of records that the key index finds without reading the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CancelSearch {
-    /// Those of one message or transaction.
+    /// The records of one message, transaction or name.
     Key(MessageKey),
     /// The unconfirmed cancels, and the records that settle them.
     Unconfirmed,
-    /// Those that say which records may be missing.
+    /// The gap markers, which say that other records may be missing.
     Gaps,
     /// Also reads the files of transient records, which are not indexed.
     Transient,
@@ -161,9 +163,11 @@ impl CancelRecord {
         alias.into_iter().chain([record])
     }
 
-    /// For a message that has completed at a former owner of the lane's journal queue. Without a
-    /// key, it stands for [`CancelRecord::forgotten`], and with their due time for the records of
-    /// [`CancelCause::Unrecorded`]. Any other key without an id is that of a transaction.
+    /// Builds the record of a message that completed at a former owner of the journal queue.
+    ///
+    /// Special values encode other causes. `NO_KEY` means [`CancelCause::Forgotten`], and a due
+    /// time of `UNRECORDED_UNTIL_MS` means [`CancelCause::Unrecorded`]. Any other key with an id of
+    /// zero identifies a transaction.
     pub(crate) fn from_journal(
         key: MessageKey,
         latest_due_ms: EpochMs,
@@ -183,7 +187,8 @@ impl CancelRecord {
         Self { key, lane_hash: lane_hash(broker), ..Self::without_key(latest_due_ms, cause) }
     }
 
-    /// Completes [`Self::from_journal`]. Only this hash tells a key request from a transaction.
+    /// Adds the hash to a result of [`Self::from_journal`]. A transaction record becomes a key
+    /// request if it has a hash, because nothing else distinguishes the two.
     pub(super) fn with_unique_key_hash(mut self, hash: Option<u64>) -> Self {
         self.unique_key_hash = hash.and_then(NonZeroU64::new);
         if self.is_transaction() && self.unique_key_hash.is_some() {
@@ -198,8 +203,8 @@ impl CancelRecord {
         (self.cause == CancelCause::KeyRequest).then_some(made_ms)
     }
 
-    /// For a message that a commit has held. A check-back searches for the marks that have no
-    /// suffix, so the last of those is enough.
+    /// Builds the transaction record of a committed message. It uses the last transaction mark
+    /// without a suffix. One is enough, because a check-back searches for all such marks.
     pub(super) fn of_transaction(
         message: KeyFields<'_>,
         broker: &str,
@@ -226,7 +231,7 @@ impl CancelRecord {
         Self::transaction_key(topic, &Mark::Name(name).to_string())
     }
 
-    /// `broker` selects the journal queue that keeps it.
+    /// Builds the floor record of a name. `broker` selects the journal queue that stores it.
     pub(crate) fn floor(
         topic: &[u8],
         name: &str,
@@ -238,7 +243,8 @@ impl CancelRecord {
         Self { key: Self::name_key(topic, name), lane_hash: lane_hash(broker), ..record }
     }
 
-    /// A pending message is the floor of its name. This record takes over when it completes.
+    /// Builds the floor record to write when a named message completes. Until then, the pending
+    /// message itself serves as the floor.
     pub(super) fn floor_of(hold: &Hold) -> Option<Self> {
         let name = hold.name()?;
         let [check_back_ms, _] = CHECK_BACK_WINDOWS_MS;
@@ -253,7 +259,7 @@ impl CancelRecord {
         }
     }
 
-    /// The records to store for this one. A transaction gets a second one, which is found sooner.
+    /// Returns this record and, for a transaction, a short-lived copy that is faster to find.
     pub(super) fn with_short_lived_copy(self, now_ms: EpochMs) -> impl Iterator<Item = Self> {
         let [shortest_ms, _] = CHECK_BACK_WINDOWS_MS;
         let until_ms = now_ms.saturating_add(shortest_ms);
@@ -261,12 +267,12 @@ impl CancelRecord {
         has_copy.then_some(Self { latest_due_ms: until_ms, ..self }).into_iter().chain([self])
     }
 
-    /// Stands for the lost records of transactions that would have been kept until this time.
+    /// A gap marker for lost transaction records that would have been kept until `until_ms`.
     pub(super) fn lost_transactions(until_ms: EpochMs) -> Self {
         Self { key: ANY_TRANSACTION, ..Self::without_key(until_ms, CancelCause::Transaction) }
     }
 
-    /// Stands for the transactions that an earlier release has cancelled until this time.
+    /// A gap marker for transactions that an earlier release cancelled before `upgraded_ms`.
     pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
         Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
@@ -284,12 +290,12 @@ impl CancelRecord {
         Self::without_key(until_ms, CancelCause::Forgotten)
     }
 
-    /// `end` is the first id of its store that is not affected.
+    /// A gap marker for one store's ids below `end`.
     pub(super) fn unrecorded_ids(end: TimerId) -> Self {
         Self::unrecorded(MessageKey { id: end, ..NO_KEY })
     }
 
-    /// For a store whose ids are unknown.
+    /// A gap marker for messages accepted before `accepted_ms`, in a store whose ids are unknown.
     pub(crate) fn unrecorded_before(accepted_ms: EpochMs) -> Self {
         Self::unrecorded(MessageKey { hash: accepted_ms.cast_unsigned(), ..NO_KEY })
     }
@@ -344,8 +350,9 @@ impl CancelRecord {
         }
     }
 
-    /// Whether the withdrawal has not ruled out an arrival. That of a named message is not applied
-    /// to a copy that another owner has had, because a `keep` may have returned the copy since.
+    /// Whether the message may still be delivered despite this withdrawal. Always false for an
+    /// expiry. For a named message, a revocable withdrawal is not applied to another owner's copy,
+    /// because a `keep` may have returned that copy since.
     pub(crate) fn is_revocable(&self) -> bool {
         (self.is_unconfirmed() || self.may_arrive()) && self.ended_as != Some(EndedAs::Expired)
     }
@@ -359,7 +366,7 @@ impl CancelRecord {
         matches!(self.cause, CancelCause::Unconfirmed { .. })
     }
 
-    /// A copy that is kept until `extra_ms` after `from_ms` or after this one, whichever is later.
+    /// Returns a copy that is kept until `max(latest_due_ms, from_ms) + extra_ms`.
     pub(super) fn kept_longer(self, from_ms: EpochMs, extra_ms: i64) -> Self {
         Self { latest_due_ms: self.latest_due_ms.max(from_ms).saturating_add(extra_ms), ..self }
     }
@@ -378,7 +385,8 @@ impl CancelRecord {
         move |record| record.lane_hash == hash || record.lane_hash == ANY_LANE
     }
 
-    /// Makes each record of another store belong in the queue of one of `brokers`, or else in all.
+    /// Assigns another store's records to journal queues. A record that matches none of `brokers`
+    /// is assigned to every queue.
     pub(crate) fn assign_to_brokers(records: &mut [Self], brokers: &[String]) {
         let hashes: HashSet<_> = brokers.iter().map(|broker| lane_hash(broker)).collect();
         for record in records.iter_mut().filter(|record| !hashes.contains(&record.lane_hash)) {

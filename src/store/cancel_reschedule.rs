@@ -69,7 +69,7 @@ impl From<LookupError> for ChangeError {
 pub(super) struct Rewrite {
     hold: Hold,
     len: u64,
-    /// With the mark for an unconfirmed delivery.
+    /// The record's length with the mark for an unconfirmed delivery.
     pub(super) marked_len: u64,
 }
 
@@ -172,7 +172,7 @@ impl Store {
         self.remove_found(self.removal(&found.held, found.lsn), found, maybe_sent)
     }
 
-    /// Like [`Store::cancel_found`], for a message whose name has a later one.
+    /// Like [`Store::cancel_found`], for a message replaced by a later one with the same name.
     pub(crate) fn replace_found(
         &self,
         found: &Found,

@@ -1,4 +1,5 @@
-//! Searches and adds cancel records. Every way into the store, other than a send, consults them.
+//! Searches and adds cancel records. Every operation that adds a message checks them, except a
+//! send.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -51,16 +52,16 @@ impl CancelMatches {
 #[derive(Debug)]
 pub(crate) struct UniqueKeyCancels {
     pub(crate) records: Vec<CancelRecord>,
-    /// Records before this time that this store has written may have expired, or are damaged.
+    /// This store's own records before this time may be expired or damaged.
     pub(crate) lost_until_ms: EpochMs,
-    /// Records before this time may not have come along with the messages of another store.
+    /// For imported messages, records before this time may be missing.
     pub(crate) imported_from_ms: EpochMs,
 }
 
 impl Store {
-    /// Finds the cancels that may have been reported as final, of messages whose unique key has one
-    /// of these hashes. Also finds the key requests with them. Only those that were made from
-    /// `since_ms` on need to be found. Reads all cancel files.
+    /// Finds cancels and key requests by unique key hash. Returns only cancels that may have been
+    /// reported as final. The caller needs only those made at or after `since_ms`. Reads all cancel
+    /// files.
     pub(crate) async fn find_cancels_by_unique_key(
         &self,
         hashes: HashSet<u64>,
@@ -114,7 +115,7 @@ impl Store {
         Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
     }
 
-    /// The record for the ids that an earlier release has issued in this store, if there are any.
+    /// The gap marker for the ids that an earlier release issued in this store, if there are any.
     fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files().format.ids_before(end);
@@ -190,9 +191,9 @@ impl Store {
         Ok(None)
     }
 
-    /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current
-    /// time. `broker` selects one broker field. A [`CancelRecord::forgotten`] stands for those that
-    /// are lost, and another record for lost transactions. Also returns where the next page starts.
+    /// Returns a page of cancel records and the start of the next page. Pages are ranges of the
+    /// latest due time; the first `from_ms` should be the current time. `broker` selects one broker
+    /// field. Lost records are reported by gap markers, such as [`CancelRecord::forgotten`].
     pub(crate) async fn list_cancels(
         &self,
         broker: Option<&str>,
@@ -221,7 +222,8 @@ impl Store {
         Ok((records, next_ms))
     }
 
-    /// The selected records. With `keys`, only those of these messages need to be found.
+    /// Returns the records that match `select`. With `keys`, records of other messages may be
+    /// skipped.
     pub(crate) async fn select_cancels(
         &self,
         keys: Option<Vec<MessageKey>>,
@@ -231,8 +233,8 @@ impl Store {
         Ok(self.scan_cancels(searches, ALL_TIMES, select).await?.0)
     }
 
-    /// The selected records whose latest due time is in this range. `searches` must find all of
-    /// them. Without any, the files of the range are read whole.
+    /// Returns the records that match `select` and have their latest due time in `due_ms`.
+    /// `searches` must cover all of them. If it is `None`, the files in the range are read in full.
     pub(super) async fn scan_cancels(
         &self,
         mut searches: Option<Vec<CancelSearch>>,
@@ -243,13 +245,13 @@ impl Store {
         if let Some(searches) = &mut searches {
             searches.push(CancelSearch::Gaps);
             if self.cancel_bytes() >= MIN_INDEXED_BYTES {
-                // After a start, the index opens sooner than the files are read.
+                // After a restart, waiting for the index is faster than reading the files.
                 let _is_ready = self.shared.finder.key_index.wait_caught_up().await;
             }
         }
         let is_indexed = searches.is_some();
         let scan = move |finder: &Finder| {
-            // In this order, because a record is in the checkpoint before it leaves memory.
+            // Read memory first, because a record enters the checkpoint before it leaves memory.
             let recent = far.cancels.all();
             let checkpoint = finder.key_index.latest()?;
             let mut records = Vec::new();
@@ -304,7 +306,7 @@ impl Store {
         self.has_issued(id) && checkpoint.is_ok_and(|it| id.0 < it.cancels.recorded_from.0)
     }
 
-    /// Returns those of `wanted` that an earlier release has left for its compacted messages.
+    /// Returns the `wanted` tombstones that exist. An earlier release wrote them during compaction.
     pub(crate) async fn find_tombstones(
         &self,
         wanted: Vec<Tombstone>,

@@ -1,4 +1,5 @@
-//! The released forms of results: an unconfirmed hold is an error, and a transfer is a cancel.
+//! Converts results for the released API: an unconfirmed hold is an error, and a transfer is a
+//! cancel.
 
 use super::completion::Completion;
 use super::error::HoldError;

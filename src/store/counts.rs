@@ -51,7 +51,7 @@ impl PendingCounts {
         self.undone_withdrawals.load(Ordering::SeqCst)
     }
 
-    /// Call it once the record is on its way back, and before it stops counting as withdrawn.
+    /// Call this after queuing the record's return, and before it stops counting as withdrawn.
     pub(super) fn record_undone_withdrawal(&self) {
         self.undone_withdrawals.fetch_add(1, Ordering::SeqCst);
     }

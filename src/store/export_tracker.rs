@@ -19,7 +19,7 @@ use crate::sync::Mutex;
 use crate::util::random::new_rng;
 
 const MAX_EXPORTS: usize = 64;
-/// For all exports together. An entry takes about 60 bytes.
+/// The limit for all exports together. An entry takes about 60 bytes.
 const MAX_REPLACED_RECORDS: usize = 1_000_000;
 const MAX_IDLE_TIME: Duration = Duration::from_hours(1);
 
@@ -39,7 +39,7 @@ struct Export {
     /// The end of the log when it began.
     start: Lsn,
     due_ms: Range<EpochMs>,
-    /// The cursor of the latest request. Nothing up to it is remembered.
+    /// The cursor of the latest request. Only reschedules after it are tracked.
     after: Option<Place>,
     replaced: BTreeMap<Place, Rescheduled>,
     losses: LossReport,
@@ -70,8 +70,8 @@ impl ExportTracker {
         Self { state: Mutex::new(state), clock }
     }
 
-    /// Starts to follow the records before `start`, which is called under the lock, so that no
-    /// later reschedule is missed.
+    /// Starts tracking the records before the position that `start` returns. `start` runs under the
+    /// lock, so that no later reschedule is missed.
     pub(super) fn begin(
         &self,
         due_ms: Range<EpochMs>,
@@ -101,7 +101,7 @@ impl ExportTracker {
         self.state.lock().ids.contains(&id.0)
     }
 
-    /// Moves the export's cursor. Returns `false` unless everything after it is remembered.
+    /// Moves the export's cursor. Returns `false` if the export is unknown or already past `after`.
     pub(super) fn advance(&self, id: ExportId, after: Place) -> bool {
         let exports = &mut self.state.lock().exports;
         let is_usable = |it: &Export| it.id == id && it.after <= Some(after);
@@ -118,7 +118,8 @@ impl ExportTracker {
         self.state.lock().exports.retain(|export| export.id != id);
     }
 
-    /// Call it before a reassigned message completes. Each export then checks whether it may go on.
+    /// Stops tracking all exports, so each must check whether it can resume. Call this before a
+    /// reassigned message completes.
     pub(crate) fn forget_all(&self) {
         self.state.lock().exports.clear();
     }
@@ -161,13 +162,14 @@ impl ExportTracker {
                 export.replaced.insert(old, message);
             }
         }
-        // Abandoned exports go first.
+        // Evict the least recently used exports first.
         while exports.iter().map(|it| it.replaced.len()).sum::<usize>() > MAX_REPLACED_RECORDS {
             exports.remove(0);
         }
     }
 
-    /// After a failed sync, those messages are at neither their old nor their new place.
+    /// Records that a failed sync left rescheduled messages at neither their old nor their new
+    /// place.
     pub(super) fn record_interrupted_reschedules(&self) {
         self.state.lock().has_interrupted_reschedules = true;
     }

@@ -32,8 +32,9 @@ impl Store {
         Ok(RunningExport { id, start })
     }
 
-    /// Prepares for the page after a cursor. If the export has been forgotten, it continues under
-    /// a new id, with the losses that hide whether it may. `None`: it could miss a message.
+    /// Prepares for the page after a cursor. An export that is no longer tracked is checked for
+    /// reschedules and gets a new id. The returned losses are the data that this check could not
+    /// read. Returns `None` if resuming could miss a message.
     pub(crate) async fn resume_export(
         &self,
         export: RunningExport,
@@ -44,7 +45,8 @@ impl Store {
             return Ok(Some((export, Vec::new())));
         }
         let recovered_end = *self.shared.at_start.log_end.get().ok_or(LookupError::NotReady)?;
-        // Otherwise it is from another directory, or from a part of the log that a crash has lost.
+        // Reject a cursor from another directory, or from a part of the log that was lost in a
+        // crash.
         let recovered = self.shared.finder.files().format.ids_before(recovered_end);
         let is_in_log = (recovered.start..=recovered.end).contains(&TimerId(export.start.0));
         if !is_in_log && !self.exports().has_issued(export.id) {

@@ -103,7 +103,8 @@ pub(super) fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.join("far")
 }
 
-/// The far levels take a file that they cannot open for damaged, so their thread calls this.
+/// Makes this thread wait for file descriptors. Otherwise the far levels would treat a file that
+/// they cannot open as damaged.
 pub(super) fn wait_for_descriptors(queue: &Arc<CommitQueue>) -> ShortageWait {
     let queue = Arc::clone(queue);
     wait_during_shortages(move || queue.is_closing())
@@ -154,9 +155,9 @@ pub(super) struct Far {
     catalog: Catalog,
     loader: WheelLoader,
     boundaries: Boundaries,
-    /// An earlier near boundary, if it may be later than the current one. The next round still
-    /// seals the files before it, so that no unsealed file spans the LSN of a near message that was
-    /// due in its slot.
+    /// A previous near boundary, which may be later than the current one. The next round also seals
+    /// the files before it. Otherwise an unsealed file's slot and LSN range could match a near
+    /// message that the file does not contain.
     former_near: Option<EpochMs>,
     /// The loader knows every file with messages due before this time.
     opened_until: EpochMs,
@@ -189,7 +190,7 @@ impl Far {
     /// Resumes from the recovered state and removes files that the checkpoint does not reference.
     pub(super) fn new(ctx: FarContext, recovered: RecoveredFar) -> io::Result<Self> {
         let RecoveredFar { mut checkpoint, tail, .. } = recovered;
-        // A checkpoint of an earlier release does not say when it has stopped.
+        // An earlier release's checkpoint has no `recorded_from`, so use the end of the log.
         let recorded_from = &mut checkpoint.cancels.recorded_from;
         *recorded_from = recovered.position.min(*recorded_from);
         let LogTail { mut cancels, near_until_ms, .. } = tail;

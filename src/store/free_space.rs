@@ -17,7 +17,7 @@ use crate::sync::{Mutex, MutexGuard};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Hysteresis: holds resume once free space exceeds the threshold by 1/16 of it.
 const HYSTERESIS_DIVISOR: u64 = 16;
-/// With a large threshold, freeing what has filled the disk must still be enough.
+/// Caps the margin, so that a large threshold does not require much extra space to resume.
 const MAX_HYSTERESIS_BYTES: u64 = 64 << 20;
 
 /// The last known free space of the data directory's file system.

@@ -39,7 +39,7 @@ use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::sync::Mutex;
 
-/// Bounds the memory of a list that passes many unreadable records, and the size of its scans.
+/// Limits the memory and scan size of a listing that encounters many unreadable records.
 const MAX_LISTED_LOSSES: usize = 10_000;
 
 /// A store that is being opened.
@@ -79,7 +79,7 @@ pub(super) struct Inner {
     pub(super) at_start: Arc<StateAtStart>,
 }
 
-/// What earlier processes have left. Recovery sets each field once.
+/// The state left by earlier processes. Recovery sets each field once.
 #[derive(Default)]
 pub(super) struct StateAtStart {
     pub(super) log_end: SetOnce<Lsn>,
@@ -413,7 +413,8 @@ impl Store {
         }
     }
 
-    /// Like [`Store::query_history`], for a caller that draws a conclusion from finding nothing.
+    /// Like [`Store::query_history`], but also reports gaps. Use it when the absence of an entry
+    /// matters.
     pub(crate) async fn search_history(
         &self,
         query: HistoryQuery,

@@ -1,7 +1,9 @@
-//! Decides whether damage to the timerlog may hide a cancel or a reschedule that no other file has.
-//! Any earlier message may then be cancelled, so the store opens only with an operator's consent.
+//! Checks whether damage to the timerlog may have destroyed the only record of a cancel or
+//! reschedule. That could affect any earlier message, so the store then opens only with an
+//! operator's consent.
 //!
-//! Recovery asks before it changes a damaged file, so that a second start finds the same damage.
+//! Recovery runs the check before it changes a damaged file, so a second start finds the same
+//! damage.
 
 use std::cmp::Reverse;
 use std::io;
@@ -18,7 +20,8 @@ use super::message::Lsn;
 use super::progress_files::SavedProgress;
 use crate::disk::access;
 
-/// Followed by a log position in hexadecimal. The file accepts all damage before that position.
+/// The name prefix of a consent file. A log position in hexadecimal follows it. The file accepts
+/// all damage before that position.
 const CONSENT_PREFIX: &str = "accept-damage-";
 
 pub(super) struct HiddenCancels<'a> {
@@ -39,7 +42,7 @@ impl HiddenCancels<'_> {
         last_used: Option<SegmentSeq>,
     ) -> Result<(), OpenError> {
         let mut gaps: Vec<_> = gaps.iter().filter(|gap| !self.is_known_harmless(gap)).collect();
-        // The newest first, because consent to it includes the others.
+        // Check the newest gap first, because consent for it also covers the older ones.
         gaps.sort_unstable_by_key(|gap| Reverse(gap.end));
         for gap in gaps {
             let path = log_path(self.log_dir, gap.start);
@@ -54,7 +57,7 @@ impl HiddenCancels<'_> {
         Ok(())
     }
 
-    /// Whether it is one segment, whose index shows that it has neither cancels nor reschedules.
+    /// Whether the gap is a single segment, and its index shows no cancels or reschedules.
     fn is_known_harmless(&self, gap: &Range<SegmentSeq>) -> bool {
         let is_harmless = |index: SegmentContents| {
             let is_recorded =
@@ -103,7 +106,8 @@ impl HiddenCancels<'_> {
         self.checkpoint.position.max(self.saved.log_end)
     }
 
-    /// Only a graceful shutdown tells where the log ended.
+    /// Checks a log that is truncated at `end`. Its true end is known only after a graceful
+    /// shutdown.
     fn check_lost_end(&self, path: &Path, end: Lsn) -> Result<(), OpenError> {
         let known_end = self.known_end().max(end);
         let next_segment = self.format.lsn(self.format.locate(known_end).0.next(), 0);
@@ -170,7 +174,7 @@ impl HiddenCancels<'_> {
     }
 }
 
-/// Marks the errors of this module, because the public error type cannot grow.
+/// Identifies this module's errors, because a new `OpenError` variant would break the public API.
 const CANNOT_TRUST: &str = "cannot trust";
 
 /// The file and the cause, if the error is a refusal by [`HiddenCancels`].

@@ -1,19 +1,20 @@
 //! Identifies the messages that a cancel or reschedule by key has selected.
 //!
-//! A standby records them in the queue of the proxy that it responds for.
+//! When a standby responds on behalf of a proxy, it records the request in that proxy's journal
+//! queue.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::key_hash::unique_key_hash;
 
-/// How long release bbe34d13 has kept the record of a request. Its time is derived from this.
+/// How long release bbe34d13 kept a request's record. Used to derive the time of the request.
 pub(crate) const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyRequest {
-    /// Records are searched by this.
+    /// The hash of the key alone, used to search for records.
     pub(crate) key_hash: u64,
-    /// Covers the topic and the tag too.
+    /// The hash of the key, topic and tag.
     pub(crate) selector_hash: u64,
 }
 
@@ -45,13 +46,13 @@ impl KeyRequest {
         topics.iter().map(|it| Self::of_hash(Some(it.as_bytes()), self.key_hash, None)).collect()
     }
 
-    /// Stands for every request.
+    /// A wildcard that represents every request.
     pub(crate) fn any() -> Self {
         // No key has a space.
         Self::new(None, b"any key", None)
     }
 
-    /// The form in which release bbe34d13 records it for the proxy with this journal.
+    /// The request as release bbe34d13 recorded it when the proxy of `journal` missed it.
     pub(crate) fn missed_by(self, journal: &str) -> Self {
         Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }

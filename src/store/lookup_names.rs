@@ -1,4 +1,4 @@
-//! The names that a lookup has a journal search for, while its messages are not all in the store.
+//! The ids and keys to search for in a journal whose messages are not all loaded into the store.
 
 use super::key_hash::{split_keys, unique_key_hash};
 use super::message::{Held, Hold, TimerId};
@@ -7,7 +7,7 @@ use super::message::{Held, Hold, TimerId};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LookupNames {
     pub(crate) ids: Vec<TimerId>,
-    /// Of unique keys and message keys alike.
+    /// The hashes of unique keys and message keys.
     pub(crate) hashes: Vec<u64>,
 }
 
@@ -20,12 +20,12 @@ impl LookupNames {
         Self { ids: ids.into_iter().collect(), hashes }
     }
 
-    /// The id and the hashes that lead to a message.
+    /// The id and hashes by which a lookup can find the message.
     pub(crate) fn of_message(held: &Held) -> impl Iterator<Item = u64> {
         Self::hashes_of(&held.hold).chain([held.public_id().0])
     }
 
-    /// The hashes that lead to a message.
+    /// The hashes by which a lookup can find the message.
     pub(crate) fn hashes_of(hold: &Hold) -> impl Iterator<Item = u64> {
         let unique_key = Some(&hold.unique_key[..]).filter(|key| !key.is_empty());
         unique_key.into_iter().chain(split_keys(&hold.keys)).map(unique_key_hash)

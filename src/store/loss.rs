@@ -1,4 +1,4 @@
-//! What a scan could not read. A result with a loss is never complete.
+//! Describes data that a scan could not read. A result with a loss is never complete.
 
 use std::collections::BTreeSet;
 use std::fmt;

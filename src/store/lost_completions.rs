@@ -11,8 +11,8 @@ use super::message::{Due, Place};
 use super::recovery::RecoveredStore;
 use crate::clock::EpochMs;
 
-/// Takes the messages that have a cancel record out of `store`, and returns those that are in
-/// memory. The caller must complete them. `at_shutdown` are the records that were in no cancel file.
+/// Removes the messages that have a cancel record from `store`. Returns those that were in memory;
+/// the caller must complete them. `at_shutdown` has the cancel records from `shutdown.json`.
 pub(super) fn withdraw(
     store: &mut RecoveredStore,
     at_shutdown: &[CancelRecord],

@@ -199,7 +199,7 @@ impl Origin {
 }
 
 impl TimerId {
-    /// Message ids have 62 bits for it.
+    /// The exclusive upper bound of timer ids. A message id has 62 bits for the timer id.
     pub(crate) const LIMIT: Self = Self(1 << 62);
 
     /// Whether this id is unique across stores.
@@ -207,7 +207,7 @@ impl TimerId {
         self.0 >= FIRST_UNIQUE_ID
     }
 
-    /// Whether the store that has reached the id `end` may have issued this one before.
+    /// Whether this id may be an earlier id of the same store as `end`.
     pub(super) fn may_precede(self, end: Self) -> bool {
         self < end && end.0 - self.0 <= FIRST_UNIQUE_ID
     }
@@ -219,7 +219,8 @@ impl Held {
         self.hold.original_id().unwrap_or(self.id)
     }
 
-    /// The message as a new one for another broker. It keeps its id, as after an import.
+    /// Returns a copy of the message for another broker. It keeps its public id, as after an
+    /// import.
     pub(crate) fn reassigned_to(&self, broker: &str) -> Hold {
         let mut hold = self.hold.clone();
         hold.add_mark(&Mark::Origin(Origin::new(self.id, &hold)));
@@ -242,7 +243,7 @@ impl Hold {
         Mark::all(&self.keys).find_map(Mark::into_original_id)
     }
 
-    /// An id that is not unique is not kept: it could name another message here.
+    /// Drops an id that is not unique, because it could identify another message in this store.
     pub(crate) fn set_original_id(&mut self, id: Option<TimerId>) {
         self.remove_marks(|mark| matches!(mark, Mark::OriginalId(_)));
         if let Some(id) = id.filter(|id| id.is_unique()) {
@@ -290,12 +291,13 @@ impl Hold {
         }
     }
 
-    /// If so, an earlier cancel of the message must not drop it.
+    /// Whether the message was imported from a backup. If so, an earlier cancel must not drop it.
     pub(crate) fn is_restored(&self) -> bool {
         Mark::all(&self.keys).any(|mark| mark == Mark::Restored)
     }
 
-    /// Whether a backup has brought the message back after it was cancelled with this many origins.
+    /// Whether the message was restored from a backup after a cancel. `origins` is the number of
+    /// origins that it had at the cancel.
     pub(crate) fn is_restored_since(&self, origins: u8) -> bool {
         let until_restored = Mark::all(&self.keys).take_while(|mark| *mark != Mark::Restored);
         self.is_restored()
@@ -303,13 +305,13 @@ impl Hold {
     }
 
     pub(crate) fn set_restored(&mut self) {
-        // The mark follows the origin that the latest such import has added.
+        // Move the mark to the end, after the origin that this import added.
         self.remove_marks(|mark| mark == Mark::Restored);
         self.add_mark(&Mark::Restored);
     }
 
-    /// Marks a message from a journal like an import, so that importing an export of its former
-    /// owner creates no duplicate. An earlier origin is enough for that.
+    /// Adds an origin to a message from a journal, unless it has one. This prevents a duplicate if
+    /// an export from its former owner is imported later.
     pub(crate) fn ensure_origin(&mut self, id: TimerId) {
         if !self.has_origin() {
             self.add_mark(&Mark::Origin(Origin::new(id, self)));

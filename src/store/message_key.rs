@@ -53,8 +53,8 @@ impl MessageKey {
         KeyFields::of(local_id, hold).key()
     }
 
-    /// The local id of the message's completion at another proxy. It is in the upper half, which no
-    /// log reaches.
+    /// The local id under which a completion at another proxy is recorded. It is in the upper half
+    /// of the id range, which no log reaches.
     pub(crate) fn foreign_id(self) -> TimerId {
         TimerId((self.hash ^ self.id.0) >> 3 | 1 << 61)
     }

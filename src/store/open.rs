@@ -288,7 +288,8 @@ impl Engine {
         Ok((initial, withdrawn.map_err(OpenError::io("cannot read", &far_dir))?))
     }
 
-    /// Call it before this process makes further messages near.
+    /// Records the latest due time of the recovered near messages and sealed files. Call this
+    /// before more messages become near.
     fn report_near(&self, in_log: &[Due], far: &mut far::Far) {
         let near_ms = in_log.iter().map(|it| it.due_ms).chain(far.latest_sealed_due_ms()).max();
         // Nothing else sets it.

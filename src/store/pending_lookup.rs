@@ -1,4 +1,4 @@
-//! Finds the pending messages of a key, however many completed messages have had it.
+//! Finds the pending messages of a key, even if many completed messages have the same key.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use super::query::scan::Filter;
 use super::query::{Found, KeyQuery, LookupError, insert_latest};
 
-/// A key with more completed records is examined incrementally, and those are not returned.
+/// The maximum number of completed records to return. Above it, a search returns none of them and
+/// caches its progress.
 fn max_completed(query: &KeyQuery) -> usize {
     if query.is_name() { 0 } else { BATCHED_PAGE_RECORDS }
 }
@@ -22,7 +23,8 @@ fn max_completed(query: &KeyQuery) -> usize {
 /// The latest records of the messages that have a key, in order of acceptance.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Candidates {
-    /// Includes every pending message. A key's only message is here whatever its state.
+    /// The messages that may be pending. If only one message matches a key, it can be here even
+    /// though it has completed.
     pub(crate) open: Vec<Found>,
     /// The other messages, unless there are too many.
     pub(crate) completed: Vec<Found>,
@@ -51,9 +53,9 @@ struct Search<'a> {
 }
 
 impl Store {
-    /// Lookups find a hold only after its commit. This waits up to `patience` for the holds that have
-    /// one of `names`, and returns the names that may still be missing. A name is an id, or the
-    /// [`super::unique_key_hash`] of any key.
+    /// Waits up to `patience` for the holds that match `names` to be committed, because lookups
+    /// cannot find them earlier. Returns the names that may still be missing. Here a name is an id,
+    /// or the [`super::unique_key_hash`] of any key.
     pub(crate) async fn wait_for_holds(
         &self,
         mut names: Vec<u64>,
@@ -80,8 +82,8 @@ impl Store {
         self.shared.finder.lookup(query, limit).await
     }
 
-    /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
-    /// if there are more than `limit` matches.
+    /// Looks up messages by the hashes of their unique keys, which come from a local or remote
+    /// history. Fails if there are more than `limit` matches.
     pub(crate) async fn find_by_unique_key_hashes(
         &self,
         hashes: Vec<u64>,
@@ -105,7 +107,7 @@ impl Store {
         self.load_matches(|| query.names()).await;
         let candidates = self.search_key(query, limit, patience).await?;
         if candidates == Candidates::default() {
-            // The key index does not have their messages, which may still be delivered.
+            // The key index omits set-aside messages, which may still be delivered.
             self.check_none_set_aside(&Filter::default().due_ms)?;
         }
         Ok(candidates)
@@ -125,7 +127,7 @@ impl Store {
         Ok(self.search_key(query, limit, patience).await?.open)
     }
 
-    /// Call it with the records of a search that have completed since.
+    /// Tells later searches for `query` to skip these records, which have completed.
     pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
         if !completed.is_empty() {
             self.shared.finder.progress_of(query).remove_open(query, completed);
@@ -181,8 +183,8 @@ impl Search<'_> {
         }
     }
 
-    /// Asks the owners which of the page's records are pending, and saves the progress. Returns
-    /// whether any is not.
+    /// Asks the store's threads which of the page's records are pending, and saves the progress.
+    /// Returns `true` if any record has completed.
     async fn examine(&mut self, page: Page) -> Result<bool, LookupError> {
         let store = self.store;
         let probes: Vec<_> = page.found.iter().map(|record| store.is_pending(record)).collect();

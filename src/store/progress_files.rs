@@ -1,5 +1,5 @@
-//! Two small files that say how far the timerlog and the checkpoints had come. They are outside
-//! both directories, so an older copy of either contradicts them.
+//! Two small files that record the progress of the timerlog and the checkpoints. They are outside
+//! `timerlog/` and `far/`, so they reveal an outdated copy of either directory.
 //!
 //! - `shutdown.json`: the end of the log at the last graceful shutdown, and the cancel records that
 //!   only the log had then.
@@ -23,7 +23,8 @@ use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
 use crate::sync::Mutex;
 
-/// The newest ones are kept, and the file says so. They take 64 MiB.
+/// The maximum number of cancel records in `shutdown.json`. The newest ones are kept, and
+/// `cancels_from` shows the truncation.
 const MAX_CANCELS: usize = 1 << 20;
 
 pub(super) const OUTDATED_FAR: &str = "the checkpoints are older than far.json says, and the \
@@ -34,9 +35,9 @@ pub(super) const OUTDATED_FAR: &str = "the checkpoints are older than far.json s
 struct ShutdownFile {
     store: u64,
     log_end: u64,
-    /// In Base64.
+    /// The encoded cancel records, in Base64.
     cancels: String,
-    /// It has all cancel records from this position on.
+    /// `cancels` has all cancel records from this log position on.
     #[serde(default)]
     cancels_from: u64,
 }
@@ -44,7 +45,7 @@ struct ShutdownFile {
 #[derive(Default, Serialize, Deserialize)]
 struct FarFile {
     store: u64,
-    /// Its generation.
+    /// The checkpoint's generation.
     checkpoint: u64,
 }
 
@@ -59,7 +60,8 @@ pub(super) struct SavedProgress {
 }
 
 impl SavedProgress {
-    /// Whether both checkpoints are from an older copy, and `oldest` cannot bring them up to date.
+    /// Whether both checkpoints are from an older copy, and the log cannot update them because its
+    /// first segments are deleted. `oldest` is the start of the log.
     pub(super) fn is_outdated(
         &self,
         checkpoint: &Checkpoint,
@@ -82,10 +84,10 @@ pub(super) struct ProgressFiles {
 
 #[derive(Default)]
 struct ProgressState {
-    /// Of the previous checkpoint.
+    /// The progress of the previous checkpoint.
     previous: Option<Progress>,
     saved: Option<Progress>,
-    /// Of the latest checkpoint.
+    /// The log position of the latest checkpoint.
     position: Lsn,
 }
 

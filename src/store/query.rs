@@ -39,7 +39,7 @@ use super::reader::RecordFiles;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
 const KEY_PROGRESS_BYTES: usize = 16 << 20;
-/// For about 200,000 names that are used repeatedly.
+/// Enough for about 200,000 names that are used repeatedly.
 const NAME_PROGRESS_BYTES: usize = 64 << 20;
 
 /// Why a lookup has no result.
@@ -137,7 +137,7 @@ impl KeyQuery {
         self.is_name
     }
 
-    /// The unique key is only a fallback for the id.
+    /// Keeps only the matches by id, if there are any. The unique key is a fallback.
     pub(super) fn prefer_id(&self, found: &mut Vec<Found>) {
         if let Some(id) = self.id.filter(|id| found.iter().any(|it| it.held.has_id(*id))) {
             found.retain(|it| it.held.has_id(id));
@@ -152,7 +152,8 @@ impl KeyQuery {
         self.topic.is_none() && !self.is_unique_key
     }
 
-    /// The hashes to search an index for, given its `topics`. Message keys are hashed with theirs.
+    /// The hashes to search an index for. It needs the index's `topics`, because a message key is
+    /// hashed together with its topic.
     fn hashes(&self, topics: &[impl AsRef<[u8]>]) -> Vec<u64> {
         let mut hashes = Vec::from_iter((!self.is_name).then(|| unique_key_hash(&self.key)));
         hashes.extend(self.id.map(|id| id.0));

@@ -130,7 +130,7 @@ impl Reader {
 
 impl RecordFiles {
     fn run(&self, jobs: &Arc<ReadQueue>) {
-        // A message that cannot be read is parked.
+        // Wait for descriptors, because a failed read would park the message.
         let queue = Arc::clone(jobs);
         let _wait = access::wait_during_shortages(move || queue.state.lock().closed);
         while let Some(job) = jobs.pop() {

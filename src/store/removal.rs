@@ -23,15 +23,17 @@ use crate::sync::Mutex;
 const DAY_MS: i64 = 86_400_000;
 /// How long after its due time an unconfirmed cancel is still resumed by a restart.
 pub(super) const REMINDER_MS: i64 = 7 * DAY_MS;
-/// A cancel file lasts up to a day longer than its records need.
+/// How much longer a settled record is kept than its reminder. A cancel file can keep the reminder
+/// up to a day longer than required.
 const SETTLED_MARGIN_MS: i64 = 2 * DAY_MS;
 
-/// Gets the outcome of the write, and that in the journal unless the cancel is unconfirmed.
+/// Receives the results of the local write and of the replication. The latter is `None` for an
+/// unconfirmed cancel.
 type CancelCallback = Box<dyn FnOnce(Result<(), HoldError>, Option<Replicated>) + Send>;
 
 pub(super) struct Removal {
     identity: Identity,
-    /// Their cause is set when they are written. The last one has the message's key.
+    /// The cancel records; their cause is set at write time. The last one has the message's key.
     cancels: Vec<CancelRecord>,
     transaction: Option<CancelRecord>,
     /// See [`Self::set_covered`].
@@ -60,8 +62,8 @@ impl Store {
         self.shared.history.set_tag_reader(read_tag);
     }
 
-    /// Completes a message that the dispatcher has given up. After a failure it stays withdrawn, and
-    /// expires again after the next start.
+    /// Completes a message that the dispatcher has found expired. After a failure it stays
+    /// withdrawn, and expires again after the next start.
     pub(crate) fn complete_expired(&self, due: Due, held: &Held, maybe_sent: bool) {
         let withdrawn = &self.shared.withdrawn;
         let maybe_sent =
@@ -115,8 +117,8 @@ impl Store {
 }
 
 impl Removal {
-    /// Such a completion does not extend to the other attempts of its send: the message that has
-    /// replaced it may be one of them.
+    /// Marks the message as replaced or expired. Clears the unique key hash, so that the completion
+    /// does not apply to retry copies. The replacing message may be such a copy.
     pub(super) fn set_ended_as(&mut self, ended_as: EndedAs) {
         self.identity.set_ended_as(ended_as);
         for record in &mut self.cancels {
@@ -125,8 +127,9 @@ impl Removal {
         }
     }
 
-    /// The floor of a later message covers this one. So a confirmed withdrawal leaves no floor, a
-    /// short tombstone, a transient cancel record and an entry in the history of replaced messages.
+    /// Records that a later message's floor covers this message, so it needs no floor of its own. A
+    /// confirmed withdrawal then writes a short tombstone, a transient cancel record and an entry
+    /// in the history of replaced messages.
     pub(super) fn set_covered(&mut self) {
         self.is_covered = true;
         self.identity.floor = None;
@@ -149,7 +152,7 @@ impl Removal {
         WaitingCancel { removal: self, completion, request: Some((due, done)) }.start();
     }
 
-    /// Continues an unconfirmed cancel. Returns false if it is one of this process.
+    /// Resumes an unconfirmed cancel. Returns `false` if this process is already handling it.
     pub(super) fn resume(mut self, reminder: CancelRecord) -> bool {
         if self.withdrawn.is_unconfirmed(self.identity.id()) {
             return false;
@@ -210,7 +213,7 @@ impl Removal {
         self.reminder = Some((reminder, guard));
     }
 
-    /// Records what the journal has made of the completion.
+    /// Completes the message locally, according to the journal's result.
     fn settle(
         mut self,
         due: Option<Due>,

@@ -39,14 +39,14 @@ pub(crate) enum Replicated {
     OwnerChanged(Arc<str>),
 }
 
-/// The cancels of one journal queue that its master has, but may not have replicated. A failover
-/// of the broker, together with a takeover, would undo them.
+/// The cancels in one journal queue that the master broker has stored but may not have replicated.
+/// A broker failover together with a takeover would undo them.
 #[derive(Debug, Clone)]
 pub(crate) struct UnreplicatedCancels {
     pub(crate) lane_broker: String,
     /// The earliest of their completion times.
     pub(crate) from_ms: EpochMs,
-    /// An operator has given the broker up, so they may stay unreplicated for good.
+    /// The broker has a forced redirect, so the cancels may never be replicated.
     pub(crate) is_forced: bool,
     pub(crate) cause: String,
 }
@@ -65,8 +65,8 @@ pub(crate) struct CancelFallback {
 /// Resolves once the changes that were stored before its first poll are replicated.
 pub(crate) type ChangeConfirmation = BoxFuture<'static, Result<(), String>>;
 
-/// Call it after a listing, with the last due time of the page if that is full. If the page has
-/// passed a message that was not loaded, the request becomes incomplete.
+/// Called after a listing. It receives the page's last due time if the page is full. It marks the
+/// request as incomplete if the page skipped a message that was not loaded.
 pub(crate) type PageCheck = Box<dyn FnOnce(Option<EpochMs>) + Send>;
 
 /// No method may block.
@@ -98,8 +98,8 @@ pub(crate) trait Replicator: Send + Sync {
     /// Fails with the reason if this proxy may not change the message at the moment.
     fn begin_change(&self, message: &Held) -> Result<ChangeConfirmation, String>;
 
-    /// Records the changes for the proxies in whose place this one responds. `None` if there is no
-    /// such proxy.
+    /// Records the changes for each proxy that this one responds on behalf of. `None` if there is
+    /// no such proxy.
     fn record_changes(
         &self,
         changes: &dyn Fn() -> Vec<KeyChange>,
@@ -111,8 +111,8 @@ pub(crate) trait Replicator: Send + Sync {
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
 
-    /// Finds the ids and key hashes that may lead to a message in a queue which no running proxy
-    /// has. `None` if this proxy responds for no such queue.
+    /// Finds the ids and key hashes that may match a message in a queue without a running owner.
+    /// `None` if this proxy does not respond for any such queue.
     fn find_unreachable(
         &self,
         names: &dyn Fn() -> LookupNames,
@@ -126,6 +126,6 @@ pub(crate) trait Replicator: Send + Sync {
 
     fn has_unloaded(&self) -> bool;
 
-    /// Counts the messages that a takeover has not loaded yet. `None` unless there may be any.
+    /// Counts the messages that a takeover has not loaded yet. `None` if there are certainly none.
     fn unloaded_counts(&self) -> Option<DueHistogram>;
 }

@@ -10,7 +10,7 @@ use super::loss::{Loss, LossKind};
 use super::query::LookupError;
 use crate::clock::EpochMs;
 
-/// Its text names the cause and the remedies.
+/// A slot file that is set aside. Its `Display` output gives the cause and the remedies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SetAsideSlot {
     messages: u64,

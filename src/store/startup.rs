@@ -1,4 +1,4 @@
-//! How far the store has come since it was opened.
+//! Reports and waits for the progress of the store's startup.
 
 use tokio::time::{Instant, timeout_at};
 

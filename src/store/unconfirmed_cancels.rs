@@ -17,8 +17,9 @@ use super::query::{Found, LookupError};
 use super::removal::REMINDER_MS;
 use crate::clock::EpochMs;
 
-/// Reminders are written after the queue's last entry, or shortly before. So the search can skip
-/// the files of the day after that entry, which have most other records.
+/// The search for reminders skips the cancel files up to this long after the queue's last entry.
+/// Those files have most other records, but no relevant reminder: a reminder is written around that
+/// entry or later, and is kept for at least [`REMINDER_MS`].
 const SKIPPED_MS: i64 = REMINDER_MS / 7;
 /// If the key index is not ready by then, the tombstones have no details.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);

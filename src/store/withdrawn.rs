@@ -11,14 +11,15 @@ use super::message::TimerId;
 #[derive(Default)]
 pub(super) struct WithdrawnSet {
     guards: DashMap<TimerId, u32>,
-    /// Messages that a broker may have, and that returned to their schedule without a record that
-    /// says so, because the disk was full.
+    /// Pending messages with an unconfirmed delivery attempt that could not be recorded, because
+    /// the disk was full.
     maybe_sent: DashSet<TimerId>,
     /// Messages whose cancel is in the store, and waits for the journal.
     unconfirmed: DashSet<TimerId>,
-    /// Its length, which would otherwise lock every shard.
+    /// The length of `unconfirmed`. Calling `len` would lock every shard.
     unconfirmed_count: AtomicUsize,
-    /// How many of them have each hash. A lookup cannot find those whose record is gone.
+    /// The number of unconfirmed cancels per id or key hash. It is needed because a lookup cannot
+    /// find a message whose record is gone.
     unconfirmed_hashes: DashMap<u64, u32>,
 }
 
@@ -39,7 +40,7 @@ impl WithdrawnSet {
     }
 
     pub(super) fn contains(&self, id: TimerId) -> bool {
-        // In this order, because a cancel becomes unconfirmed before its other guard is dropped.
+        // Check `guards` first, because a cancel becomes unconfirmed before that guard is dropped.
         self.guards.contains_key(&id) || self.is_unconfirmed(id)
     }
 
@@ -75,7 +76,7 @@ impl WithdrawnSet {
 }
 
 impl WithdrawnGuard {
-    /// Ends the change. If it has failed, the next one must still know about the attempt.
+    /// Ends the change. If it failed, keeps `maybe_sent` for the next change.
     pub(super) fn release(self, is_durable: bool, maybe_sent: bool) {
         if maybe_sent && !is_durable {
             self.0.maybe_sent.insert(self.1);

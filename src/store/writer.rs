@@ -291,8 +291,8 @@ impl Writer {
         synced
     }
 
-    /// A file system that copies on write can run out of space although the segment is allocated.
-    /// The batch then waits, and its holds time out as on a disk that hangs.
+    /// Retries the write after temporary errors. A copy-on-write file system can run out of space
+    /// even in an allocated segment. The holds then time out, as they do on a stalled disk.
     fn write_batch(&mut self) -> io::Result<()> {
         let mut is_first = true;
         loop {

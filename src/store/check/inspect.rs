@@ -55,7 +55,8 @@ pub fn survey(
     survey_unlocked(dir, depth, progress)
 }
 
-/// Lets a proxy start meanwhile, in which case the caller must discard the result.
+/// Like [`survey`], but takes no lock. The caller must discard the result if a proxy starts
+/// meanwhile.
 pub(crate) fn survey_unlocked(
     dir: &Path,
     depth: Depth,
@@ -116,7 +117,7 @@ struct Inspector {
     /// The newest nonempty segment, once it has been visited. All older ones are sealed.
     last_used: Option<SegmentSeq>,
     end: Lsn,
-    /// The scans of segments without an index, without their messages, and whether each is the last.
+    /// The damage found in each segment that has no index. The flag marks the last used segment.
     unindexed: Vec<(SegmentSeq, SegmentScan, bool)>,
     report: InspectReport,
 }

@@ -47,7 +47,7 @@ pub(in super::super) fn cancel_file_path(far_dir: &Path, number: u32) -> PathBuf
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct CancelFile {
     pub(in super::super) number: u32,
-    /// No message of its records was ever due after this slot.
+    /// The latest due time of every record is in or before this slot.
     pub(super) slot: Slot,
     pub(in super::super) len: u64,
     /// Whether it has records of messages that another store has accepted.
@@ -56,7 +56,7 @@ pub(in super::super) struct CancelFile {
     pub(in super::super) is_transient: bool,
 }
 
-/// The due times before which finding no cancel record proves nothing.
+/// Cancel records may be missing for messages that were due before these times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CancelHorizon {
     /// For messages that this store has accepted.
@@ -94,7 +94,7 @@ impl CancelHorizon {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in super::super) struct CancelFiles {
     pub(in super::super) files: Vec<CancelFile>,
-    /// What has been lost by expiry.
+    /// The horizon that results from expired files.
     pub(super) horizon: CancelHorizon,
     /// The earliest time that the clock has shown since a file last expired, in epoch seconds, or 0.
     /// Records written later are not lost, even if a clock that was ahead has moved the horizon.
@@ -103,10 +103,10 @@ pub(in super::super) struct CancelFiles {
     pub(in super::super) recorded_from: Lsn,
 }
 
-/// Which parts of the files a search must read. The default is all.
+/// Which parts of the files a search must read. By default it reads everything.
 #[derive(Debug, Default)]
 pub(in super::super) struct CancelBlocks {
-    /// By file number, the length up to which the index has its records.
+    /// The indexed length of each file, by file number.
     pub(in super::super) indexed: BTreeMap<u32, u64>,
     /// The file number and offset of each indexed block that may have a match.
     pub(in super::super) matches: BTreeSet<(u32, u64)>,
@@ -129,7 +129,7 @@ pub(super) struct AppendContext<'a> {
     pub(super) format: &'a Format,
     pub(super) disk: &'a Disk,
     pub(super) now_ms: EpochMs,
-    /// This store has issued no id from here on.
+    /// The end of the log. All ids that this store has issued are below it.
     pub(super) log_end: Lsn,
 }
 
@@ -271,12 +271,12 @@ impl CancelFiles {
         Ok(horizon)
     }
 
-    /// The first end of a file's slot after `from_ms`.
+    /// The earliest slot end after `from_ms` among the files.
     pub(in super::super) fn next_end_ms(&self, from_ms: EpochMs) -> Option<EpochMs> {
         self.files.iter().map(|file| file.slot.end_ms()).filter(|end_ms| *end_ms > from_ms).min()
     }
 
-    /// Without the transient records.
+    /// The total size of the files, excluding transient records.
     pub(in super::super) fn bytes(&self) -> u64 {
         self.files.iter().filter(|file| !file.is_transient).map(|file| file.len).sum()
     }

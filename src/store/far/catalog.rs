@@ -205,7 +205,7 @@ impl Catalog {
         std::mem::take(&mut self.lost)
     }
 
-    /// Records that the next checkpoint forgets unreadable messages of this slot.
+    /// Records that the next checkpoint drops unreadable messages of this slot.
     pub(super) fn mark_loss(&mut self, slot: Slot) {
         self.unmarked_losses.insert(slot);
     }
@@ -448,7 +448,8 @@ fn accepts_appends(state: &FileState) -> bool {
     !state.sealed && state.len < slot_file::MAX_LEN
 }
 
-/// The slot whose loss needs a marker now. A missing file is named until it leaves the checkpoint.
+/// Returns the slot that needs a loss marker. A missing file needs none yet, because it is reported
+/// for as long as the checkpoint lists it.
 fn dropped_slot(state: &FileState, index: &SlotIndex) -> Option<Slot> {
     (!index.is_file_missing).then_some(state.slot)
 }

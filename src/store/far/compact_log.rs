@@ -80,7 +80,8 @@ impl Far {
     fn stragglers(&self, range: CompactionRange) -> io::Result<Vec<UncopiedMessage>> {
         let format = &self.ctx.format;
         let (last, end_offset) = format.locate(range.end);
-        // The writer removes a segment as soon as its last message completes. These stay readable.
+        // Keep the segments open, because the writer removes one as soon as its last message
+        // completes.
         let numbers = self.ctx.segments.numbers().into_iter().filter(|seq| *seq <= last);
         let segments: Vec<_> = numbers.filter_map(|seq| self.ctx.segments.get(seq)).collect();
         let oldest = segments.first().map_or(last, |segment| segment.seq);

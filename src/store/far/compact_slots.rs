@@ -28,7 +28,7 @@ const SPREAD_MS: u64 = 240_000;
 /// Also the interval while free space is below twice `--min-free`.
 const MIN_STEP_INTERVAL_MS: i64 = 25;
 const MAX_STEP_INTERVAL_MS: i64 = 1_000;
-/// A rewrite copies everything that is appended meanwhile, so it must outrun its source by far.
+/// A rewrite also copies new appends, so it must read much faster than its source grows.
 const READS_PER_APPENDED_BYTE: u64 = 6;
 const RECORDS_PER_YIELD: usize = 64;
 /// The copy is synced whenever it has grown by this much.
@@ -74,11 +74,11 @@ struct Rewrite {
     omitted: Vec<Place>,
     /// Messages before this LSN may have been cancelled by a release without cancel records.
     recorded_from: Lsn,
-    /// The records for the omitted ones among them.
+    /// New cancel records for the omitted messages before `recorded_from`.
     cancels: Vec<CancelRecord>,
 }
 
-/// The reads that a rewrite owes because its source has grown.
+/// Tracks the extra bytes that a rewrite must read to keep up with its growing source.
 struct SourceGrowth {
     len: u64,
     owed_bytes: u64,
@@ -208,7 +208,8 @@ impl Far {
         Ok(self.catalog.files().filter(|state| self.can_compact(state, now)).find_map(measure))
     }
 
-    /// A completion is needed for as long as a lookup can find its record in the timerlog.
+    /// The first LSN of the oldest segment. A completion must be kept while its record is in the
+    /// timerlog, because lookups can still find that record.
     fn log_start(&self) -> io::Result<Option<Lsn>> {
         let on_disk = segment::list(&self.ctx.log_dir)?.into_iter();
         let oldest = on_disk.chain(self.ctx.segments.numbers()).min();
@@ -238,7 +239,8 @@ impl Far {
     /// `before`, each with the estimated size of its copy.
     fn candidates(&self, now: EpochMs, before: Lsn) -> Vec<(u64, FileState)> {
         let estimate = |state: &FileState| {
-            // Less than half is enough, so that measurements near the limit are not repeated.
+            // Accept slightly less than half, so that a file near the limit is not measured
+            // repeatedly.
             let measured = self.compactor.measured.get(&state.number).map_or(0, |it| it.bytes);
             if measured >= MIN_RECLAIMED_BYTES.max(state.len / 16 * 7) {
                 return Some(state.len.saturating_sub(measured));

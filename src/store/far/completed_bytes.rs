@@ -1,7 +1,7 @@
 //! Measures how many bytes of a slot file belong to completed messages.
 //!
-//! Their share of the messages says little if sizes differ. The block tables have each size, and
-//! are read only when the completions since the last measurement may be worth a compaction.
+//! The number of completed messages is a poor estimate if sizes differ. The block tables have the
+//! exact sizes. They are read only when new completions may justify a compaction.
 
 use std::io;
 
@@ -20,12 +20,12 @@ pub(super) struct CompletedBytes {
     /// How many completions the file had.
     completions: u64,
     pub(super) bytes: u64,
-    /// The size of the largest other record.
+    /// The size of the largest record that was not counted as completed.
     largest: u64,
 }
 
 impl CompletedBytes {
-    /// The most that a measurement can find now, with this many completions.
+    /// An upper bound of the completed bytes, given the current number of completions.
     pub(super) fn upper_bound(&self, state: &FileState, completions: u64) -> u64 {
         match completions.saturating_sub(self.completions) {
             0 => self.bytes,

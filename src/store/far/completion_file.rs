@@ -1,5 +1,5 @@
-//! What the two kinds of completion file share: the completed set of a sealed slot file, and the
-//! completion list of an unsealed one.
+//! Code shared by the two kinds of completion file: the completed set of a sealed slot file, and
+//! the completion list of an unsealed one.
 //!
 //! Each has the generation of the checkpoint that it was written for, and that checkpoint records
 //! it. So a missing or outdated file is not mistaken for one with fewer completions.
@@ -56,7 +56,7 @@ pub(super) fn read<T>(
     }
 }
 
-/// The error of a reader that cannot do without the completions.
+/// The error to return when a read needs completions that are damaged.
 pub(super) fn damaged_error(far_dir: &Path, state: &FileState) -> io::Error {
     let path = completion_file_path(far_dir, state);
     io::Error::new(io::ErrorKind::InvalidData, format!("{}: {DAMAGED}", path.display()))

@@ -151,7 +151,7 @@ impl EarlyCompletions {
         }
     }
 
-    /// Adds completions, and has the list written even if it is empty.
+    /// Adds completions, and marks the list for writing even if it is empty.
     pub(super) fn rebuild(&mut self, number: u32, keys: Vec<Place>) {
         let file = self.files.entry(number).or_default();
         file.keys.extend(keys);

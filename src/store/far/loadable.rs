@@ -1,4 +1,5 @@
-//! How far the sealed slot files reach. Their messages enter the wheel without any write.
+//! Finds the latest due time in the sealed slot files. Their messages can enter the wheel without a
+//! disk write.
 
 use super::Far;
 use crate::clock::EpochMs;

@@ -1,6 +1,6 @@
-//! An empty file, `far/lost.{start}.{end}`, says that unreadable messages with due times in that
-//! range have been dropped. Nothing else remembers them, so scans name the loss until an operator
-//! deletes the file.
+//! An empty file, `far/lost.{start}.{end}`, records that unreadable messages with due times in that
+//! range were dropped. It is the only record of the loss. Scans report it until an operator deletes
+//! the file.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ use crate::store::loss::{Loss, LossKind};
 
 const PREFIX: &str = "lost.";
 
-/// Call it before the checkpoint that forgets the messages.
+/// Creates the markers. Call this before writing the checkpoint that drops the messages.
 pub(super) fn create(far_dir: &Path, slots: &BTreeSet<Slot>, disk: &Disk) -> io::Result<()> {
     if slots.is_empty() {
         return Ok(());

@@ -17,8 +17,8 @@ pub(super) struct SealedSlot {
     loaded: BitSet,
     /// Whether the completed set has changed since it was written.
     pub(super) dirty: bool,
-    /// Whether completions were lost with their ordinals. Nothing more is loaded or written, and
-    /// the next start finds the completed set outdated.
+    /// Whether completions were lost because the index changed or the file is missing. If so,
+    /// nothing more is loaded or written, and the next start treats the completed set as outdated.
     pub(super) has_lost_completions: bool,
 }
 
@@ -113,7 +113,8 @@ impl SealedSlot {
 
     /// Marks messages as completed. `keys` must be sorted.
     pub(super) fn mark_completed(&mut self, keys: &[Place]) -> io::Result<()> {
-        // The file may be restored, and must then not pass for one without these completions.
+        // A missing file may be restored later. Its completed set would then lack these
+        // completions.
         self.has_lost_completions |= self.index.is_file_missing && !keys.is_empty();
         let Self { index, completed, dirty, .. } = self;
         index.ordinals(keys, &mut |ordinal| *dirty |= completed.mark(ordinal))

@@ -66,7 +66,7 @@ pub(in super::super) struct SlotFile {
 
 /// The result of [`SlotFile::read_block`].
 pub(in super::super) struct BlockRecords {
-    /// Their checksums are not verified yet.
+    /// The records, with unverified checksums.
     pub(in super::super) records: Vec<(Lsn, io::Result<Bytes>)>,
     pub(in super::super) end: u64,
     /// Set if the block's table was salvaged, and may lack records.

@@ -1,5 +1,5 @@
-//! What the far thread shares of its unsealed slot files, so that a request can withdraw a message
-//! on its own thread. It then needs no thread switch, and does not wait for a checkpoint.
+//! The state of the unsealed slot files, shared between the far thread and requests. It lets a
+//! request withdraw a message on its own thread, without waiting for a checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(crate) struct UnsealedSlots {
     /// Completions not yet applied to a completed set.
     pub(super) completions: EarlyCompletions,
     pub(super) purged: Purged,
-    /// Those of the last checkpoint, with the sealed and the set-aside ones.
+    /// All files of the last checkpoint, including sealed and set-aside ones.
     pub(super) files: FilesByTime,
     /// The messages that are only in the timerlog, sorted.
     retained: Vec<Lsn>,

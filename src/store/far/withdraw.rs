@@ -9,7 +9,7 @@ use crate::store::queues::to_far::{extract_withdrawn, find_uncopied};
 impl Far {
     /// Handles withdrawals of messages in the far levels and forwards the rest to the wheel.
     pub(super) fn handle_withdrawals(&mut self) {
-        // In this order, so that no request overtakes a message that was returned before it.
+        // Take the withdrawals first, so that each one sees all messages returned before it.
         let withdrawals = self.ctx.inbox.take_withdrawals();
         for key in self.ctx.inbox.take_returned() {
             self.needs_recount = true;

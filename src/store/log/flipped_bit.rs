@@ -1,5 +1,5 @@
-//! Recognizes a record that was written whole and has had one bit flipped since. An unfinished write
-//! lacks whole sectors or its end instead, so this tells the two apart without a later record.
+//! Detects a fully written record with one flipped bit. A torn write lacks whole sectors or its end
+//! instead. So the two can be distinguished even if no valid record follows.
 
 use super::record::{HEADER_LEN, RecordCodec};
 use super::segment::END_MARKER_LEN;
@@ -8,8 +8,8 @@ use crate::store::message::Lsn;
 
 /// The smallest unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-/// Any COMPLETE record fits. A torn record of `n` bits passes for a flipped one with a probability
-/// of `n / 2^32`.
+/// Large enough for any COMPLETE record. A torn record of `n` bits is mistaken for a flipped one
+/// with a probability of `n / 2^32`.
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// CRC-32 (IEEE), least significant bit first.
 const POLYNOMIAL: u32 = 0xedb8_8320;
@@ -17,8 +17,8 @@ const CHECKSUM_OFFSET: usize = 4;
 /// The checksum covers the bytes from here on.
 const LSN_OFFSET: usize = 8;
 
-/// Returns the length of the invalid record at `offset`, if one bit makes it valid and an
-/// unfinished write does not explain that bit.
+/// Returns the length of the invalid record at `offset` if flipping one bit makes it valid. Returns
+/// `None` if a torn write could also explain that bit.
 pub(super) fn record_len(
     segment: &[u8],
     offset: usize,
@@ -47,8 +47,8 @@ pub(super) fn record_len(
     (!may_be_unwritten && is_written(&rest[record.len()..], next_lsn)).then_some(record.len())
 }
 
-/// Whether a write has reached these bytes after a record. A recycled segment has old records there
-/// otherwise, which may differ from the missing end of the new one in a single bit.
+/// Whether the bytes after a record were written. If not, the record may end in stale data from a
+/// recycled segment, which can differ from the intended data by a single bit.
 fn is_written(following: &[u8], lsn: Lsn) -> bool {
     let has_end_marker = following.iter().take(END_MARKER_LEN).all(|it| *it == 0);
     has_end_marker || u64_at(following, LSN_OFFSET) == Some(lsn.0)

@@ -98,7 +98,7 @@ pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
     }
 }
 
-/// Outlasts [`DirectoryState::of`], which can test the lock only by taking it for a moment.
+/// Retries because [`DirectoryState::of`] briefly takes the lock to test it.
 fn lock_with_retries(file: &File, mut pause: impl FnMut()) -> Result<(), TryLockError> {
     for _ in 0..LOCK_RETRIES {
         match file.try_lock() {
@@ -124,7 +124,7 @@ pub(crate) fn lock_shared(dir: &Path) -> Result<Option<DirLock>, OpenError> {
     }
 }
 
-/// What a start would find in a data directory.
+/// Whether a data directory has a store, and whether a proxy is using it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirectoryState {
     New,
@@ -133,7 +133,7 @@ pub(crate) enum DirectoryState {
 }
 
 impl DirectoryState {
-    /// Changes nothing.
+    /// Inspects `dir` without modifying it.
     pub(crate) fn of(dir: &Path) -> Result<Self, OpenError> {
         let store_id = match read(dir) {
             Err(OpenError::NoStore(_)) => {

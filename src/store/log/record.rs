@@ -264,8 +264,9 @@ pub(crate) fn complete_len(completions: usize, cancels: usize) -> usize {
     HEADER_LEN + 8 + 16 * completions + CANCEL_RECORD_LEN * cancels
 }
 
-/// Whether corrupt `bytes` at `lsn` were one HOLD record, or are too few for a completion. Two
-/// independent fields must show it, so that one corrupt field cannot disguise a RESCHEDULE.
+/// Whether the corrupt `bytes` at `lsn` were a single HOLD record, or are too short for a
+/// completion. Two independent fields must identify a HOLD, so that a RESCHEDULE with one corrupt
+/// field is not mistaken for one.
 pub(crate) fn is_harmless_when_corrupt(bytes: &[u8], lsn: Lsn) -> bool {
     if bytes.len() < complete_len(1, 0) {
         return true;

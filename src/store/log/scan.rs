@@ -30,13 +30,13 @@ pub(crate) struct SegmentScan {
     pub(crate) contents: SegmentContents,
     /// Corrupt ranges that were skipped.
     pub(crate) corruptions: Vec<Corruption>,
-    /// Those of them that may have had completions or reschedules.
+    /// The corrupt ranges that may have contained completions or reschedules.
     pub(crate) unidentified: Vec<Range<u64>>,
-    /// The offsets of the corrupt records that no unfinished write explains.
+    /// The offsets of the records with one flipped bit. These are not torn writes.
     pub(crate) flipped: Vec<u64>,
     /// The highest position that a batch reports as synced.
     pub(crate) synced_end: Lsn,
-    /// Whether the file is short, and ends before the records do.
+    /// Whether the file is truncated before the end of its records.
     pub(crate) is_cut_off: bool,
     /// Length of the torn tail, up to its last nonzero byte.
     pub(crate) torn: u64,

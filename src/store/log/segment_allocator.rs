@@ -55,12 +55,12 @@ struct AllocatorThread {
     disk: Disk,
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
-    /// Oldest first. The oldest always goes first, because newer segments may contain the
-    /// completions of its messages.
+    /// Segments to recycle or remove, oldest first. The order matters, because a newer segment may
+    /// contain the completions of an older one.
     reclaimed: VecDeque<Arc<Segment>>,
-    /// A segment before all of `reclaimed` whose files may still exist.
+    /// A segment whose removal is unfinished. It is older than all of `reclaimed`.
     unremoved: Option<SegmentSeq>,
-    /// The next allocation reports it, and nothing more is removed.
+    /// A sync error during a removal. It stops further removals and fails the next allocation.
     sync_failure: Option<io::Error>,
 }
 

@@ -15,8 +15,9 @@
 //!    u32 CRC-32 of all preceding bytes
 //! ```
 //!
-//! Flags: bit 0, it has RESCHEDULE records; bit 1, it has cancel records. The other bits are a time,
-//! in ten minutes since the epoch, before which all its near messages were due, or zero.
+//! Flag bit 0 means that the segment has RESCHEDULE records, and bit 1 that it has cancel records.
+//! The other bits are an upper bound of its near messages' due times, in units of ten minutes since
+//! the epoch, or zero.
 //!
 //! A missing or corrupt index is rebuilt from its segment.
 

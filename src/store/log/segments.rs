@@ -17,7 +17,7 @@ pub(crate) struct Segments {
     open: Mutex<(SegmentSeq, SegmentContents)>,
     /// The contents of sealed segments, until their index files are written.
     unindexed: Mutex<BTreeMap<SegmentSeq, Weak<SegmentContents>>>,
-    /// What recovery has skipped, with its segment unless that is missing.
+    /// The data that recovery skipped, by segment. The number is `None` for a missing segment.
     losses: Mutex<Vec<(Option<SegmentSeq>, Loss)>>,
 }
 

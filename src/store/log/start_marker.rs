@@ -1,5 +1,6 @@
-//! An empty file, `timerlog/first-{segment}`, names the oldest segment that must exist. Segments are
-//! removed without any other record, so a lost one would otherwise pass for a finished one.
+//! An empty file, `timerlog/first-{segment}`, names the oldest segment that must exist. Nothing
+//! else records the removal of a segment, so only this marker distinguishes a lost segment from a
+//! removed one.
 //!
 //! The marker is advanced before a segment is removed. Without a marker, nothing is known.
 
@@ -22,8 +23,8 @@ pub(crate) fn ensure(log_dir: &Path, oldest: SegmentSeq, disk: &Disk) -> io::Res
     if list(log_dir)?.is_empty() { advance(log_dir, oldest, disk) } else { Ok(()) }
 }
 
-/// Durably allows the segments before `first` to be removed. That must work on a full disk too, so
-/// the directory is then left without a marker.
+/// Durably allows the segments before `first` to be removed. Removal must also work on a full disk.
+/// If the new marker cannot be created there, the old one is still deleted.
 pub(super) fn advance(log_dir: &Path, first: SegmentSeq, disk: &Disk) -> io::Result<()> {
     let markers = list(log_dir)?;
     if markers.iter().all(|marker| *marker < first) {

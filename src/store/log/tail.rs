@@ -1,4 +1,4 @@
-//! Reads what recovery needs from the records after the checkpoint, and no segment index has.
+//! Reads the records after the checkpoint, for recovery data that the segment indexes lack.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,15 +12,15 @@ use crate::store::cancel_record::CancelRecord;
 use crate::store::level::Level;
 use crate::store::message::Lsn;
 
-/// Facts about the timerlog from one position on.
+/// Recovery data collected from the timerlog after a given position.
 #[derive(Debug, Default)]
 pub(crate) struct LogTail {
-    /// Each with its position in the log, in no particular order.
+    /// The cancel records with their log positions, in no particular order.
     pub(crate) cancels: Vec<(Lsn, CancelRecord)>,
     /// Every near message was due before this time.
     pub(crate) near_until_ms: Option<EpochMs>,
-    /// The position of the RESCHEDULE record, by the near message that it replaces. That message's
-    /// own record has the due time for the cancel record.
+    /// Maps the LSN of a rescheduled near message to the LSN of its RESCHEDULE record. The cancel
+    /// record is built later, because only the old record has the due time.
     replaced_near: HashMap<Lsn, Lsn>,
 }
 

@@ -9,7 +9,7 @@ use crate::store::message::Hold;
 pub(crate) const NEVER_EXPIRES: u64 = u64::MAX;
 
 impl<'a> Mark<'a> {
-    /// The name, if the word is the mark of one.
+    /// Returns the name if `word` is a name mark.
     pub(crate) fn name_in(word: &'a [u8]) -> Option<&'a str> {
         match Self::parse(word)? {
             Self::Name(name) => Some(name),
@@ -19,7 +19,7 @@ impl<'a> Mark<'a> {
 }
 
 impl Hold {
-    /// Parses no other mark, because every delivery and replace asks for these.
+    /// Parses only marks of this kind, because it runs for every delivery and replace.
     fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {
         let is_of_kind = |word: &&[u8]| word.starts_with(&[Mark::PREFIX as u8, kind]);
         words(&self.keys).filter(is_of_kind).find_map(Mark::parse)
@@ -32,7 +32,7 @@ impl Hold {
         }
     }
 
-    /// The lowest stamp if it has none.
+    /// The message's stamp, or the lowest stamp if it has none.
     pub(crate) fn stamp(&self) -> Stamp {
         match self.mark_of_kind(b'o') {
             Some(Mark::Stamp(stamp)) => stamp,
@@ -72,7 +72,7 @@ impl Hold {
     }
 }
 
-/// The message that takes a name from earlier ones.
+/// A message that replaces earlier messages with the same name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Replacement {
     pub(crate) stamp: Stamp,

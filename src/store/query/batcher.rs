@@ -14,7 +14,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::sync::Mutex;
 
 const MAX_THREADS: usize = 8;
-/// Further callers wait.
+/// Callers wait while this many jobs are queued.
 const MAX_QUEUED_JOBS: usize = 1_024;
 const MAX_BATCH: usize = 32;
 /// A batch that takes longer is probably waiting for the disk.
@@ -36,7 +36,7 @@ pub(super) struct Batcher<R: BatchRunner> {
 
 struct State<J> {
     jobs: VecDeque<J>,
-    /// Includes those that are about to start.
+    /// The number of threads that are running or about to start.
     threads: usize,
     /// When a thread was last added or last took a batch.
     last_progress: Duration,
@@ -113,7 +113,7 @@ struct Worker<R: BatchRunner> {
 }
 
 impl<R: BatchRunner> Worker<R> {
-    /// Returns the next jobs, or gives up the thread.
+    /// Returns the next jobs. If there are none, deregisters this thread.
     fn next_batch(&mut self) -> Option<Vec<R::Job>> {
         let mut state = self.batcher.state.lock();
         let count = state.jobs.len().min(MAX_BATCH);

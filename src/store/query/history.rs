@@ -52,7 +52,7 @@ use crate::store::key_hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
 use crate::sync::{Condvar, Mutex, MutexGuard};
 
-/// Those of the main history and of [`History::replaced`], within the data directory.
+/// The directories of the main history and [`History::replaced`], relative to the data directory.
 pub(crate) const DIRS: [&str; 2] = ["history", "history/replaced"];
 /// A block of this size is written immediately.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -233,8 +233,8 @@ pub(crate) struct History {
     tag_reader: OnceLock<TagReader>,
     /// Records up to this time may have been dropped, or lost in a crash.
     lossy_until_ms: Mutex<EpochMs>,
-    /// A small history of replaced messages, so that heartbeats evict no deliveries. It has its own
-    /// writer, and queries include it.
+    /// A separate, small history of replaced messages, so that frequent replacements do not evict
+    /// deliveries. It has its own writer, and queries include it.
     pub(in crate::store) replaced: Option<Arc<Self>>,
 }
 
@@ -332,7 +332,7 @@ impl History {
         *lossy_until_ms = until_ms.max(*lossy_until_ms);
     }
 
-    /// Whether no record from that time on has been dropped or has expired.
+    /// Whether the history still has every record from `from_ms` on.
     pub(crate) fn is_whole_since(&self, from_ms: EpochMs) -> bool {
         from_ms > self.oldest_ms().max(*self.lossy_until_ms.lock())
     }

@@ -139,7 +139,8 @@ impl KeyIndex {
         self.changed.notify_all();
     }
 
-    /// Returns whether there is something for [`KeyIndex::next_checkpoint`] within `limit`.
+    /// Waits up to `limit` for a checkpoint after `generation`, an error or a stop. Returns `false`
+    /// on a timeout.
     fn wait_for_change(&self, generation: u64, limit: Duration) -> bool {
         let is_unchanged = |state: &mut State| {
             let latest = state.latest.as_ref().map_or(0, |it| it.generation);
@@ -283,7 +284,7 @@ impl KeyIndex {
         })
     }
 
-    /// Without the database, the result is every block.
+    /// Returns the blocks that `searches` must read, or all blocks if the database is unavailable.
     pub(in crate::store) fn locate_cancels(&self, searches: &[CancelSearch]) -> CancelBlocks {
         self.query(|database| database.locate_cancels(searches)).unwrap_or_default()
     }

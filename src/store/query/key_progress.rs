@@ -17,10 +17,10 @@ pub(in crate::store) struct KeyProgress {
     pub(in crate::store) next: Lsn,
     /// The earlier records that may be pending.
     pub(in crate::store) open: Vec<Lsn>,
-    /// The number of the other earlier records.
+    /// The number of completed records before `next`.
     pub(in crate::store) completed: usize,
-    /// The store's count of undone withdrawals. One of those may have been taken for a completion,
-    /// so the entry is valid only while that count stays the same.
+    /// The store's count of undone withdrawals. The entry is valid only while it is unchanged,
+    /// because a search may have mistaken such a withdrawal for a completion.
     pub(in crate::store) undone_withdrawals: u64,
 }
 
@@ -38,7 +38,7 @@ impl ProgressCache {
         Self(Mutex::new(State { keys: LruCache::unbounded(), bytes: 0, max_bytes }))
     }
 
-    /// Spares the next search the records that the caller has completed itself.
+    /// Marks records as completed, so that the next search skips them.
     pub(in crate::store) fn remove_open(&self, query: &KeyQuery, completed: &[Lsn]) {
         let state = &mut *self.0.lock();
         if let Some(progress) = state.keys.peek_mut(query) {

@@ -55,7 +55,8 @@ impl SealedKeyIndex {
         Self { topics: topics(contents, 0), offsets, buckets, messages }
     }
 
-    /// Returns the first `limit` offsets from `from` on of messages that may have one of `hashes`.
+    /// Returns the offsets of the first `limit` messages at or after `from` that may match
+    /// `hashes`.
     pub(crate) fn find(&self, hashes: &[u64], from: u64, limit: usize) -> Vec<u32> {
         let offsets_of = |hash: u32| {
             let is_before =
@@ -101,7 +102,8 @@ fn contains(sorted: &[u32], offset: u64) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct SealedIndexCache {
     indexes: Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>,
-    /// Concurrent lookups need the same index, and each build may read a whole segment.
+    /// Serializes builds. Concurrent lookups need the same index, and a build may read a whole
+    /// segment.
     building: Mutex<()>,
 }
 
@@ -151,7 +153,7 @@ struct State {
     messages: Vec<u32>,
     lanes: usize,
     topics: Vec<Bytes>,
-    /// Most keys occur once, and a list for each would take several times the memory.
+    /// The first offset of each hash. Most keys occur once, so a `Vec` for each would waste memory.
     first_offsets: HashMap<u32, u32>,
     later_offsets: HashMap<u32, Vec<u32>>,
 }

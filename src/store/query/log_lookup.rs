@@ -93,7 +93,8 @@ impl Finder {
         on_corrupt: OnCorrupt,
     ) -> Result<Option<Held>, LookupError> {
         let read = self.read_unknown_length(position).and_then(|held| match held {
-            // An id from a user may be any position, so only the index can tell.
+            // A user's id may point anywhere. It is corruption only if the index has a record
+            // there.
             None if self.is_indexed(position)? => Err(corrupt_record(&position.segment.path)),
             held => Ok(held),
         });

@@ -1,4 +1,4 @@
-//! Keeps the slot files open that lookups have read most recently.
+//! An LRU cache of open slot files for lookups.
 
 use std::collections::HashSet;
 use std::io;
@@ -18,7 +18,8 @@ pub(super) struct OpenSlotFiles(Mutex<State>);
 
 struct State {
     open: LruCache<u32, Arc<SlotFile>>,
-    /// The files of the latest checkpoint. An open handle would keep any other one's disk space.
+    /// The files of the latest checkpoint. Only these are cached, because an open handle keeps a
+    /// deleted file's space allocated.
     current: HashSet<u32>,
 }
 

@@ -22,7 +22,7 @@ pub(in crate::store) const PAGE_RECORDS: usize = 4_096;
 pub(in crate::store) struct PageRequest {
     pub(in crate::store) query: KeyQuery,
     pub(in crate::store) from: Lsn,
-    /// The most records to read from `from` on.
+    /// The maximum number of records to read, starting at `from`.
     pub(in crate::store) limit: usize,
     /// Earlier records to read as well, if they still exist.
     pub(in crate::store) earlier: Vec<Lsn>,
@@ -48,14 +48,14 @@ impl PageRequest {
 pub(in crate::store) struct Page {
     /// The matching records, in no order. A rescheduled message has several.
     pub(in crate::store) found: Vec<Found>,
-    /// No record before this position was left out, and none will be added there.
+    /// Where the next page starts. All earlier records have been covered.
     pub(in crate::store) next: Lsn,
     /// Whether the page has all remaining records that existed when the search began.
     pub(in crate::store) is_last: bool,
 }
 
-/// A search that has covered the log. That comes first, because a message that leaves the log
-/// meanwhile is then in the slot files.
+/// A search that has finished with the log. The log is searched first, so a message that leaves it
+/// meanwhile is found in the slot files.
 pub(super) struct PageSearch {
     request: PageRequest,
     in_log: LogCandidates,
@@ -128,7 +128,7 @@ impl Finder {
         }
         match attempt.await.map_err(|_| LookupError::Busy)?? {
             Attempt::Done(page) => Ok(page),
-            // Boxed, because the size of rare steps adds to the cost of moving every caller's future.
+            // Box this rare step to keep every caller's future small.
             Attempt::Waiting(search) => Box::pin(self.finish_when_indexed(search)).await,
         }
     }
@@ -206,8 +206,8 @@ impl Finder {
         })
     }
 
-    /// Reads the candidates up to the page's limit. Each index has supplied one more than that, if
-    /// it had them, so none can have an earlier one left.
+    /// Reads the candidates up to the page's limit. Each index was asked for `limit + 1`
+    /// candidates, so none is missing before the end of the page.
     fn read_candidates(
         &self,
         PageSearch { request, in_log }: &PageSearch,

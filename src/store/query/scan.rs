@@ -70,7 +70,7 @@ pub(crate) struct Scan {
     before: Lsn,
     limit: usize,
     with_bodies: bool,
-    /// Whether it only uses CPU time that nothing else wants.
+    /// Whether the scan runs at the lowest CPU priority.
     is_idle_work: bool,
 }
 
@@ -88,12 +88,13 @@ pub(crate) struct MessagePage {
     pub(crate) messages: Vec<(Lsn, Held)>,
     /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<Place>,
-    /// What may belong to the page, and is left out. A slot file can affect several pages.
+    /// Unreadable data that may belong to this page. A slot file can affect several pages.
     pub(crate) losses: Vec<Loss>,
 }
 
 impl MessagePage {
-    /// For callers that can do without the messages that are never delivered.
+    /// Fails only on unknown completions. Other losses are messages that this process will not
+    /// deliver.
     pub(crate) fn check_completions(self) -> Result<Self, LookupError> {
         check_completions(&self.losses).map(|()| self)
     }
@@ -209,7 +210,7 @@ struct PageEntry {
 }
 
 impl PageCollector<'_> {
-    /// The sort key from which no message fits the page any more.
+    /// The last sort key of the page, once it is full. Later messages do not fit.
     fn last_key(&self) -> Option<Place> {
         self.first.peek().filter(|_| self.first.len() >= self.scan.limit).map(|last| last.sort_key)
     }

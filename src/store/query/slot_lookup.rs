@@ -143,8 +143,8 @@ impl Finder {
         Ok(())
     }
 
-    /// Searches the block tables for records whose offsets have changed. Fails if one that it did
-    /// not find may be in an unreadable part of the file.
+    /// Searches the block tables for records whose offsets have changed. Fails if a record is not
+    /// found and part of the file is unreadable.
     fn scan_file(
         &self,
         file: &SlotFile,

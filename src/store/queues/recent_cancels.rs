@@ -6,8 +6,8 @@ use crate::store::cancel_record::CancelRecord;
 use crate::store::message::Lsn;
 use crate::sync::Mutex;
 
-/// Each record with its position in the log, in that order. The writer adds records, and the far
-/// thread removes them once it has published a checkpoint that has them.
+/// The records with their LSNs, sorted by LSN. The writer adds them. The far thread removes them
+/// after it has published them in a checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct RecentCancels(Mutex<VecDeque<(Lsn, CancelRecord)>>);
 

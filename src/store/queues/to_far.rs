@@ -28,7 +28,8 @@ pub(crate) struct FarInbox {
 pub(crate) struct FarUpdates {
     /// New far messages, sorted by LSN.
     pub(crate) uncopied: Vec<UncopiedMessage>,
-    /// Those of them that are withdrawn. Removing each at once would move the whole list.
+    /// The withdrawn messages in `uncopied`. They are removed in bulk, to avoid shifting the list
+    /// for each one.
     pub(crate) withdrawn: HashSet<Lsn>,
     pub(crate) completions: Vec<(EpochMs, Lsn)>,
     /// All far messages and completions before this LSN have been reported.

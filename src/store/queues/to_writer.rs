@@ -117,7 +117,7 @@ struct State {
     /// The write or sync error. Never cleared.
     poisoned: Option<String>,
     holds: HoldQueue,
-    /// Its count of holds and `closed` are set when it is taken.
+    /// The queued work. `take_all` fills in its `holds` and `closed` fields.
     work: WriterWork,
     first_completion_at: Duration,
     /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its

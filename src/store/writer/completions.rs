@@ -1,5 +1,5 @@
-//! Writes COMPLETE records. A cancel record shares one with its completion, so that a crash keeps
-//! both or neither.
+//! Writes COMPLETE records. A cancel record and its completion are in the same one, so that a crash
+//! keeps both or neither.
 
 use std::io;
 

@@ -31,9 +31,9 @@ pub(in super::super) enum SlotWithdrawal {
 impl Catalog {
     /// Withdraws a message from its slot file. A probe changes nothing.
     ///
-    /// An unsealed file has no index. But if its slot and its range of LSNs include a record, that
-    /// record was copied to a slot file or retained: the far thread seals every file whose slot
-    /// has had a near message or a delivery before it appends a later record to it.
+    /// An unsealed file has no index, so it is matched by its slot and LSN range. A matching record
+    /// was either copied to a slot file or retained. This holds because the far thread seals a file
+    /// before the next append once its slot has had a near message or a delivery.
     pub(in super::super) fn withdraw(
         &mut self,
         key: Place,

@@ -30,7 +30,7 @@ impl Catalog {
         recent: &[CancelRecord],
         on_corruption: &mut dyn FnMut(&Path, Corruption),
     ) -> io::Result<u64> {
-        // An operator may have restored, released or deleted them.
+        // Retry the set-aside files. An operator may have restored, released or deleted them.
         let mut retried = std::mem::take(&mut self.checkpoint.set_aside);
         retried.retain(|state| slot_path(&self.dir, state.number).exists());
         self.files.extend(retried.iter().map(|state| (state.number, *state)));
@@ -48,7 +48,7 @@ impl Catalog {
                 continue;
             }
             if retried.contains(&state) {
-                // The completions that were only in the log when it was set aside.
+                // Restore the completions that were only in the log when the file was set aside.
                 let (places, _) = self.withdrawn_from(&state, recent)?;
                 self.add_completions(&state, places)?;
             }
@@ -64,7 +64,7 @@ impl Catalog {
         Ok(damaged)
     }
 
-    /// Otherwise nothing would notice until the messages are due.
+    /// Reports missing and truncated files at startup, instead of when their messages are due.
     fn report_short_files(
         &self,
         on_corruption: &mut dyn FnMut(&Path, Corruption),
@@ -152,7 +152,7 @@ impl Catalog {
         self.checkpoint.set_aside.push(FileState { completions, ..*state });
     }
 
-    /// The sorted places of the file's withdrawn messages, and whether these are all.
+    /// Returns the places of the file's withdrawn messages, and whether that set is complete.
     fn withdrawn_from(
         &self,
         state: &FileState,

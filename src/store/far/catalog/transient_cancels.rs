@@ -1,7 +1,7 @@
 //! Reclaims the cancel records of replaced messages, once the messages' own records are gone.
 //!
-//! The oldest file is dropped, and its records that are still needed are appended again. Two bytes
-//! are examined for each new one, so the files stay within about twice what is needed.
+//! The oldest file is dropped, and any records still needed are appended again. Two bytes are
+//! examined per new byte, so the files stay within about twice the size of the needed records.
 
 use super::Catalog;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};

@@ -43,11 +43,11 @@ const SALT: [u32; 8] = [
     0x5c6b_fb31,
 ];
 
-/// What a history file had when it was synced for the last time.
+/// The length and latest completion time of a history file at its final sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seal {
     pub(super) len: u64,
-    /// No record has completed later.
+    /// An upper bound of the completion times in the file.
     pub(super) until_ms: EpochMs,
 }
 
@@ -142,7 +142,7 @@ impl BloomFilter {
         contains_any(&self.bytes, self.blocks, hashes)
     }
 
-    /// For a file whose records are not all known.
+    /// Sets all bits. Used for a damaged file, whose records are not all known.
     pub(super) fn match_everything(&mut self) {
         self.bytes[HEADER_LEN..].fill(u8::MAX);
     }
@@ -170,8 +170,8 @@ pub(super) struct MappedFilter {
 }
 
 impl MappedFilter {
-    /// Verifies the file with an ordinary read, because a read error in a mapping is a signal.
-    /// Returns `None` if it is unreadable or has no checksum.
+    /// Maps a filter file. It is first verified with an ordinary read, because a read error in a
+    /// mapping raises SIGBUS. Returns `None` if the file is unreadable or has no checksum.
     pub(super) fn open(path: &Path, store_id: u64) -> Option<Self> {
         let file = File::open(path).ok()?;
         let len = file.metadata().ok()?.len();

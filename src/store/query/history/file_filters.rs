@@ -1,5 +1,5 @@
-//! The list of history files and their Bloom filters, kept so that a query that matches nothing
-//! makes no system call.
+//! Caches the list of history files and their Bloom filters, so that a query without matches makes
+//! no system call.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,7 +51,7 @@ pub(super) struct FileFilters {
     /// `None` after a file was added or removed.
     numbers: Mutex<Option<Arc<[u64]>>>,
     state: Mutex<State>,
-    /// A query must not use a filter that the first mapping would find corrupt.
+    /// Makes queries wait for the first mapping, which detects corrupt filters.
     first_mapping: Once,
 }
 
@@ -91,7 +91,7 @@ impl FileFilters {
             return state.active_filter.as_ref().is_some_and(|it| it.may_contain(hashes));
         }
         let mapped = state.mapped.get(&number).cloned();
-        // Either may wait for the disk.
+        // Release the lock, because both branches may block on the disk.
         drop(state);
         match mapped {
             Some(filter) => filter.may_contain(hashes),

@@ -23,7 +23,7 @@ const MAX_SEARCHED_BYTES: usize = 256 << 20;
 /// Gets the base time of a block, which version 1 lacks, and its data.
 pub(super) type BlockVisitor<'a> = &'a mut dyn FnMut(Option<EpochMs>, &[u8]);
 
-/// What a file has besides valid blocks.
+/// The damage, seal and lengths found by a scan of one file.
 #[derive(Debug, Default)]
 pub(super) struct FileScan {
     pub(super) damage: Vec<Corruption>,
@@ -41,8 +41,8 @@ pub(super) fn block_crc(base_ms: EpochMs, data: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Visits all valid blocks. An invalid end of a file without a seal is a write that is in progress
-/// or was interrupted, and no damage.
+/// Visits all valid blocks. Invalid data at the end of an unsealed file is an unfinished write, and
+/// is not reported as damage.
 pub(super) fn scan(
     dir: &Path,
     number: u64,
@@ -50,7 +50,7 @@ pub(super) fn scan(
     visit: BlockVisitor<'_>,
 ) -> io::Result<FileScan> {
     let filter = filter_path(dir, number);
-    // In this order, because the seal is written last.
+    // Read the seal before the file, because the seal is written last.
     let mut found = FileScan { seal: bloom::read_seal(&filter)?, ..FileScan::default() };
     match File::open(history_path(dir, number)) {
         Ok(file) => found.read(&file, store_id, visit)?,

@@ -19,11 +19,11 @@ use crate::sync::Mutex;
 const UNREADABLE: &str = "the history file cannot be read";
 const DAMAGED_FILTER: &str = "the Bloom filter is corrupt; the next start rebuilds it";
 
-/// A file that may have had records that match a query, but is damaged or cannot be read.
+/// A damaged or unreadable file that may have contained matches for a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HistoryGap {
     pub(super) file: PathBuf,
-    /// None of its records is later.
+    /// An upper bound of the completion times in the file.
     pub(crate) until_ms: EpochMs,
     /// If set, a later read may succeed.
     pub(crate) read_error: Option<String>,
@@ -70,14 +70,14 @@ impl HistoryFiles {
         let path = history_path(&self.dir, number);
         match &scanned {
             Ok(scan) => self.report(&path, &scan.damage),
-            // The request gets the cause.
+            // A temporary error is returned to the caller, but not reported as damage.
             Err(err) if is_temporary(err) => {}
             Err(_) => self.report(&path, &[whole_file(UNREADABLE)]),
         }
         scanned
     }
 
-    /// Returns whether the file has a filter that is not corrupt, and reports one that is.
+    /// Returns whether the file has an intact filter. Reports a corrupt one.
     pub(super) fn check_filter(&self, number: u64) -> io::Result<bool> {
         let path = filter_path(&self.dir, number);
         let is_intact = bloom::is_intact(&path, self.store_id)?;

@@ -24,7 +24,7 @@ pub struct Identity {
     /// Hashes of the unique key and of each message key, the latter with and without the topic.
     pub(super) keys: Vec<u64>,
     pub(super) details: Box<HistoryDetails>,
-    /// What the completion of a named message writes.
+    /// For a named message, the floor record to write when it completes.
     pub(in crate::store) floor: Option<Box<CancelRecord>>,
 }
 
@@ -73,7 +73,8 @@ impl Identity {
         self.id
     }
 
-    /// Those of its id and keys, and of the empty key in its topic.
+    /// The hashes of the message's id and keys. Also includes the hash of the empty key, which
+    /// represents its whole topic.
     pub(in crate::store) fn hashes(&self) -> Vec<u64> {
         let others = [bloom::hash_id(self.id), key_hash(&self.details.topic, b"")];
         self.keys.iter().copied().chain(others).collect()

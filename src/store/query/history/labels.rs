@@ -11,7 +11,7 @@ use crate::api::messages::EndedAs;
 use crate::store::marks::producer_keys;
 use crate::store::message::Hold;
 
-/// For the unique key, the tag and the name.
+/// The length limit of the unique key, the tag and the name.
 const MAX_NAME_BYTES: usize = 128;
 const MAX_KEYS_BYTES: usize = 256;
 const HEADER_BYTES: usize = 3;
@@ -31,7 +31,8 @@ pub(crate) type TagReader = fn(&[u8]) -> Option<&[u8]>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EncodedLabels(Bytes);
 
-/// Each value and each key is complete or absent, because a part could name another message.
+/// Values and keys are omitted instead of shortened, because a prefix could identify another
+/// message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Labels<'a> {
     pub(crate) unique_key: Option<&'a [u8]>,

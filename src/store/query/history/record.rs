@@ -57,7 +57,7 @@ pub struct Ending {
     pub end: End,
 }
 
-/// The crate's own form of [`Ending`], which cannot tell all completions apart.
+/// The internal form of [`Ending`]. Unlike the public type, it distinguishes all completions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Completed {
     pub(crate) id: TimerId,
@@ -88,7 +88,7 @@ impl HistoryRecord {
         self.ending.completion
     }
 
-    /// Why it was withdrawn, unless a request has cancelled it.
+    /// Whether the message was replaced or expired. `None` for any other completion.
     pub(crate) fn ended_as(&self) -> Option<EndedAs> {
         self.details.as_ref().filter(|_| self.completion().is_cancel())?.labels.ended_as()
     }

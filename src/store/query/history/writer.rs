@@ -22,7 +22,8 @@ pub(crate) const MAX_TOTAL_BYTES: u64 = 12 << 30;
 pub(crate) const MAX_REPLACED_BYTES: u64 = 64 << 20;
 /// The size at which a file is rolled. Retention removes whole files.
 const MAX_FILE_BYTES: u64 = 32 << 20;
-/// A lookup reads whole files, and every heartbeat's name is in many of these.
+/// The roll size for the history of replaced messages. It is small because a lookup reads whole
+/// files, and a frequently replaced name is in many of them.
 const MAX_REPLACED_FILE_BYTES: u64 = 2 << 20;
 const MAX_FILE_AGE_MS: i64 = 3_600_000;
 /// This part of the size limit is left for the next file. It takes up to 56 MiB with its filter.
@@ -230,7 +231,7 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// No record of an inactive file is later.
+    /// An upper bound of the completion times in an inactive file.
     fn end_ms(&self, number: u64) -> EpochMs {
         match bloom::read_seal(&filter_path(&self.history.files.dir, number)) {
             Ok(Some(seal)) => seal.until_ms,

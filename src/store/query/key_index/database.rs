@@ -155,8 +155,8 @@ impl KeyDatabase {
         Ok(topics)
     }
 
-    /// Writes the batch and clears it. On a full disk, the memtables take what they can. Beyond a
-    /// quota it fails as full, which moves the index to memory.
+    /// Writes the batch and clears it. On a full disk, the batch goes to the memtables. An exceeded
+    /// quota causes a disk-full error, which moves the index to memory.
     pub(super) fn write(&self, batch: &mut IndexBatch) -> io::Result<()> {
         let has_space = |disk: &Disk| check_free_space(disk, &self.dir).is_ok();
         if batch.len() >= MIN_INGEST_ENTRIES && self.disk.as_ref().is_none_or(has_space) {

@@ -79,7 +79,7 @@ impl KeyIndexer {
             let outcome = self.open_and_index(first, source, &mut log_recovery);
             self.metrics.store_keys_ready.set(0);
             let Err(err) = outcome else {
-                // It has stopped, or the disk has room again.
+                // The indexer was stopped, or an in-memory index can move back to the disk.
                 source = Source::Disk;
                 next = self.key_index.wait_to_rebuild(Duration::ZERO);
                 continue;
@@ -134,7 +134,7 @@ impl KeyIndexer {
         live.set(slots.iter().copied());
         let (table, applied) = match source {
             Source::Memory => (KeyDatabase::in_memory(&live)?, self.nothing_applied()),
-            // An attempt that has returned is no unclean start.
+            // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
         let table = Arc::new(table);

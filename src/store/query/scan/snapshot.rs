@@ -44,8 +44,7 @@ pub(super) trait PendingVisitor {
     /// Receives entries from a slot file, or from the timerlog if `file` is 0, with their lanes.
     fn visit(&mut self, file: u32, lanes: &[LaneKey], pending: &[SlotEntry]);
 
-    /// Receives what the scan leaves out. Counts do without it, unless it is unknown whether those
-    /// messages count.
+    /// Receives a loss. The default is meant for counts, and fails only on unknown completions.
     fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
         match loss.kind {
             LossKind::UnknownCompletions => Err(io::Error::other(loss.to_string())),
@@ -153,7 +152,7 @@ impl Finder {
         Ok(recent)
     }
 
-    /// Returns the contents of a segment as of the cut, and what they lack.
+    /// Returns the contents of a segment as of the cut, and a loss if some of it is unreadable.
     fn contents(
         &self,
         segment: &Segment,

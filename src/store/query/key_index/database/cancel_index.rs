@@ -6,8 +6,8 @@
 //! 24 bytes of 0xFF ─► per cancel file: u32 number │ u64 indexed length
 //! ```
 //!
-//! A search reads the blocks that the index names, and whatever is not indexed yet. So it is only
-//! slower while the index is behind or missing.
+//! A search reads the blocks found in the index, and all blocks that are not indexed yet. An
+//! outdated or missing index therefore affects only its speed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,9 +26,9 @@ use crate::store::far::{CancelBlocks, CancelFile};
 use crate::store::log::lock_and_format::Format;
 
 const FAMILY: &str = "cancels";
-/// Reading fewer bytes in each search is cheaper than indexing them.
+/// Records are indexed once this many bytes are waiting. Below that, scanning them is cheaper.
 pub(in crate::store) const MIN_INDEXED_BYTES: u64 = 256 << 10;
-/// About 600,000 records. Lookups may wait for one step.
+/// The bytes indexed per step: about 600,000 records. Lookups may wait for one step.
 const MAX_STEP_BYTES: u64 = 32 << 20;
 /// Sorts after all other keys.
 const PROGRESS_KEY: &[u8] = &[0xFF; 24];
