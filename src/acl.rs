@@ -223,7 +223,7 @@ fn read_secret(file: &Path) -> Result<Secret, Invalid> {
         let why = format!("{}: the file must contain only the secret key", file.display());
         return Err(with_flag(Invalid(why)));
     }
-    // A secret may contain any character, and journal keys are derived from it.
+    // Only warn: a secret may contain any character, and journal keys are derived from it.
     let has_name = secret.to_ascii_lowercase().replace('_', "").starts_with("secretkey");
     if has_name || unquote(secret) != secret || !secret.bytes().all(|it| it.is_ascii_graphic()) {
         tracing::warn!(

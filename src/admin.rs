@@ -167,8 +167,8 @@ fn router(options: ServerOptions) -> Router {
 /// Adds the headers by which peers recognize this proxy.
 async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: Next) -> Response {
     let scope = peers.scope_snapshot(extent_of(request.uri()));
-    // A proxy learns from this response that one of its `--peers` is itself. It has executed the
-    // request already.
+    // A proxy learns from this response that one of its `--peers` is itself. Skip the handler in
+    // that case, because the request has already run locally.
     let caller = request.headers().get(header::PROCESS).and_then(|it| it.to_str().ok());
     let is_own = caller == Some(&peers.process);
     let response = match is_own {

@@ -115,7 +115,7 @@ impl Admission {
         self.acl.authorize(request, &self.client, AccessRight::Connect)?.ok()?.grant
     }
 
-    /// False if the broker is known to show each message as soon as it has acknowledged it.
+    /// False if the broker is known to make each message readable as soon as it is acknowledged.
     pub(crate) async fn may_have_write_buffer(&self) -> bool {
         let Some(state) = &self.state else { return false };
         let store = state.config.get().await.value().and_then(|config| config.store);
@@ -232,7 +232,8 @@ impl Admission {
         }
     }
 
-    /// A broker with ACL 2.0 does not read the files of `--acl file`, so it must agree with them.
+    /// Asks a broker with ACL 2.0 to confirm the decision, because it does not use the files of
+    /// `--acl file`.
     async fn confirm_rules(
         &self,
         state: &BrokerMetadata,

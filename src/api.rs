@@ -100,7 +100,7 @@ pub(crate) mod header {
     pub(crate) const CANCELS: &str = "x-timer-proxy-cancels";
     /// The cursor of the next page of an export.
     pub(crate) const NEXT: &str = "x-timer-proxy-next";
-    /// Marks the pages of an export from the first that has left something out.
+    /// Set on the first export page that omits messages, and on all later pages.
     pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
     /// Marks a proxy whose import reads `headerBase64`.
     pub(crate) const EXACT_HEADERS: &str = "x-timer-proxy-exact-headers";
@@ -134,7 +134,7 @@ pub(crate) struct Merged<T> {
 }
 
 impl<T> Merged<T> {
-    /// Fails with the proxies and journals that gave no result.
+    /// Returns the body, or an error that lists the proxies and journals that gave no result.
     pub(crate) fn into_complete(self) -> Result<T, String> {
         if !self.is_partial() {
             return Ok(self.body);

@@ -99,7 +99,7 @@ where
     };
     let args = match sources.complete(args.clone()) {
         Ok(args) => args,
-        // The sources lack the flags that follow an invalid one, so that is reported first.
+        // Report an invalid flag first, because `sources` is missing all flags after it.
         Err(invalid) => match command.try_get_matches_from(args) {
             Err(error) if error.kind() != ErrorKind::MissingRequiredArgument => return Err(error),
             _ => return Err(with_warnings(invalid)),

@@ -56,7 +56,7 @@ thread_local! {
         const { std::cell::Cell::new(None) };
 }
 
-/// Makes [`since_boot`] follow the current runtime's clock on this thread, or ends that.
+/// Makes [`since_boot`] follow the runtime's clock on this thread. `None` restores the real clock.
 #[cfg(test)]
 pub(crate) fn simulate_boot(boot: Option<tokio::time::Instant>) {
     SIMULATED_BOOT.set(boot);

@@ -273,7 +273,7 @@ impl SessionShared {
         });
     }
 
-    /// Without a journal, it is never fenced.
+    /// Without a journal, returns a token that is never fenced.
     fn fence_token(&self) -> FenceToken {
         self.journal.as_ref().map_or_else(|| Fence::default().token(), |it| it.fence().token())
     }

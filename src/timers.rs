@@ -61,7 +61,8 @@ pub(crate) const MAX_BULK_RECORDS: usize = 200_000;
 /// The timeout for lookups and for bulk changes.
 pub(crate) const BULK_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(30);
 
-/// Ends the remark of a rejected send. Other responses with code 2 may follow a stored message.
+/// Suffix for the remark of a rejected send. A code 2 response without it does not prove that the
+/// message was not stored.
 pub(crate) const NOTHING_STORED: &str = "; nothing was stored";
 
 #[derive(Debug, thiserror::Error)]
@@ -162,7 +163,7 @@ impl TimerService {
             && stopped_ms().is_none_or(|stopped_ms| hold.due_ms <= *stopped_ms)
     }
 
-    /// Fails instead of returning only the newest matches.
+    /// Returns all matching history entries. Fails if there are more than `limit`.
     async fn whole_history(
         &self,
         query: HistoryQuery,
@@ -172,7 +173,7 @@ impl TimerService {
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
     }
 
-    /// Fails if the history may lack a match, so that finding none proves nothing.
+    /// Fails if a matching entry may be missing from the history.
     async fn check_history_intact(&self, query: HistoryQuery) -> Result<(), LookupError> {
         self.store.check_confirmed(&query)?;
         match self.store.search_history(query, usize::MAX).await?.gap {

@@ -41,7 +41,7 @@ pub(super) struct RoutePolicy {
     pub(super) allows_applications: bool,
     /// For callers other than applications.
     pub(super) audit_kind: AuditKind,
-    /// A running request is dropped when the fence is raised, because it could reach later messages.
+    /// Whether a fence aborts a running request, which could otherwise affect later messages.
     pub(super) is_fenced: bool,
 }
 
@@ -66,11 +66,11 @@ impl BodyLimits {
     pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: Some(1_000) };
     /// The contents of messages are not logged.
     pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: Some(0) };
-    /// For a part of a producer's send, which is not an administrative change.
+    /// For peer requests made on behalf of a send. These are not administrative changes.
     pub(super) const SENDS: Self = Self { max_bytes: 16 << 20, audited_bytes: None };
-    /// For the copies of a peer's files, which it sends by itself.
+    /// For the file copies that a peer sends automatically.
     pub(super) const COPIES: Self = Self { audited_bytes: None, ..Self::MESSAGES };
-    /// For a request that proxies repeat, and that changes no message or setting.
+    /// For periodic requests between proxies that change no message or setting.
     pub(super) const HEARTBEAT: Self = Self { max_bytes: 0, audited_bytes: None };
 }
 

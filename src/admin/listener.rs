@@ -31,7 +31,7 @@ use crate::net::stream::{MaybeTlsStream, Stream};
 use crate::net::tls::ClientAcceptor;
 use crate::util::log_limit::LogLimiter;
 
-/// While a new connection waits, another one is told to close this often.
+/// The interval between evictions while a new connection waits for a slot.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A request extension: where its connection comes from.
@@ -70,7 +70,7 @@ impl AdminListener {
         let mut token = fence.token();
         loop {
             let (socket, peer) = accept_unfenced(&listener, &mut token, failed).await;
-            // Its request has been given up, and a cancel could now reach a later message.
+            // The caller has given up. Running its cancel now could affect a later message.
             if has_hung_up(&socket) {
                 continue;
             }

@@ -106,13 +106,13 @@ impl Route {
         self
     }
 
-    /// Admits application tokens. The handler must keep to the topics of its call.
+    /// Accepts application tokens. The handler must enforce the call's topic scope.
     pub(super) fn for_applications(mut self) -> Self {
         self.policy.allows_applications = true;
         self
     }
 
-    /// For the requests that proxies make for every recall by a client.
+    /// Logs to the applications' audit file. For frequent peer requests, such as forwarded recalls.
     pub(super) fn audited_with_applications(mut self) -> Self {
         self.policy.audit_kind = AuditKind::Applications;
         self

@@ -21,7 +21,7 @@ use crate::util::text_file::unquote;
 const MAX_FILE_BYTES: u64 = 128 << 10;
 /// Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
-/// The most topics of one application token.
+/// The maximum number of topics per application token.
 const MAX_TOPICS: usize = 32;
 const SYNTAX: &str = "expected NAME read TOKEN, NAME full TOKEN or NAME app TOKEN TOPIC,TOPIC";
 
@@ -55,7 +55,7 @@ pub(crate) struct Tokens {
 pub(crate) struct Token {
     pub(crate) name: Arc<str>,
     pub(crate) permission: Permission,
-    /// With its quotes, if it has any, because peers of earlier releases expect them.
+    /// Includes any quotes, because peers of earlier releases expect them.
     pub(crate) secret: String,
 }
 
@@ -112,7 +112,7 @@ impl Tokens {
     }
 }
 
-/// Reads the token of a client: from a file with only that, or from one in the server's format.
+/// Reads a client's token. The file has either just the token, or the server's format.
 pub(crate) fn read_client_token(file: &Path) -> Result<String, Invalid> {
     let invalid = |why: &str| Invalid(format!("{}: {why}", file.display()));
     let text = read_text(file, MAX_FILE_BYTES)?;
@@ -189,7 +189,7 @@ fn without_quotes(secret: &str) -> &str {
     if unquoted.len() < MIN_TOKEN_LEN { secret } else { unquoted }
 }
 
-/// A space does not separate topics, so that a remark without `#` grants nothing.
+/// Spaces do not separate topics, so that a comment without `#` cannot grant access.
 pub(super) fn parse_topics(list: &str) -> Result<Arc<[String]>, String> {
     let names = list.split([',', '，']).map(|name| name.trim_matches([' ', '"', '\'']));
     let topics: Arc<[String]> = names.filter(|it| !it.is_empty()).map(str::to_owned).collect();

@@ -57,7 +57,7 @@ impl TopicSampler {
         }
     }
 
-    /// A condition that lasts keeps its series, so that no scrape misses it.
+    /// Updates the series in place, so that no scrape misses an ongoing condition.
     fn publish_health(&self, overview: &Overview, published: &mut HashSet<ConditionLabels>) {
         let metrics = &self.0.metrics.health;
         let status = self.0.status_of(overview);

@@ -9,8 +9,8 @@ use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::upstream::broker_config::{DelayLevels, UNAVAILABLE_LEVELS_WARNING};
 
 impl Admission {
-    /// The policy with the level table that applies. The error is for messages with a level; the
-    /// `configured` policy is right for all others.
+    /// Returns the policy with the applicable level table. An error matters only for messages with
+    /// a delay level; all others can use `configured`.
     pub(crate) fn policy<'a>(&self, configured: &'a Policy) -> Result<Cow<'a, Policy>, Rejection> {
         let Some(state) = self.state.as_ref().filter(|_| self.uses_broker_levels) else {
             return Ok(Cow::Borrowed(configured));

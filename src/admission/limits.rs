@@ -16,7 +16,7 @@ use crate::upstream::broker_metadata::BrokerMetadata;
 use crate::upstream::capabilities::{Capability, CommitLog};
 use crate::upstream::size_probe::{ProbedSize, SizeVerdict};
 
-/// What a stored message may gain on any broker: `DUE_TIMESTAMP` and two IPv6 hosts.
+/// The bytes that delivery may add on any broker: `DUE_TIMESTAMP` and two IPv6 hosts.
 const DELIVERY_MARGIN: usize = 52;
 /// Room for `TIMER_OUT_MS`, and for the region, trace switch, unique key and CRC that 5.x adds.
 const ADDED_PROPERTY_BYTES: usize = 192;

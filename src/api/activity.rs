@@ -21,7 +21,8 @@ pub(crate) struct ActivityInterval {
     pub(crate) from_ms: i64,
     /// Includes imported and recovered messages.
     pub(crate) accepted_per_second: f64,
-    /// Only from producers, except at peers of earlier releases.
+    /// The rate of messages accepted from producers. Peers of earlier releases contribute all
+    /// accepted messages.
     pub(crate) produced_per_second: Option<f64>,
     pub(crate) delivered_per_second: f64,
     /// The estimated p99 lateness of the deliveries, at the proxy where it is highest.

@@ -1,12 +1,12 @@
-//! Asks a peer for its cancelled and postponed messages with certain unique keys, and for the
-//! requests with certain keys that it has recorded for silent proxies.
+//! Queries a peer by key hash. The response lists its cancelled and postponed messages, and the
+//! changes that it recorded for unresponsive proxies.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::copies::SendIdentity;
 
-/// The most hashes in one request.
+/// The maximum number of hashes per request.
 pub(crate) const MAX_KEY_HASHES: usize = 400;
 /// A proxy lists at most this many messages of each kind for each hash, the latest due times first.
 pub(crate) const MAX_CANCELS_PER_KEY: usize = 64;
@@ -45,18 +45,19 @@ pub(crate) struct MissedRequest {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CancelledKeys {
     pub(crate) cancels: Vec<CancelledKey>,
-    /// The messages that are due later than they were sent for.
+    /// The messages that were rescheduled to a later time.
     #[serde(default)]
     pub(crate) postponed: Vec<SendIdentity>,
     #[serde(default)]
     pub(crate) missed_requests: Vec<MissedRequest>,
-    /// The proxy's own cancels may be missing if they were made, and were due, before this time.
+    /// The proxy's own cancel records may be missing if both the cancel and the due time precede
+    /// this time.
     pub(crate) lost_until_ms: i64,
-    /// The same for the cancels that it has from a journal or an evacuation.
+    /// The equivalent time for cancel records from a journal or an evacuation.
     pub(crate) imported_from_ms: i64,
-    /// For how long its store has had every cancel that the proxy has made.
+    /// The proxy's uptime. Its store has every cancel made during that time.
     pub(crate) age_ms: i64,
-    /// A release without cancel records has used its store since the time in the query.
+    /// Whether a release without cancel records has used the store since the time in the query.
     pub(crate) was_upgraded: bool,
 }
 

@@ -116,7 +116,8 @@ pub(crate) struct MessageResult {
 const REMAINING: &str = "more messages match than one request handles";
 
 impl MessageResult {
-    /// Stands for [`Changed::more`] between proxies, because earlier releases ignore that.
+    /// A placeholder result that conveys [`Changed::more`] to peers, because earlier releases
+    /// ignore that field.
     pub(crate) fn for_remaining() -> Self {
         Self { why: Some(REMAINING.to_owned()), ..Self::default() }
     }
@@ -208,7 +209,8 @@ impl Results {
         self.candidates.extend(other.candidates);
     }
 
-    /// For the results of one name, which is free again after a delivery.
+    /// Drops the delivered messages of one name, except the newest message. Delivery frees a name,
+    /// so they are unrelated to this request.
     pub(crate) fn drop_earlier_deliveries(&mut self) {
         self.match_transfers();
         let latest_ms = self.messages.iter().filter_map(|it| it.accepted_ms).max();
@@ -399,10 +401,10 @@ pub(crate) struct Recalled {
     pub(crate) why: Option<String>,
     #[serde(flatten)]
     pub(crate) results: Results,
-    /// The messages that the recall may mean, if it was only to select them.
+    /// The candidates for the recall. Only in response to the `select` step.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) selected: Vec<RecallCandidate>,
-    /// Whether a peer has decided alone that its messages with the key are not meant.
+    /// Whether a peer has messages with the key, but decided on its own that none is the target.
     #[serde(skip)]
     pub(crate) has_mismatch: bool,
 }

@@ -143,7 +143,7 @@ pub(crate) struct AdminClient {
 struct Connection {
     sender: SendRequest<Full<Bytes>>,
     written: Arc<WriteProgress>,
-    /// If it fails, so does the request.
+    /// Drives the connection. Its errors surface through the request.
     _task: AbortOnDropHandle<hyper::Result<()>>,
 }
 

@@ -1,9 +1,9 @@
-//! Identifies the copies that a producer's retries have left of one message.
+//! Identifies the copies of a message that were left by a producer's retries.
 //!
-//! A unique key is not unique: a retry repeats it, but so does an application that sends the same
-//! message again, or reuses its object for another one. Only a send with the same content counts as
-//! a retry, and only with the same due time, or with the same delay shortly afterwards. A message
-//! that can neither be shown to be a copy nor ruled out is left alone, and limits the outcome.
+//! A unique key is not enough: applications also repeat it when they send a message again or reuse
+//! its object. A retry must have the same content. It must also have the same due time, or follow
+//! shortly with the same delay. A possible but unproven copy is not changed, and can prevent a
+//! successful outcome.
 
 use std::ops::Range;
 
@@ -14,14 +14,14 @@ use super::is_default;
 
 /// How long a client may keep retrying one send.
 const RETRY_WINDOW_MS: i64 = 120_000;
-/// An application computes an absolute time a little before its client sets the born time. So the
-/// delay of a retry differs by at most this much, and by a fraction of the time between the sends.
+/// The tolerance for a retry's delay, which varies because the application computes the due time
+/// before the client sets the born time. It is also capped at a fraction of the time between sends.
 const MAX_DELAY_ERROR_MS: u64 = 1_000;
 const DELAY_ERROR_DIVISOR: u64 = 10;
-/// A larger error is possible, but proves nothing: the application may round to seconds, and the
-/// client sets the born time anew for each attempt within its default timeout.
+/// A difference up to this size is inconclusive. The application may round to seconds, and the
+/// client resets the born time for each attempt within its default timeout.
 const POSSIBLE_DELAY_ERROR_MS: u64 = 3_000;
-/// A send that follows sooner than this is not the retry of one that has timed out.
+/// A send that follows another sooner than this cannot be a retry after a timeout.
 const MIN_TIMEOUT_MS: u64 = 1_000;
 
 /// What a message has in common with its copies.
@@ -50,7 +50,7 @@ pub(crate) struct SendIdentity {
     /// Whether the producer gave a due time instead of a delay.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_absolute: bool,
-    /// When it was sent, by the producer's clock. The history and earlier releases do not say.
+    /// The send time by the producer's clock. Absent for history entries and earlier releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) born_ms: Option<i64>,
     /// The due time that this request gave the message.
@@ -74,7 +74,7 @@ impl SendIdentity {
         [self.due_ms].into_iter().chain(self.sent_due_ms)
     }
 
-    /// Whether it may be due later than it was sent for.
+    /// Whether the message may have been rescheduled to a later time.
     pub(crate) fn is_postponed(&self) -> bool {
         self.sent_due_ms < Some(self.due_ms)
     }
@@ -87,14 +87,14 @@ impl SendIdentity {
         }
     }
 
-    /// Includes the due times of the copies, unless one was rescheduled alone.
+    /// A range that covers the due times of all copies, unless one was rescheduled separately.
     pub(crate) fn copy_due_times(&self) -> Range<i64> {
         let sent_ms = self.sent_due_ms.unwrap_or(self.due_ms);
         let start_ms = sent_ms.min(self.due_ms).saturating_sub(RETRY_WINDOW_MS);
         start_ms..sent_ms.max(self.due_ms).saturating_add(RETRY_WINDOW_MS + 1)
     }
 
-    /// Includes the [`Self::copy_due_times`] of all `sends`.
+    /// A range that covers the [`Self::copy_due_times`] of all `sends`.
     pub(crate) fn all_copy_due_times<'a>(
         sends: impl IntoIterator<Item = &'a Self>,
     ) -> Option<Range<i64>> {
@@ -107,7 +107,7 @@ impl SendIdentity {
         self.id == other.id && self.accepted_ms == other.accepted_ms
     }
 
-    /// Whether both come from the same send, in either order, as far as their content is known.
+    /// Whether either is a retry of the other. Compares the content only if both hashes are known.
     pub(crate) fn is_same_send(&self, other: &Self) -> bool {
         if !self.is_alike(other) {
             return false;
@@ -161,7 +161,8 @@ impl SendIdentity {
         is_within_retry_window(other.accepted_ms.saturating_sub(self.accepted_ms))
     }
 
-    /// Tests how much later `other` is due, or can have been when it was sent.
+    /// Applies `test` to the due time of `other` minus that of `self`. Uses the original due times
+    /// if both are known, and otherwise tries every known pair.
     fn has_due_difference(&self, other: &Self, test: impl Fn(i64) -> bool) -> bool {
         let test = |own_ms: i64, other_ms: i64| test(other_ms.saturating_sub(own_ms));
         match self.sent_due_ms.zip(other.sent_due_ms) {
@@ -188,9 +189,9 @@ impl SendIdentity {
 
 /// How two sends differ by the producer's clock.
 struct DelayError {
-    /// Between their delays.
+    /// The difference between the two delays.
     error_ms: u64,
-    /// Between their born times.
+    /// The difference between the two born times.
     gap_ms: u64,
 }
 

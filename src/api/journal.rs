@@ -102,7 +102,7 @@ pub(crate) struct JournalQueue {
     /// Entries were missing at a takeover, and no operator has acknowledged that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) incomplete: bool,
-    /// The queue may have messages that this proxy has not recovered and sees no owner of.
+    /// The queue may have messages that this proxy has not recovered, and it sees no other owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) unrecovered: bool,
     /// The broker has lost entries, and the proxy has kept or set aside copies of their messages.
@@ -135,19 +135,20 @@ impl Merge for Journals {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalScope {
     pub(crate) name: String,
-    /// It has all of their journaled messages.
+    /// The journals for which this proxy has all journaled messages.
     #[serde(default)]
     pub(crate) owned: BTreeSet<String>,
-    /// It has the messages of some of their queues.
+    /// The journals for which this proxy has the messages of only some queues.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) shared: BTreeMap<String, SharedJournal>,
-    /// Some of their messages may be in no proxy's store at the moment.
+    /// The journals that are changing owner. Some messages may not be in any proxy's store.
     #[serde(default)]
     pub(crate) changing: BTreeSet<String>,
-    /// Another proxy has their messages.
+    /// The journals whose messages are at another proxy.
     #[serde(default)]
     pub(crate) followed: BTreeSet<String>,
-    /// One of their queues has been unreachable since the start, and may have further messages.
+    /// The journals with a queue that has been unreachable since startup, and may have more
+    /// messages.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unread: BTreeSet<String>,
     /// The names of the other proxies that own queues of the group.
@@ -156,13 +157,13 @@ pub(crate) struct JournalScope {
     /// The proxies that have shut down empty, or that an operator has removed or retired.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) removed: BTreeSet<String>,
-    /// The addresses of the proxies that it has replaced. Only release bbe34d13 reads this.
+    /// The addresses of the proxies that this one has replaced. Only release bbe34d13 reads this.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) represented: BTreeSet<String>,
-    /// It applies the changes that it has missed. Only release bbe34d13 reads this.
+    /// Whether this proxy replays the changes that it missed. Only release bbe34d13 reads this.
     #[serde(default)]
     pub(crate) checks_requests: bool,
-    /// Set while it moves the copies of a queue into its store.
+    /// Set while this proxy loads a queue's copies into its store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) load: Option<LoadState>,
 }
@@ -170,7 +171,7 @@ pub(crate) struct JournalScope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum LoadState {
-    /// It starts with the next request that needs all messages.
+    /// The load starts with the next request that needs all messages.
     Deferred,
     /// The store has no room at the moment.
     Paused,
@@ -182,14 +183,15 @@ pub(crate) enum LoadState {
 pub(crate) struct SharedJournal {
     pub(crate) owned: BTreeSet<u64>,
     pub(crate) others: BTreeSet<u64>,
-    /// Those of `others` whose messages this proxy has, but whose broker is down. They count only
-    /// beside another proxy's lease, which shows that the journal's proxy has not returned.
+    /// The queues in `others` whose broker is down, but whose messages are in this proxy's store.
+    /// They count as owned only if a proxy has a lease on another queue of the journal. That lease
+    /// shows that the journal's original proxy has not returned.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) stored: BTreeSet<u64>,
 }
 
 impl JournalScope {
-    /// Whether these proxies have all queues of a journal between them.
+    /// Whether these proxies together own all queues of a journal.
     pub(crate) fn is_owned_among<'a>(
         scopes: impl IntoIterator<Item = &'a Self, IntoIter: Clone>,
         journal: &str,
@@ -204,7 +206,8 @@ impl JournalScope {
                 && shares().flat_map(|it| &it.others).all(has_owner))
     }
 
-    /// A journal of which the proxy's store may lack messages that no other proxy has.
+    /// Returns a journal that is changing owner or has an unread queue. Some of its messages may
+    /// not be in any proxy's store.
     pub(crate) fn unrecovered(&self) -> Option<&String> {
         self.changing.first().or(self.unread.first())
     }

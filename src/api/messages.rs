@@ -117,11 +117,11 @@ impl MessageState {
     }
 }
 
-/// Why a message in the state `cancelled` was withdrawn, unless a request has cancelled it.
+/// Why a message is in the state `cancelled`, if the cause was not a cancel request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum EndedAs {
-    /// A later message has its name.
+    /// A later message with the same name replaced it.
     Replaced,
     /// It was too late, and is saved in `expired/`.
     Expired,

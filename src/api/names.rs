@@ -10,13 +10,13 @@ use super::{Merge, is_default};
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
 pub(crate) struct Stamp {
-    /// Microseconds since 1970, or more if a known stamp of the name was not lower.
+    /// Microseconds since 1970, increased if necessary to exceed all known stamps of the name.
     pub(crate) time: u64,
     /// The store id of the proxy that has issued it.
     pub(crate) store: u64,
 }
 
-/// The most steps in one request: those of the largest batch, and of the sends that share it.
+/// The maximum number of steps per request. It fits the largest batch plus concurrent sends.
 pub(crate) const MAX_STEPS: usize = 8_192;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -94,7 +94,7 @@ impl NameWithdrawal {
 }
 
 impl WithdrawalCause {
-    /// Whether the sender must learn if a broker may have a message.
+    /// Whether the sender must be told that a withdrawn message may have reached a broker.
     pub(crate) fn is_cancel(self) -> bool {
         self != Self::Replace
     }
@@ -125,10 +125,10 @@ pub(crate) struct NameResult {
     /// The highest stamp of those messages, of the running withdrawals and of the wanted floors.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) highest: Stamp,
-    /// The latest due time that those messages, or the ones that they have replaced, have had.
+    /// The latest due time ever set for the messages found, or for the messages that they replaced.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) latest_due_ms: i64,
-    /// The time of the stamp of the name's latest half message, for a few seconds after its send.
+    /// The stamp time of the name's latest half message. Set only for a few seconds after its send.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) recent_half: u64,
     /// The time of the latest stamp that a proxy has given to a half message of any name.
@@ -162,7 +162,7 @@ impl NameResult {
         Self { undecided: Some(cause.to_string()), ..Self::default() }
     }
 
-    /// This proxy's own store could not be searched.
+    /// The result when this proxy's own store could not be searched.
     pub(crate) fn failure(cause: impl ToString) -> Self {
         Self { has_failed: true, ..Self::undecided(cause) }
     }
@@ -183,7 +183,7 @@ impl NameResult {
         self.has_failed |= other.has_failed;
     }
 
-    /// The result of a repeated step, with what only the first round may have seen.
+    /// Merges two rounds of a step. Keeps the findings that only the first round may have seen.
     pub(crate) fn followed_by(self, second: Self) -> Self {
         Self {
             pending: self.pending.max(second.pending),
@@ -193,7 +193,7 @@ impl NameResult {
         }
     }
 
-    /// For the last round of a step.
+    /// Finishes the last round of a step: a message that has moved makes the result undecided.
     pub(crate) fn into_final(self) -> Self {
         let moved = self.has_moved.then(|| "a message has moved to another proxy".to_owned());
         Self { undecided: self.undecided.or(moved), ..self }

@@ -114,7 +114,7 @@ pub(crate) struct PresenceQuery {
     /// Its `--name`.
     #[param(max_length = 64, pattern = "^[A-Za-z0-9_-]+$")]
     pub(crate) name: String,
-    /// For how long no request may be complete without its response.
+    /// For this long, a request is incomplete without a response from that proxy.
     pub(crate) valid_ms: u64,
 }
 

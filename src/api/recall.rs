@@ -1,4 +1,4 @@
-//! What proxies exchange to decide together which message a recall means.
+//! The types that proxies exchange to agree on the target of a recall.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -29,11 +29,11 @@ pub(crate) enum Fit {
     Other,
     /// The handle may be for this message, whose original due time is unknown.
     Unknown,
-    /// A cancelling send has no due time, or another one.
+    /// Only the key matches: the cancelling send has no due time, or a different one.
     Key,
-    /// It is due at the recall's time now.
+    /// The message's current due time matches the recall.
     CurrentDue,
-    /// It was sent with the recall's due time.
+    /// The message's original due time matches the recall.
     OriginalDue,
 }
 
@@ -71,8 +71,8 @@ pub(crate) struct RecallCandidate {
     pub(crate) send: SendIdentity,
 }
 
-/// What a peer is to do with a recall. Without a step, it decides alone, as earlier releases do.
-/// It is sent as [`super::header::RECALL_STEP`], because they reject unknown fields.
+/// The step of a recall that a peer must execute. Without one, the peer executes the whole recall.
+/// Sent in [`super::header::RECALL_STEP`], because earlier releases reject unknown body fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum RecallStep {

@@ -75,8 +75,8 @@ pub(crate) struct SavedFile {
     pub(crate) name: String,
 }
 
-/// What a peer must do with its copies of a store's files. It takes over those that are in neither
-/// list, because the store may be an older backup.
+/// Tells a peer which copies of a store's files to keep or delete. Unlisted copies are not deleted,
+/// because the store may be an older backup.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(crate) struct SavedFileList {
     pub(crate) store: String,
@@ -203,7 +203,7 @@ pub(crate) struct CheckedMessage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ImportChecked {
-    /// What an import at that peer would report for each message. Null if it would hold it.
+    /// For each message, the outcome of an import at that peer. Null if the peer would accept it.
     pub(crate) outcomes: Vec<Option<ImportOutcome>>,
 }
 

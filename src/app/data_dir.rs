@@ -53,7 +53,7 @@ pub(super) fn open_store(
     Ok((opening, Arc::new(attempts)))
 }
 
-/// Raises the alert for all of them, whether their owners repair them or read them only later.
+/// Reports all damaged state files at startup, even those that are repaired or only read later.
 fn report_damaged_state_files(dir: &Path, metrics: &Metrics) -> anyhow::Result<()> {
     let damaged = find_damaged(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     for DamagedStateFile { path, cause, consequence } in damaged {

@@ -22,7 +22,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// Fewer clients are logged as a warning: a busy producer group may have that many.
+/// A limit below this is logged as a warning, because one producer group may reach it.
 const FEW_CLIENTS: u64 = 1_000;
 /// The `max_open_files` of each database of a standby's copies.
 const MAX_OPEN_COPY_FILES: u64 = 128;
@@ -51,7 +51,7 @@ pub(super) struct DescriptorMonitor {
 }
 
 impl DescriptorMonitor {
-    /// Sets the first shares before it returns.
+    /// Sets the initial descriptor shares before returning.
     pub(super) async fn start(context: &AppContext, sessions: Arc<SessionShared>) -> Self {
         let mut monitor = Self {
             budget: context.descriptors.clone(),

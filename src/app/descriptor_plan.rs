@@ -5,14 +5,14 @@ use crate::net::connection_gate::ClientPort;
 use crate::net::descriptor_budget::Shares;
 
 pub(super) const MAX_CLIENTS: u64 = 10_000;
-/// These are accepted however low the limit is.
+/// This many clients are accepted, however low the limit is.
 const MIN_CLIENTS: u64 = 16;
 
 /// Standard streams, the runtime, timers, the lock, two listeners, and spare segments.
 const PROCESS: u64 = 32;
 /// The tables of RocksDB, its logs, and the outputs of a flush and a compaction.
 const KEY_INDEX: u64 = 72;
-/// The cache of lookups, the files that await one sync, a batch of indexes, and the readers.
+/// The lookup cache, the files awaiting a sync, a batch of indexes, and the readers.
 const SLOT_FILES: u64 = 64 + 64 + 64 + 24;
 /// A client's query by key has a broker connection of its own.
 const QUERY_CONNECTIONS: u64 = 32;
@@ -30,7 +30,7 @@ const PER_JOURNAL_QUEUE: u64 = 12;
 
 /// The reserve grows in steps of this size, so that the clients' share rarely changes.
 const STEP: u64 = 32;
-/// Room for the growth between two plans. Clients are not disconnected for the first half of it.
+/// Allows for growth between two plans. Clients are disconnected only once half of it is used.
 const HEADROOM: u64 = 2 * STEP;
 
 /// The admin port gets this fraction of the limit, within the range below.
@@ -77,7 +77,7 @@ impl Plan {
             + PER_NAME_SERVER * inventory.name_servers
             + PER_JOURNAL_QUEUE * inventory.journal_queues;
         let needed = needed.next_multiple_of(STEP);
-        // Segments come and go, so a reserve that is one step too large is kept.
+        // Keep a reserve that is one step too large, because the number of segments fluctuates.
         let growing = previous.map_or(needed, |it| it.growing.clamp(needed, needed + STEP));
         Self { limit, brokers, peers: inventory.peers, growing }
     }
@@ -100,7 +100,7 @@ impl Plan {
         (self.available() / self.client_cost()).clamp(MIN_CLIENTS, MAX_CLIENTS)
     }
 
-    /// Whether the limit is too low for the reserve and the fewest clients.
+    /// Whether the limit is too low for the reserve plus [`MIN_CLIENTS`].
     pub(super) fn is_overcommitted(&self) -> bool {
         self.available() < MIN_CLIENTS * self.client_cost()
     }

@@ -35,7 +35,8 @@ impl AppContext {
         Ok(())
     }
 
-    /// Rejects messages from a run without a journal, if the journal is in use.
+    /// Fails if the store has messages from a run without a journal, and the journal is already in
+    /// use.
     async fn check_first_start(&self, setup: &JournalSetup) -> anyhow::Result<()> {
         if JournalSetup::was_enabled(&self.settings.config.data_dir) {
             return Ok(());

@@ -23,7 +23,7 @@ pub(super) struct SharedServices {
     pub(super) overrides: Arc<OverrideStore>,
     pub(super) peers: Arc<Peers>,
     pub(super) handoff_files: Arc<HandoffFiles>,
-    /// From the setup monitor to the status.
+    /// Written by the setup monitor, and read by the status service.
     pub(super) setup_conditions: watch::Sender<Vec<Condition>>,
 }
 

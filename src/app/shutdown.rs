@@ -14,7 +14,7 @@ use crate::shutdown::{Stage, Stop};
 use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
-/// The time for passing the cancel records on, if clients have used up the grace period.
+/// The minimum time for sending cancel records to a peer, even after the grace period.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 
 /// Shutdown steps that run after the last client session has closed.
@@ -85,7 +85,8 @@ impl App {
         moved.is_ok()
     }
 
-    /// Returns whether the store is empty, and the peers no longer need its cancel records.
+    /// If the store is empty, sends its cancel records to a peer. Returns whether it is empty and
+    /// that succeeded.
     async fn pass_cancels_if_empty(&self, deadline: Instant) -> bool {
         let is_recovered = self.readiness.has(Latch::Recovered);
         let peers = self.final_steps.peers.as_ref().filter(|_| is_recovered);

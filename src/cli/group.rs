@@ -61,7 +61,7 @@ fn parse_members(text: &str, default_port: u16) -> Result<Vec<Member>, Invalid> 
     Ok(members)
 }
 
-/// The proxy itself and the next ones in alphabetical order, where the first follows the last.
+/// This proxy and its successors in alphabetical order, wrapping around at the end.
 fn followed_names(members: &[Member], own: &Member) -> String {
     let mut ring: Vec<_> = members.iter().map(|it| it.name.as_str()).collect();
     ring.sort_by_key(|name| (*name < own.name.as_str(), *name));
@@ -70,7 +70,7 @@ fn followed_names(members: &[Member], own: &Member) -> String {
     followed.collect::<Vec<_>>().join(",")
 }
 
-/// Adds what follows from `--group`, if it is set. Values that are given stay.
+/// Adds the values derived from `--group`, if it is set. Explicit values take precedence.
 pub(super) fn with_derived(mut values: FlagValues) -> Result<FlagValues, Invalid> {
     let Some(group) = values.get("group") else { return Ok(values) };
     let admin = values.get("admin").and_then(|admin| address(admin).ok());

@@ -21,7 +21,7 @@ pub(super) struct SettingsFile {
     /// The last assignment of each variable.
     pub(super) assignments: Vec<Assignment>,
     pub(super) warnings: Vec<String>,
-    /// What systemd does not read as its author intended.
+    /// Describes the lines that systemd would misread.
     pub(super) systemd_problems: Vec<String>,
 }
 

@@ -17,7 +17,7 @@ use super::group::{FlagValues, with_derived};
 use super::settings_file::{PACKAGED_DATA_DIR, PACKAGED_FILE, SettingsFile};
 use crate::config::Invalid;
 
-/// How the names of variables start that the runtime or the C library reads.
+/// The prefixes of variables that the runtime or the C library reads.
 const RUNTIME_VARIABLES: [&str; 8] =
     ["RUST_", "TZ", "LANG", "LC_", "LD_", "TMPDIR", "MALLOC_", "_RJEM_"];
 
@@ -63,7 +63,7 @@ pub(super) fn add_flags(command: Command) -> Command {
 pub(crate) struct Sources {
     /// The flags, of any command, that have a variable.
     known: BTreeSet<String>,
-    /// Those of the command being run.
+    /// The subset of `known` that the current command accepts.
     accepted: BTreeSet<String>,
     subcommand: String,
     pub(super) flags: FlagValues,
@@ -74,7 +74,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Leaves mistakes in `args` to the real parse.
+    /// Ignores errors in `args`, which the full parse reports later.
     pub(super) fn read(command: &Command, args: &[OsString]) -> Result<Self, Invalid> {
         let matches = command.clone().ignore_errors(true).try_get_matches_from(args);
         let matches = matches.unwrap_or_default();
@@ -196,7 +196,7 @@ impl Sources {
         Ok(args)
     }
 
-    /// Tells the reader of a usage error what the settings file has to do with it.
+    /// Adds tips about the settings file to a usage error.
     pub(super) fn explain(&self, mut error: clap::Error) -> clap::Error {
         let mut tips = Vec::from_iter(self.unusable_file.as_ref().map(Invalid::to_string));
         let arguments =
@@ -228,7 +228,7 @@ impl Sources {
         file.systemd_problems.iter().map(|it| format!("{}: {it}", file.path.display())).collect()
     }
 
-    /// The lines of the file that have no effect, or another one than they appear to.
+    /// Warnings for lines of the file that have no effect, or an unexpected one.
     pub(super) fn file_warnings(&self) -> Vec<String> {
         let Some(file) = &self.file else { return Vec::new() };
         let ignored = file.assignments.iter().filter_map(|it| {

@@ -52,7 +52,7 @@ impl AddressServerUrl {
         Ok(Some(Self { authority: authority.to_owned(), address, target }))
     }
 
-    /// The URL, if that is what [`parse_namesrv`] has found.
+    /// Returns the URL if `namesrv`, the result of [`parse_namesrv`], is one.
     pub(crate) fn of(namesrv: &[String]) -> Result<Option<Self>, Invalid> {
         Self::parse(&namesrv.join(";"))
     }

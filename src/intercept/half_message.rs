@@ -29,7 +29,8 @@ const HALF_MESSAGE_PROPERTIES: [&str; 7] = [
     name::TRAN_PREPARED_QUEUE_OFFSET,
 ];
 
-/// Keeps a broker whose clock is behind from placing a half message before earlier requests.
+/// Added to a broker's store time, so that a slow broker clock does not order a half message before
+/// earlier requests.
 const BROKER_CLOCK_MARGIN_MS: u64 = 5_000;
 
 /// Where brokers keep half messages. The second is used with `transRocksDBEnable`, since 5.4.0.
@@ -81,7 +82,8 @@ pub(crate) fn destination(half: &BrokerMessage) -> Option<(&str, i32)> {
     half.is_prepared.then_some((topic, half.queue))
 }
 
-/// The name and the stamp of a half message. If no proxy has stamped it, its broker's order counts.
+/// The name and the stamp of a half message. A missing stamp is derived from the broker's store
+/// time and offset.
 pub(crate) fn stamped_name(half: &BrokerMessage) -> Option<(TopicAndName, Stamp)> {
     let name = Schedule::of_transaction(half.properties()).naming?.name;
     let parse = |value| {

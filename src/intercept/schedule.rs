@@ -53,7 +53,7 @@ impl Schedule {
         if !may_have_schedule(properties.bytes()) {
             return Ok(Self::default());
         }
-        // A broker would ignore it, and so a cancel could be delivered.
+        // A broker ignores an empty property, so a cancel could be delivered as a message.
         if let Some(empty) = name::SCHEDULE.into_iter().find(|it| properties.has_empty(it)) {
             return Err(format!("{empty} is empty"));
         }
@@ -75,7 +75,8 @@ impl Schedule {
         Ok(Self { naming, expire_ms: expire_ms.map(parse_expiry).transpose()? })
     }
 
-    /// For a half message. Only one that has bypassed the proxy can have anything else.
+    /// Parses a half message's schedule, ignoring invalid values and names with a mode other than
+    /// `replace`. Those occur only if the message bypassed the proxy.
     pub(crate) fn of_transaction(properties: Properties<'_>) -> Self {
         let mut schedule = Self::of(properties).unwrap_or_default();
         schedule.naming.take_if(|it| it.mode != NameMode::Replace);
@@ -90,7 +91,7 @@ impl Schedule {
         self.naming.as_ref().map(|it| it.mode)
     }
 
-    /// The due time of an overdue message, if its expiry counts from it.
+    /// The absolute due time of an overdue message that has an expiry, which counts from that time.
     pub(crate) fn past_due_ms(
         &self,
         delay: RequestedDelay<'_>,
@@ -115,7 +116,7 @@ pub(crate) fn keys_with_name(topic: &[u8], properties: Properties<'_>) -> Vec<u8
     [&keys, Mark::Name(name).to_string().as_bytes(), &name_in_topic(name, topic)].join(&b' ')
 }
 
-/// The word by which a named send finds the pending commits of its name. No key or name equals it.
+/// The internal key for the pending commits of a name. It cannot collide with a user's key or name.
 fn name_in_topic(name: &str, topic: &[u8]) -> Vec<u8> {
     [format!("{}{}", Mark::Name(name), Mark::PREFIX).as_bytes(), topic].concat()
 }
@@ -125,7 +126,7 @@ pub(crate) fn name_hash(name: &str, topic: &[u8]) -> u64 {
     unique_key_hash(&name_in_topic(name, topic))
 }
 
-/// The error completes a sentence about the name.
+/// Validates a name. The error text has no subject, as in "is not UTF-8".
 pub(crate) fn check_name(name: &[u8]) -> Result<&str, String> {
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
         return Err(format!("has {} bytes; a name has 1 to {MAX_NAME_BYTES}", name.len()));

@@ -19,7 +19,7 @@ pub(crate) enum ClientPort {
 }
 
 impl ClientPort {
-    /// The descriptors of one connection. That to a broker port has an upstream connection.
+    /// The file descriptors per connection. A broker port also needs an upstream connection.
     pub(crate) const fn cost(self) -> u64 {
         match self {
             Self::NameServer => 1,
@@ -84,7 +84,7 @@ impl ConnectionGate {
         permit
     }
 
-    /// Counts the connection that is being admitted.
+    /// Whether the port is within its share, including the connection being admitted.
     fn is_within_share(&self) -> bool {
         let open = self.max_connections - self.connections.available_permits();
         match self.port {

@@ -26,7 +26,7 @@ pub(crate) struct Fence {
     raised_at: watch::Sender<Duration>,
 }
 
-/// Belongs to the work that has begun since the fence was last raised.
+/// Identifies work begun since the fence was last raised. Raising it again invalidates the token.
 #[derive(Clone)]
 pub(crate) struct FenceToken {
     fence: Fence,
@@ -38,7 +38,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 impl Fence {
-    /// A deadline that has passed raises the fence first.
+    /// Extends the deadline. If the old one has passed, raises the fence first.
     pub(crate) fn extend(&self, deadline: Duration) {
         self.check();
         // A response from before a freeze must not raise the fence a second time.
@@ -61,7 +61,8 @@ impl Fence {
         *self.raised_at.borrow()
     }
 
-    /// The deadline is cleared under the lock, so a thread that finds none also finds the new time.
+    /// Clears the deadline under the lock, so a thread that sees it cleared also sees the new
+    /// `raised_at`.
     fn raise(&self, deadline_us: u64) {
         let is_first = self.raised_at.send_if_modified(|raised_at| {
             let is_first = self

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Whether the kernel would send from `ip` to `ip`. Nothing is sent. That an address can be bound
-/// proves nothing, because `ip_nonlocal_bind` allows any.
+/// Whether the kernel would use `ip` as the source address to reach `ip`. Nothing is sent. A
+/// successful bind is not enough, because `ip_nonlocal_bind` allows any address.
 pub(crate) fn is_local(ip: IpAddr) -> bool {
     // IPv4 may choose another local source, but checks a bound one. IPv6 does neither.
     let source = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };

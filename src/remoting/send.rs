@@ -34,7 +34,7 @@ pub(crate) fn is_too_large(code: i32, remark: &str) -> bool {
     code == response::MESSAGE_ILLEGAL && remark.starts_with("the message is illegal")
 }
 
-/// Followed by a consumer group, the name of that group's retry topic.
+/// A consumer group's retry topic is this prefix plus the group name.
 pub(crate) const RETRY_PREFIX: &str = "%RETRY%";
 
 pub(crate) fn is_retry_topic(topic: &[u8]) -> bool {

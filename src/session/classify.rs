@@ -29,13 +29,14 @@ pub(super) enum Intent {
     /// P2: a send that is already due waits behind earlier messages of its queue. It is relayed if
     /// it cannot be held.
     HoldForOrder(ValidatedMessages),
-    /// A send with names for a topic that is not held. It is relayed unless they are pending.
+    /// A named send to a topic that is not held. It is relayed unless one of its names has a
+    /// pending message.
     CheckNames(ValidatedMessages),
     /// A half message with a delay.
     Prepare {
         due_ms: EpochMs,
         kind: &'static str,
-        /// Its place among the requests with its name, until that is turned into the stamp.
+        /// The send's position among the requests with the same name. Consumed to issue `stamp`.
         named: Option<Box<NamedSend>>,
         stamp: Option<Stamp>,
     },
@@ -154,8 +155,8 @@ impl RequestContext {
             .map_or(RequestClass::Relay, |it| RequestClass::Admit(Intent::CheckNames(it))))
     }
 
-    /// The messages of a send that is relayed, if an earlier configuration or a peer may hold one of
-    /// their names.
+    /// Returns the messages of a named send to a topic that is not held, if one of the names may be
+    /// pending. A peer, or this proxy with earlier settings, may have held the topic.
     fn unheld_names(
         &self,
         send: &Command,
@@ -180,8 +181,8 @@ impl RequestContext {
         self.shared.metrics.intercept_relayed.get_or_create(&Why { why }).inc();
     }
 
-    /// The messages, if they have become due on their way, and a change has overtaken them. They
-    /// are admitted like a hold, and then rejected.
+    /// Returns the messages if they became due in flight and a change overtook them. They are then
+    /// admitted like a hold, and rejected.
     fn overtaken_messages(
         &self,
         send: &Command,

@@ -27,7 +27,7 @@ impl SessionShared {
             HoldError::TooLong { .. } | HoldError::TooLarge { .. } => why::ILLEGAL,
         };
         self.metrics.health.failed_sends.get_or_create(&Why { why }).inc();
-        // The others are the producer's fault, or part of every restart.
+        // Illegal sends are the producer's fault, and unavailability is normal during a restart.
         if !matches!(why, why::ILLEGAL | why::UNAVAILABLE) {
             self.record_failed_send(why, error.to_string());
         }

@@ -61,7 +61,7 @@ impl RequestContext {
             }
         };
         let topic = topic_of(&request).clone();
-        // Now, because the connection may be drained by the time the request is admitted.
+        // Estimate the send time now: the connection may be drained before admission finishes.
         let may_be_held = matches!(intent, Intent::Hold(_) | Intent::AwaitLevels { .. });
         let send_time = may_be_held.then(|| self.send_time(&request, arrival)).flatten();
         let mut deciding = Box::pin(Arc::clone(self).decide(request, intent, send_time));
@@ -129,7 +129,7 @@ impl RequestContext {
             SendView::of(&send.header).is_some_and(|it| !it.is_batch()) && !is_half(send);
         match self.admission.policy(&self.shared.policy) {
             Ok(_) => self.classify(send, arrival),
-            // A rejection would drop it, whereas the broker applies its own table.
+            // Rejecting a one-way send would lose it, so let the broker apply its own table.
             Err(_) if send.is_oneway() && is_single => {
                 self.count_relayed(why::LEVELS_OFF);
                 Ok(RequestClass::Relay)
@@ -183,7 +183,8 @@ impl RequestContext {
         }
     }
 
-    /// Waits briefly for a lease. Without one, the send gets code 11, unless that would do harm.
+    /// Waits briefly for a lease. Without one, the send is held with code 11, except in the two
+    /// cases below, which reject it.
     async fn await_journal(&self, send: &Command) -> Result<(), Rejection> {
         let Some(journal) = &self.shared.journal else { return Ok(()) };
         let broker = &self.port.broker.name;

@@ -32,9 +32,9 @@ pub(super) struct ValidatedMessages {
     arrival: EpochMs,
     largest: StoredSize,
     contents: SendContents,
-    /// Set if cancels wait for these messages.
+    /// Guards that make cancels wait until these messages are queued. May be empty.
     pub(super) announced: Vec<PendingCommit>,
-    /// Its place among the requests with its names, if it has any.
+    /// The send's position among the requests with the same names. `None` if it has no name.
     named: Option<Box<NamedSend>>,
 }
 
@@ -44,7 +44,7 @@ enum SendContents {
         kind: &'static str,
         expire_ms: Option<u64>,
     },
-    /// Also a single send that has a name.
+    /// A batch, or a single send that has a name.
     Batch {
         held: Vec<BatchMember>,
         /// The members with `TIMER_DEL_UNIQKEY`, with their positions in the batch.
@@ -89,7 +89,7 @@ impl ValidatedMessages {
     }
 }
 
-/// Such a member is not stored.
+/// Whether the member is a cancel by name, which is not stored.
 fn cancels_name(member: &BatchMember) -> bool {
     member.schedule.mode() == Some(NameMode::Cancel)
 }
@@ -113,7 +113,7 @@ impl RequestContext {
             })
         };
         let single = Send::of(&send.header).filter(|view| !view.is_batch());
-        // A send with an invalid value is not held.
+        // A send with an invalid schedule is not held, so the default is never used.
         let members = match single.map(|it| Schedule::of(it.properties()).unwrap_or_default()) {
             Some(Schedule { naming: None, expire_ms }) => {
                 let contents = SendContents::Single { due_ms, kind, expire_ms };

@@ -1,7 +1,7 @@
-//! Rejects a send if a cancel or reschedule has named one of its keys, or its name, since the send was made.
+//! Rejects a send if a cancel or reschedule of one of its keys, or of its name, overtook it.
 //!
-//! It may be the first attempt of a message whose retry has been cancelled. Only the changes at
-//! this proxy count, so this is best effort.
+//! The send may be the first attempt of a message whose retry has been cancelled. This check is
+//! best effort, because it sees only the changes at this proxy.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ use crate::timers::NOTHING_STORED;
 const MIN_RETRY_TIME: Duration = Duration::from_millis(100);
 const OVERTAKEN: &str = "a cancel or reschedule has named a key of this message since it was sent";
 
-/// What is known about the time at which a send was made.
+/// The estimated time at which the producer made a send.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SendTime {
     pub(super) sent_ms: EpochMs,
-    /// The changes from this time since boot on must cover the send.
+    /// Changes at or after this time since boot must apply to the send.
     covered_from: Duration,
 }
 
@@ -46,7 +46,7 @@ impl RequestContext {
         Some(SendTime { sent_ms, covered_from: (now + MIN_RETRY_TIME).saturating_sub(age) })
     }
 
-    /// Whether a change can have missed the request, or can before it reaches the store.
+    /// Whether a change may have overtaken the request, or may do so before it reaches the store.
     pub(super) fn may_be_missed(&self, request: &Command, time: SendTime) -> bool {
         time.is_late() || !self.sequencer.is_idle(topic_of(request))
     }

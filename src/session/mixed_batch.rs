@@ -113,7 +113,8 @@ impl RequestContext {
             join_all(subscriptions.map(DeliverySubscription::wait)).await;
             cancelled.await.ok()
         };
-        // A late cancel by name is final, and so must not hide what needs a retry.
+        // Also overwrite "too late" from a cancel by name. That result is final, and would hide a
+        // failure that needs a retry.
         let is_success =
             |it: &&mut Command| ![FLUSH_DISK_TIMEOUT, SYSTEM_BUSY].contains(&it.header.code);
         if let Some(success) = response.as_mut().filter(is_success)
@@ -153,8 +154,8 @@ impl RequestContext {
     }
 }
 
-/// The code and remark of a stored batch, unless its cancels have all succeeded. `failed` has the
-/// keys of those that have not, and is `None` after a timeout.
+/// The error code and remark for a stored batch, or `None` if all its cancels succeeded. `failed`
+/// lists the failed cancels by key, and is `None` after a timeout.
 fn failure(failed: Option<Vec<(String, Rejection)>>) -> Option<(i32, String)> {
     let unconfirmed = || (FLUSH_DISK_TIMEOUT, UNCONFIRMED_REMARK.to_owned());
     let Some(failed) = failed else { return Some(unconfirmed()) };

@@ -83,8 +83,9 @@ impl RequestContext {
         }));
     }
 
-    /// For a topic whose sends are relayed. Returns whether the proxy must apply the request, which
-    /// then has only cancels: the broker would report a success and leave the message pending.
+    /// Whether the proxy must handle a named request for a relayed topic, because one of its names
+    /// is pending. The broker would report success and leave that message pending. The caller then
+    /// accepts the request only if it consists of cancels.
     pub(super) async fn must_apply_names(
         &self,
         request: &Command,
@@ -104,7 +105,7 @@ impl RequestContext {
     }
 }
 
-/// For a message that would be relayed although a proxy holds one of its name.
+/// The rejection for a send to a relayed topic while a proxy holds a message with the same name.
 pub(super) fn reject_unheld() -> Rejection {
     let remark = "a message of this name is held, but this proxy does not hold the topic (--mode, \
         --hold-topics, --skip-topics); cancel the name first";

@@ -1,20 +1,20 @@
-//! Estimates how long a send was on its way, from its born time.
+//! Estimates how long a send was in flight, from its born time.
 //!
-//! The quickest recent send of a connection gives the offset of the producer's clock. The first
-//! sends may all be one backlog, so for them the producer's clock is taken as correct. No
-//! send is taken to be older than its connection.
+//! The fastest recent send on a connection gives the offset of the producer's clock. The first
+//! sends may all come from a backlog, so the offset is assumed to be zero for them. The estimate
+//! never exceeds the age of the connection.
 
 use std::time::Duration;
 
 use crate::clock::EpochMs;
 
-/// How long after its first send a connection's offset is used.
+/// The measured offset is used only once this time has passed since a connection's first send.
 const CALIBRATION_MS: i64 = 2_000;
 /// An offset is used for one or two such periods, because clocks drift.
 const PERIOD_MS: i64 = 120_000;
-/// A born time that precedes the previous one by more than this shows a step of the clock.
+/// If the born time goes back by more than this, the producer's clock has been stepped.
 const STEP_MS: i64 = 10_000;
-/// A value that is further from the proxy's clock is taken as a constant.
+/// A born time further than this from the proxy's clock is assumed to be a placeholder.
 const MAX_OFFSET_MS: u64 = 86_400_000;
 
 /// The state of one client connection. Times without a type alias are milliseconds since boot.
@@ -23,7 +23,7 @@ pub(super) struct ProducerClock {
     offsets: Option<Offsets>,
 }
 
-/// The least differences between the arrival of a send and its born time.
+/// The minimum of arrival time minus born time, for the current and the previous period.
 struct Offsets {
     first_send_ms: i64,
     last_born_ms: EpochMs,

@@ -36,7 +36,7 @@ pub(crate) async fn check_advertise(config: &Config, ports: &[u16]) -> Findings 
 async fn connect(host: &str, listener: SocketAddr) -> anyhow::Result<()> {
     let resolved = timeout(REQUEST_TIMEOUT, lookup_host((host, listener.port()))).await??;
     let addresses: Vec<_> = resolved.collect();
-    // The proxy would count a connection as a client.
+    // Avoid connecting if possible, because the proxy would count that as a client.
     if addresses.iter().any(|address| reaches_directly(*address, listener)) {
         return Ok(());
     }

@@ -12,7 +12,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Passed,
-    /// A warning of `check` only: it is usual for a running proxy, or another condition reports it.
+    /// A warning that only `check` prints. In a running proxy it is normal, or another condition
+    /// reports it.
     Note,
     Warning,
     Failed,

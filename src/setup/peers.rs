@@ -40,7 +40,7 @@ enum Responder {
     Unknown,
     /// This proxy, through NAT or a load balancer.
     Own,
-    /// A peer, with the name of its journal. That is empty if it has none.
+    /// A peer, with its journal's name. The name is empty if the peer has no journal.
     Peer(String),
 }
 

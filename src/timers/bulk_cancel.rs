@@ -35,7 +35,7 @@ impl Names<'_> {
             .collect()
     }
 
-    /// Set if every key is the mark of a `SCHEDULE_NAME`.
+    /// Returns one query per key if all keys are `SCHEDULE_NAME` marks.
     fn schedule_names(&self) -> Option<Vec<KeyQuery>> {
         self.keys.iter().map(|key| Some(KeyQuery::name(self.topic?, Mark::name_in(key)?))).collect()
     }
@@ -131,7 +131,7 @@ impl TimerService {
         Ok(BulkResults(results))
     }
 
-    /// Returns the names whose messages a lookup may miss.
+    /// Prepares the change, and returns the ids and key hashes that a lookup may miss.
     async fn prepare_bulk_change(&self, names: &Names<'_>) -> Unstored {
         let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
         let mut unstored = self.prepare_change(hashes, &names.ids).await;
@@ -141,7 +141,7 @@ impl TimerService {
         unstored
     }
 
-    /// A name without a match is undecided if a damaged history file may have had one.
+    /// Marks ids and keys without a match as undecided if the history may be missing entries.
     async fn mark_unproven(&self, names: &Names<'_>, results: &mut [NameResult]) {
         let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
         let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
@@ -164,7 +164,7 @@ impl TimerService {
         }
     }
 
-    /// Leaves out the replaced messages, of which a name can have thousands.
+    /// Finds only pending messages, because a name can have thousands of replaced ones.
     async fn find_pending(
         &self,
         queries: &[KeyQuery],

@@ -51,7 +51,7 @@ impl TimerService {
     async fn postponed_with_keys(&self, hashes: &[u64]) -> Result<Vec<SendIdentity>, LookupError> {
         let records =
             match self.store.find_by_unique_key_hashes(hashes.into(), MAX_BULK_RECORDS).await {
-                // So many messages are not retries, and no reschedule has covered them as such.
+                // Retries never leave this many copies, so none was rescheduled as a copy.
                 Err(LookupError::TooMany) => Vec::new(),
                 records => records?,
             };

@@ -1,4 +1,4 @@
-//! Finds and changes this proxy's copies of a message, which a producer's retries have left.
+//! Finds and changes the local copies of a message that were left by a producer's retries.
 
 mod content;
 mod everywhere;
@@ -30,7 +30,7 @@ use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_h
 /// Limits the work for a request whose messages share their unique key with many others.
 const MAX_COMPARISONS: usize = 10_000_000;
 
-/// Reads a delay in the same way at every proxy, whatever its flags are now.
+/// A fixed policy, so that all proxies parse a delay alike, regardless of their flags.
 static ANY_DELAY: LazyLock<Policy> =
     LazyLock::new(|| Policy { max_delay_ms: i64::MAX, ..Policy::default() });
 
@@ -133,7 +133,7 @@ impl TimerService {
         Ok(BulkResults(sends.iter().zip(of_each).map(result).collect()))
     }
 
-    /// Only finds out the state of the other timers.
+    /// Applies `operation` to the proven copies, and only inspects the other timers.
     pub(super) async fn apply_to_proven(
         &self,
         timers: &mut [Timer],
@@ -147,8 +147,8 @@ impl TimerService {
         }
     }
 
-    /// For messages that were selected by a key, which finds the records of their copies too: the
-    /// copies that may have been delivered and are only in the history.
+    /// Finds copies of `timers` that may have been delivered and remain only in the history. Use it
+    /// after a lookup by key, which has already found the copies that have records.
     pub(super) async fn delivered_copies(&self, timers: &[Timer]) -> Result<Copies, LookupError> {
         let latest_ms = self.settings.attempts.recent_ms();
         let sends: Vec<_> = timers.iter().map(Timer::send_identity).collect();
@@ -166,8 +166,8 @@ impl TimerService {
         Copies::among(candidates, &sends)
     }
 
-    /// Reads the history only if a copy can have been delivered or transferred, or its cancel may
-    /// not be replicated.
+    /// Finds the messages that share a unique key with `sends`. Reads the history only if a copy
+    /// may have been delivered or transferred, or if a cancel may be unreplicated.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let hashes = sends.iter().filter_map(|it| it.key_hash).collect();
         let records = self.store.find_by_unique_key_hashes(hashes, MAX_BULK_RECORDS).await?;
@@ -210,7 +210,8 @@ fn possible_copies<'a>(candidates: &'a mut [Timer], sends: &[SendIdentity]) -> V
 #[derive(Default)]
 pub(super) struct Copies {
     pub(super) timers: Vec<Timer>,
-    /// For each message, the positions of its copies. `None`: too many for retries of one send.
+    /// For each message, the indexes of its copies in `timers`. `None` if there are too many to be
+    /// retries of one send.
     pub(super) of_each: Vec<Option<Vec<usize>>>,
     /// For each timer, whether it is certainly a copy.
     is_proven: Vec<bool>,

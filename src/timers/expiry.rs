@@ -52,7 +52,7 @@ impl ExpiryService {
         Self { timers, files, metrics, log: LogLimiter::default() }
     }
 
-    /// Follows the operator's deletions. Never returns.
+    /// Updates the gauges periodically, because an operator may delete files. Never returns.
     pub(crate) async fn keep_counted(self: Arc<Self>) {
         let counter = Arc::new(Mutex::new(LineCounter::default()));
         loop {

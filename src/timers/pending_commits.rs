@@ -16,14 +16,14 @@ use crate::util::slowdown::RequestTimeout;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
-/// The keys of a half message are forgotten once later ones have this many.
+/// A half message is evicted once the newer ones have this many keys in total.
 const MAX_KEYS: usize = 200_000;
 const COMMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PendingCommits {
     state: Mutex<State>,
-    /// How long after a half message its commit needs no search.
+    /// A commit within this time of its half message needs no search for an earlier commit.
     prompt_time: Duration,
 }
 
@@ -40,9 +40,10 @@ struct State {
 
 struct HalfMessage {
     keys: Arc<[u64]>,
-    /// Tells it from an earlier send of the same message object.
+    /// Distinguishes this send from an earlier send of the same message object.
     born_ms: Option<EpochMs>,
-    /// Until then, a peer that gets a check-back must ask this proxy, which clears the time.
+    /// Until this time, the commit needs no search for an earlier one. A check-back clears the
+    /// field, even at a peer, because the peer must ask this proxy.
     unchecked_until: Option<Instant>,
 }
 
@@ -71,7 +72,8 @@ pub(crate) struct PendingCommit {
 }
 
 impl PendingCommits {
-    /// Once the `lease` of its journal has expired, peers stop asking this proxy about check-backs.
+    /// `lease` is the journal's lease period. After a lease expires, peers stop asking this proxy
+    /// about check-backs.
     pub(crate) fn new(lease: Option<Duration>) -> Self {
         let prompt_time = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
         Self { state: Mutex::default(), prompt_time }
@@ -157,8 +159,8 @@ impl PendingCommits {
         PendingCommit { all: Arc::clone(self), keys, number }
     }
 
-    /// Waits briefly. Returns the key hashes that still have a pending commit from before the call.
-    /// Later ones could keep a busy key waiting for ever.
+    /// Waits briefly for commits with these key hashes, and returns the hashes still pending.
+    /// Ignores commits that begin after the call, which could block a busy key indefinitely.
     pub(crate) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
         if self.lock().pending.is_empty() {
             return Vec::new();

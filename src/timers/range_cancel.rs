@@ -26,7 +26,7 @@ use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
 const MAX_PREVIEWS: usize = 64;
-/// Leaves the other half for the cancels.
+/// Half of the retention time, which leaves the other half for the cancels.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() / 2);
 
 /// Recent previews. They pin the message set, which changes for a range such as "the next hour".
@@ -77,7 +77,7 @@ impl TimerService {
             return self.save_and_cancel(timers, set).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
-        // What is in no index is never delivered, and no other range would avoid it.
+        // Ignore unindexed records: they are never delivered, and would fail every range.
         if let Some(loss) = losses.iter().find(|loss| loss.kind != LossKind::Unindexed) {
             let cause = format!("{loss}. Nothing was cancelled: give a range without that time");
             return Err(LookupError::Io(cause).into());

@@ -1,6 +1,6 @@
-//! Cancels the message that a client recalls, and the copies from retries of its send.
+//! Cancels a recalled message and its retry copies.
 //!
-//! A recall first selects the messages with its key, then decides which one it means, and only then
+//! A recall selects the messages with its key, chooses the target among them, and only then
 //! cancels. Usually the key has one message, and no body is read.
 
 mod decision;
@@ -28,7 +28,7 @@ const UNKNOWN_DUE: &str = "a message with this unique key and another due time w
     the history does not say whether it is the one with this handle";
 
 impl TimerService {
-    /// Executes a step of a recall at this proxy. Without a step, it decides alone.
+    /// Executes one step of a recall locally. Without a step, executes the whole recall.
     pub(crate) async fn recall(
         &self,
         recall: &Recall,
@@ -99,7 +99,7 @@ impl TimerService {
         }
     }
 
-    /// The results of messages that the recall may or may not mean. None is a success.
+    /// Reports on messages that may or may not be the recall's target. Never reports success.
     async fn results_without_proof(&self, mut timers: Vec<Timer>, deadline: Instant) -> Results {
         self.apply(&mut timers, Operation::Inspect, deadline).await;
         let mut results = self.results(&timers);
@@ -159,7 +159,7 @@ fn undecided(why: &str) -> Results {
     Results { messages: vec![result], ..Results::default() }
 }
 
-/// Whether `timer` may be the message, transferred back from a proxy that rescheduled it.
+/// Whether `timer` may be the message `sent`, transferred back from a proxy that rescheduled it.
 fn may_be(sent: &SendIdentity, timer: &Timer) -> bool {
     let has_other_content = timer.content_hash.zip(sent.content_hash).is_some_and(|(a, b)| a != b);
     timer.has_changed_owner() && timer.accepted_ms == sent.accepted_ms && !has_other_content

@@ -1,5 +1,5 @@
-//! Remembers when a cancel or reschedule last named each key, whether or not it found a message.
-//! A send that was on its way at that time has been missed, and is rejected.
+//! Records the time of the last cancel or reschedule for each key, even if it found no message. A
+//! send that was in flight at that time has missed the change, and is rejected.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) struct RecentChanges(Mutex<State>);
 
 struct State {
     by_key_hash: LruCache<u64, Duration>,
-    /// Any key may have been named up to this time.
+    /// The latest time among the evicted entries. Any key may have had a change until then.
     forgotten_until: Option<Duration>,
 }
 

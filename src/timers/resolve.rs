@@ -31,14 +31,15 @@ const SECOND_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
 const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
 const UNCONFIRMED: &str =
     "this proxy has withdrawn it, but a takeover can undo that until the journal has the cancel";
-/// Each keeps about 1 KiB in memory. Further cancels change nothing until the journal is writable.
+/// Each unconfirmed cancel uses about 1 KiB of memory. Beyond this limit, cancels have no effect
+/// until the journal is writable.
 const MAX_UNCONFIRMED_CANCELS: usize = 200_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Inspect,
     Cancel,
-    /// A cancel because the message's name has a later one.
+    /// A cancel caused by a later message with the same name.
     Replace(Replacement),
     Reschedule(EpochMs),
 }
@@ -403,7 +404,7 @@ fn is_unexplained(timer: &Timer) -> bool {
     matches!(&timer.state, TimerState::Unknown(cause) if !cause.starts_with(UNCONFIRMED))
 }
 
-/// Bounds a lookup by a deadline. An `async fn` would have room for the lookup twice.
+/// Bounds a lookup by a deadline. Not an `async fn`, whose future would store `lookup` twice.
 pub(super) fn with_deadline<T, E: From<LookupError>>(
     deadline: Instant,
     lookup: impl Future<Output = Result<T, E>>,

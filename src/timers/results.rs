@@ -61,14 +61,15 @@ impl TimerService {
         results.messages.push(result);
     }
 
-    /// Stands for the messages with these due times that no lookup finds, because their slot is set
-    /// aside. They are delivered if it is restored.
+    /// Returns an undecided result if a slot with these due times is set aside. Lookups miss its
+    /// messages, but they will be delivered if the slot is restored.
     pub(super) fn result_for_set_aside(&self, due_ms: &Range<EpochMs>) -> Option<MessageResult> {
         self.store.check_none_set_aside(due_ms).err().map(further_matches)
     }
 }
 
-/// Adds a result for the matches whose earlier cancels are unconfirmed, which no lookup may find.
+/// Adds an undecided result if `check` failed and there is none yet. It represents matches that a
+/// lookup may miss, such as messages with an unconfirmed cancel.
 pub(super) fn add_unconfirmed(results: &mut Results, check: Result<(), LookupError>) {
     if results.messages.iter().all(|it| it.outcome != Outcome::Undecided) {
         results.messages.extend(check.err().map(further_matches));

@@ -22,7 +22,7 @@ use crate::util::slowdown::RequestTimeout;
 
 /// Outcomes that are still unknown after this time are reported as undecided.
 pub(super) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
-/// A heartbeat replaces its message thousands of times a day.
+/// Limits the history shown for a name. A heartbeat replaces its message thousands of times a day.
 const MAX_COMPLETED_OF_NAME: usize = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,7 +198,8 @@ impl TimerService {
     ) -> Result<Vec<Timer>, TimerError> {
         let has_transfers = self.has_recent_transfers();
         if !candidates.open.is_empty() && !has_transfers {
-            // The others were cancelled, which is not worth reading the history for.
+            // A message that completed before its due time was cancelled. Unless it is a copy, drop
+            // it to avoid reading the history.
             let Candidates { open, completed, .. } = &mut candidates;
             let is_copy = |it: &Found| {
                 open.iter().any(|open| open.held.hold.unique_key == it.held.hold.unique_key)
@@ -216,7 +217,7 @@ impl TimerService {
             false => Vec::new(),
         };
         if !has_transfers {
-            // Nothing is left to do for the older ones, so the change is complete without them.
+            // The older entries have completed, so omitting them does not affect the change.
             history.truncate(MAX_MESSAGES);
         }
         let mut timers = Timer::join(records, history);
@@ -244,7 +245,8 @@ impl TimerService {
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
 
-    /// `patience` limits each step. Only the first search for a much-used key takes many.
+    /// `step_timeout` limits each step of the search. Only the first search for a frequently used
+    /// key takes many steps.
     pub(super) async fn candidates(
         &self,
         selector: &Selector,
@@ -255,7 +257,7 @@ impl TimerService {
         let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT.get(), find).await?;
         candidates.open.retain(|it| selector.admits(it));
         candidates.completed.retain(|it| selector.admits(it));
-        // A change by key goes on with its other matches, and checks afterwards.
+        // A change by key with pending matches applies to them first, and runs this check later.
         if candidates.open.is_empty() || !matches!(selector, Selector::Key { .. }) {
             self.store.check_reachable(|| query.names()).await?;
         }
@@ -285,7 +287,7 @@ impl TimerService {
         if records.len() > MAX_MESSAGES {
             match self.candidates(selector, BULK_TIMEOUT.get()).await {
                 Ok(candidates) => return Ok(candidates.into_records()),
-                // The first ones are shown, unless that could hide all that are selected.
+                // Return the truncated list, unless the tag or scope filter could empty it.
                 Err(LookupError::TooMany)
                     if selector.tag().is_none() && records.iter().all(|it| selector.admits(it)) => {
                 }
@@ -367,7 +369,7 @@ impl Selector {
         scope
     }
 
-    /// The conditions that the indexes do not check.
+    /// Checks the topic scope and the tag, which the indexes do not cover.
     fn admits(&self, record: &Found) -> bool {
         self.scope().has_record(record)
             && self.tag().is_none_or(|tag| message_tag(&record.held.hold).as_ref() == Some(tag))

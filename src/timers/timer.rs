@@ -73,7 +73,7 @@ pub(crate) struct Timer {
     /// Records outlive their messages until the disk space is reclaimed.
     pub(crate) record: Option<Found>,
     pub(crate) history: Option<Box<HistoryRecord>>,
-    /// Read only where it is needed to recognize copies, because a record has no body.
+    /// Computed only when needed to recognize copies, because `record` omits the body.
     pub(super) content_hash: Option<u64>,
     /// Why a [`TimerState::Cancelled`] must not be confirmed yet.
     pub(crate) unreplicated: Option<Box<str>>,

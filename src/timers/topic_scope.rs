@@ -1,4 +1,4 @@
-//! The topics that a request may concern. Messages of other topics do not exist for it.
+//! The topics that a request may access. Messages of other topics are invisible to it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub(crate) enum TopicScope {
 }
 
 impl TopicScope {
-    /// The requests that select the same messages in these topics.
+    /// Converts `request` into requests that match only the topics in scope.
     pub(super) fn restrict(&self, request: KeyRequest) -> Vec<KeyRequest> {
         match self {
             Self::All => vec![request],

@@ -19,9 +19,9 @@ const HISTORY_TOO_SHORT: &str = "an earlier release may have cancelled the messa
 
 /// The result of a search in the records and the history.
 pub(crate) enum TransactionSearch {
-    /// Has the record if the message may be pending, and could be read.
+    /// The message is or was held. Contains its record if that is readable and may be pending.
     Held(Option<Box<Found>>),
-    /// Has the gap in the history that may hide the message.
+    /// Contains the history gap that may hide the message, if there is one.
     NotFound(Option<HistoryGap>),
 }
 
@@ -52,7 +52,8 @@ impl TimerService {
         Ok(TransactionSearch::NotFound(found.gap))
     }
 
-    /// Whether its message was cancelled or transferred. `marks` are those of a check-back.
+    /// Whether the transaction's message was cancelled or transferred. Pass the `marks` that a
+    /// check-back searches for.
     pub(crate) async fn has_withdrawn_transaction(
         &self,
         topic: &[u8],

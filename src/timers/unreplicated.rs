@@ -48,8 +48,8 @@ impl TimerService {
         }
     }
 
-    /// Fails while any cancel may not be replicated. Finding those of a range would take a scan of
-    /// the whole history.
+    /// Fails while any cancel may be unreplicated. Checking only one range of due times would
+    /// require a scan of the whole history.
     pub(super) fn check_all_replicated(&self) -> Result<(), LookupError> {
         match self.store.unreplicated_cancels().iter().all(|it| it.is_forced) {
             true => Ok(()),
@@ -78,7 +78,7 @@ impl TimerService {
         let all = self.store.unreplicated_cancels();
         let first = all.iter().min_by_key(|it| it.from_ms)?;
         let lacks_history = |it: &&UnreplicatedCancels| {
-            // A new owner has loaded the tombstones of the former ones into its history.
+            // After a takeover, the history includes the tombstones of the former owners.
             let from_ms =
                 if it.from_ms == EpochMs::MIN { self.clock.wall_ms() } else { it.from_ms };
             !it.is_forced && !self.store.has_history_since(from_ms)

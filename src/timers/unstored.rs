@@ -1,4 +1,4 @@
-//! Keeps a cancel or reschedule from missing a message that no lookup finds yet.
+//! Prevents a cancel or reschedule from missing a message that is not stored yet.
 
 use std::collections::HashSet;
 
@@ -33,8 +33,9 @@ impl Unstored {
 }
 
 impl TimerService {
-    /// Covers the unjournaled messages of the proxies in whose place this one responds. The records
-    /// are queued at once, and the future waits briefly for the brokers.
+    /// Records the change for the proxies that this standby responds for, because they may have
+    /// unjournaled messages. The records are queued at once; the future waits briefly for the
+    /// brokers.
     pub(crate) fn record_for_replaced<F: Fn() -> Vec<KeyRequest>>(
         &self,
         operation: Operation,
@@ -45,13 +46,13 @@ impl TimerService {
         OptionFuture::from(recorded).map(drop)
     }
 
-    /// Rejects the sends with these keys that are on their way now.
+    /// Records a change of these keys, so that sends now in flight are rejected on arrival.
     pub(crate) fn record_changes(&self, key_hashes: &[u64]) {
         self.recent_changes.record(key_hashes, since_boot());
     }
 
-    /// Every change starts with this, before its lookup. It follows the path of a message, and so
-    /// misses none that moves on meanwhile.
+    /// Call this before the lookup of every change. It checks the stages of a send in order, so it
+    /// cannot miss a message that advances meanwhile.
     pub(super) async fn prepare_change(
         &self,
         key_hashes: Vec<u64>,
@@ -66,7 +67,7 @@ impl TimerService {
         Unstored(unstored)
     }
 
-    /// Like [`Self::prepare_change`], for one name.
+    /// Like [`Self::prepare_change`], for one key or id. Fails if a message is not stored yet.
     pub(super) async fn prepare_change_of(
         &self,
         key: &[u8],
@@ -75,8 +76,8 @@ impl TimerService {
         self.prepare_change(vec![unique_key_hash(key)], &[id]).await.check_empty()
     }
 
-    /// Like [`Self::prepare_change_of`], for a lookup. Only a hold that is being written can have
-    /// been acknowledged.
+    /// Like [`Self::prepare_change_of`], for a lookup. Waits only for holds that are being written,
+    /// because sends at earlier stages have not been acknowledged.
     pub(super) async fn prepare_lookup(
         &self,
         key: &[u8],

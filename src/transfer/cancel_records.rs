@@ -21,7 +21,7 @@ pub(super) async fn send(
     timers.store.sync().await?;
     let now_ms = timers.now_ms();
     let mut unsent = vec![CancelRecord::forgotten(now_ms)];
-    // Only the history has these, and it stays behind.
+    // Transactions cancelled before the upgrade are only in the history, which is not transferred.
     let unrecorded =
         timers.settings.attempts.upgraded_ms().map(CancelRecord::unrecorded_transactions);
     unsent.extend(unrecorded.filter(|it| it.latest_due_ms > now_ms));
@@ -45,8 +45,8 @@ pub(super) async fn send(
     Ok(None)
 }
 
-/// Before a proxy leaves its peers: gives one of them its cancel records, if it has any. Imports and
-/// check-backs could no longer ask for them. Sync the store first.
+/// Sends this proxy's cancel records to one peer before it leaves the group, so that imports and
+/// check-backs still find them. Sync the store first.
 pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> anyhow::Result<()> {
     if !has_records(timers).await? {
         return Ok(());
@@ -58,7 +58,7 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
             async { send(timers, &TargetClient::connect(peers, &to, Some(&store)).await?).await };
         match sent.await {
             Ok(None) => return Ok(()),
-            // Its release neither keeps the records, nor would it ask for them.
+            // The peer's release neither stores nor queries cancel records.
             Ok(Some(_)) => {}
             Err(err) => result = Err(err),
         }
@@ -66,7 +66,7 @@ pub(crate) async fn send_to_any_peer(timers: &TimerService, peers: &Peers) -> an
     result
 }
 
-/// The records that stand for lost or unrecorded cancels count too.
+/// Whether there is any cancel record, including markers for lost or unrecorded cancels.
 async fn has_records(timers: &TimerService) -> anyhow::Result<bool> {
     let mut cursor = Some(timers.now_ms());
     while let Some(from_ms) = cursor {

@@ -9,7 +9,7 @@ use crate::store::{
 /// Ordered from the weakest evidence to the strongest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CancelEvidence {
-    /// The records are complete for its due time, and none is about it.
+    /// The cancel records are complete for the message's due time, and none matches it.
     NotCancelled,
     /// Its record may have expired or been lost.
     Missing,
@@ -83,7 +83,7 @@ fn without_record(
     let is_own = message.origins.iter().any(|origin| store.has_issued(origin.id));
     let is_before_horizon =
         due_ms < matches.horizon.imported_ms || (is_own && due_ms < matches.horizon.own_ms);
-    // If it has left that store since, it was pending then.
+    // Only the last origin matters: the message was pending when it left the earlier ones.
     let is_unrecorded = message.origins.last().is_some_and(|it| matches.is_unrecorded(it));
     match is_before_horizon || is_unrecorded {
         true => CancelEvidence::Missing,

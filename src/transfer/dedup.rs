@@ -13,7 +13,7 @@ pub(super) struct DuplicateMatch {
     pub(super) is_latest: bool,
 }
 
-/// What this proxy has for one line.
+/// The local matches for one imported line.
 #[derive(Clone, Default)]
 pub(super) struct Duplicates {
     pub(super) matches: Vec<DuplicateMatch>,

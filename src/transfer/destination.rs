@@ -21,16 +21,16 @@ pub(super) struct Destinations {
 }
 
 impl Destinations {
-    /// The broker that takes the place of `broker`, if that is missing or declared lost. The
-    /// message then belongs to it for good, so that its journal can protect the message. Other
-    /// redirects apply only at delivery, and can still be undone.
+    /// The redirect target of `broker`, if `broker` is missing or declared lost. The message is
+    /// reassigned permanently, so that the target's journal can protect it. Other redirects apply
+    /// only at delivery, and can still be undone.
     pub(super) fn replacement(&self, broker: &str) -> Option<&String> {
         let to = self.overrides.redirects.get(broker)?;
         let is_gone = !self.masters.contains_key(broker) || self.overrides.is_forced(broker);
         (is_gone && self.masters.contains_key(to)).then_some(to)
     }
 
-    /// Why a message cannot be held for `broker`. Any is accepted while no broker is known.
+    /// Why a message cannot be held for `broker`. Accepts every name while no broker is known.
     pub(super) fn rejection(&self, broker: &str) -> Option<String> {
         if self.masters.is_empty() || self.masters.contains_key(broker) {
             return None;
@@ -59,8 +59,9 @@ pub(crate) struct TopicCreation {
 impl TopicCreation {
     /// Returns a function to call for each message that is held from this source.
     ///
-    /// A peer's topics were created when it accepted their messages, so a missing one was deleted.
-    /// That does not apply to a sender's signature, with which the peer could not create a topic.
+    /// A peer creates a topic when it accepts a message, so a topic that is missing now was
+    /// deleted. The exception is a message signed by its sender, for which the peer cannot create
+    /// the topic.
     pub(super) fn for_source(&self, source_store: Option<u64>) -> impl Fn(&Hold) {
         let is_from_peer = source_store.is_some_and(|store| self.peers.has_store(store));
         move |hold| {

@@ -210,13 +210,14 @@ impl Evacuator {
         let next = self.hand_off(page, to, &target).await?;
         self.unreported.warning = target.warning(to, &self.peers, &self.overrides.snapshot());
         if next.is_none() {
-            // Only now, because a cancel may have come before the withdrawal of the last page.
+            // Copy the cancel records last, because cancels can arrive until the last page is
+            // withdrawn.
             let copied = cancel_records::send(&self.timers, &target).await;
             let warning =
                 copied.map_err(|err| TransferError::CancelsNotCopied(format!("{err:#}")))?;
             let warnings = self.unreported.warning.take().into_iter().chain(warning);
             self.unreported.warning = warnings.reduce(|all, next| format!("{all}; {next}"));
-            // As rejections, so that the clients of earlier releases fail too.
+            // Report these as rejections, so that clients of earlier releases fail too.
             let open_commits = (self.open_commits.get() > 0).then(|| OPEN_COMMITS.to_owned());
             let losses = self.losses.lines().into_iter().chain(open_commits);
             self.unreported.refused.extend(losses.map(|why| Refused { id: String::new(), why }));
@@ -258,7 +259,7 @@ impl Evacuator {
         }
         self.settle(handoff, sent.outcomes).await?;
         let Some(err) = sent.rejection else { return Ok(page.next) };
-        // The error reports them. The next page must not.
+        // The error below covers these rejections, so the next page must not repeat them.
         self.unreported.refused.clear();
         Err(rejection(to, &name_target::mention_entry(err, to, &self.overrides)))
     }

@@ -1,4 +1,4 @@
-//! The pages of an export. Together they have each message that was pending throughout, once.
+//! Builds the pages of an export. A message that stays pending throughout appears exactly once.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -27,7 +27,8 @@ pub(crate) struct ExportPage {
     pub(crate) is_partial: bool,
 }
 
-/// The messages whose places, when the export began, were after the cursor and up to `next`.
+/// The messages of one page: after the cursor and up to `next`, by their places at the start of the
+/// export.
 struct Selection {
     messages: BTreeMap<Place, Held>,
     next: Option<Place>,
@@ -121,7 +122,8 @@ async fn select(
 ) -> Result<Selection, TransferError> {
     let store = &timers.store;
     let page = store.scan(Scan::for_export(filter, after, limit).before(export.start)).await?;
-    // Only now: these are all that the scan has missed, and some that it has not.
+    // Read this after the scan, so that it includes every rescheduled message that the scan missed.
+    // The two may overlap.
     let replaced = store.exports().replaced(export.id, after, limit + 1);
     let mut replaced = replaced.ok_or(TransferError::ExpiredCursor)?;
     let mut next = page.next;

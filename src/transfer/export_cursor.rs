@@ -13,8 +13,8 @@ pub(super) enum ExportState {
     Intact,
     /// A page has left something out.
     Partial,
-    /// All pages of a partial export have been sent. The request for this cursor fails, which even
-    /// a client that only follows cursors cannot mistake for the end of a complete export.
+    /// All pages of a partial export have been sent. A request with this cursor fails, so that no
+    /// client can mistake the export for a complete one.
     Failed,
 }
 

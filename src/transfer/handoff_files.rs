@@ -65,7 +65,7 @@ pub(super) struct HandoffReceipt {
     pub(super) unsettled: Vec<[String; 3]>,
     /// Their records, if any, have at least this log position.
     pub(super) position: u64,
-    /// False if release 0cd96f6 wrote the receipt, and so took no cancel records from the source.
+    /// False if the receipt was written by release 0cd96f6, which did not import cancel records.
     #[serde(default)]
     pub(super) has_cancels: bool,
 }
@@ -90,7 +90,7 @@ impl HandoffFiles {
             Err(err @ LoadError::Damaged { .. }) => {
                 tracing::error!(%err, "assuming that messages were transferred just now");
                 let just_now = Activity { until_ms: files.timers.now_ms() };
-                // Otherwise the next start does the same.
+                // Replace the damaged file, or the next start would make the same assumption.
                 drop(file.save_blocking(&just_now));
                 Some(just_now)
             }

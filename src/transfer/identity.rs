@@ -17,14 +17,14 @@ pub(super) struct MessageIdentity {
     pub(super) origins: Vec<Origin>,
     /// Whether a former owner has brought it back from a backup, despite an earlier cancel.
     pub(super) is_restored: bool,
-    /// False at a peer, which checks only files.
+    /// Always false in a peer's check. Peers check only file imports, which ignore this field.
     is_named: bool,
     key_hash: u64,
 }
 
 impl MessageIdentity {
     pub(super) fn of(ImportedMessage { origins, hold, .. }: &ImportedMessage) -> Self {
-        // A line of a backup gets the mark after all its origins.
+        // Ignore a restore mark after the last origin: this import added it to a backup line.
         let earlier_origins = u8::try_from(origins.len().saturating_sub(1)).unwrap_or(u8::MAX);
         Self {
             topic: hold.lane.topic.clone(),

@@ -78,8 +78,8 @@ impl Importer {
         }
     }
 
-    /// Settles the receipts that a crash interrupted, while their records still exist, and records
-    /// the cancels that receipts of an earlier release lack. Retries until it succeeds.
+    /// Settles the receipts that a crash interrupted, while their records still exist. For receipts
+    /// of an earlier release, records that cancels are missing. Retries until it succeeds.
     pub(crate) async fn recover(self: Arc<Self>) {
         self.timers.store.wait_recovered().await;
         loop {
@@ -112,8 +112,8 @@ impl Importer {
         self.settled_receipt(source).await.map(drop)
     }
 
-    /// Fails unless the store knows which cancels it lacks. Only then does a missing cancel record
-    /// prove anything.
+    /// Waits for [`Self::recover`], and fails unless it succeeded. Until then, a missing cancel
+    /// record does not prove that a message was not cancelled.
     pub(crate) async fn await_recovery(&self) -> Result<(), TransferError> {
         let mut attempts = self.recovery.subscribe();
         let latest = timeout(STORE_TIMEOUT, attempts.wait_for(Option::is_some)).await;
@@ -153,7 +153,7 @@ impl Importer {
             let _permit = self.permit.acquire().await;
             // An earlier import's unconfirmed writes cannot be found yet.
             self.sync().await?;
-            // Nor can duplicates that are set aside.
+            // Duplicates in slots that are set aside cannot be found either.
             self.timers.store.check_none_set_aside(&Filter::default().due_ms)?;
             let destinations = self.redirect(&mut lines);
             let brokers = self.journaled_brokers(&lines, &destinations)?;
@@ -274,8 +274,8 @@ impl Importer {
         Ok(())
     }
 
-    /// A source's receipt, with the messages that an interrupted attempt did write. If an earlier
-    /// release wrote it, records that the source's cancels are missing.
+    /// Reads a source's receipt, and adds the messages that an interrupted attempt stored. If the
+    /// receipt is from an earlier release, records that the source's cancels are missing.
     async fn settled_receipt(&self, source: u64) -> Result<HandoffReceipt, TransferError> {
         let Some(mut receipt) = self.files.read_receipt(source).await? else {
             return Ok(HandoffReceipt { has_cancels: true, ..HandoffReceipt::default() });
@@ -318,8 +318,8 @@ impl Importer {
     ) -> Result<Vec<Known>, TransferError> {
         let messages: Vec<_> = lines.iter().map(|(_, it)| MessageIdentity::of(it)).collect();
         let ignores_peers = peers.as_ref().is_some_and(|it| it.ignores_missing);
-        // The peers come first: a journal that is taken over meanwhile then only adds to what the
-        // local search finds.
+        // Ask the peers first. If this proxy takes over a journal meanwhile, the local search still
+        // finds its messages.
         let at_peers = match (source, peers) {
             (ImportSource::File { again }, Some(peers)) => Some(peers.ask(&messages, again).await),
             _ => None,
@@ -333,7 +333,7 @@ impl Importer {
                 known.outcome = outcome.or(known.outcome.take());
             }
         }
-        // The withdrawals of this proxy and its peers have reached a peer's messages.
+        // Skip this for a peer's messages, which every replace in the group has already covered.
         if !source.store().is_some_and(|store| self.topic_creation.peers.has_store(store)) {
             let holds = lines.iter().map(|(_, it)| &it.hold);
             known_outcome::add_replaced(&self.names, holds, &mut known, source, ignores_peers)

@@ -28,7 +28,8 @@ impl ImportSource {
         matches!(self, Self::File { .. })
     }
 
-    /// A handoff's source owns the message, whatever this proxy did with it before.
+    /// Whether to hold a message that was transferred from here or may have been cancelled. That is
+    /// safe in a handoff, because its source owns the message.
     pub(super) fn may_hold_again(self) -> bool {
         matches!(self, Self::Handoff { .. } | Self::File { again: true })
     }

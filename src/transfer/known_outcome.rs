@@ -1,4 +1,4 @@
-//! Decides whether an imported message is held, from what this proxy knows about it.
+//! Decides whether to hold an imported message, from what this proxy knows about it.
 
 use super::cancelled::{self, CancelEvidence};
 use super::dedup::{self, DuplicateMatch, Duplicates};
@@ -15,12 +15,12 @@ use crate::timers::{TimerService, TimerState};
 
 /// What this proxy knows about one message.
 pub(super) struct Known {
-    /// `None` if nothing speaks against holding it.
+    /// `None` if the message can be held.
     pub(super) outcome: Option<ImportOutcome>,
     pub(super) matches: Vec<DuplicateMatch>,
 }
 
-/// The first in this order decides.
+/// The precedence of the evidence about a message. The earliest variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Unknown,
@@ -40,7 +40,7 @@ pub(super) async fn find(
 ) -> Result<Vec<Known>, LookupError> {
     let wanted: Vec<_> = messages.iter().map(|it| (&it.topic[..], &it.origins[..])).collect();
     let matches = dedup::find(timers, &wanted).await?;
-    // In this order, because a cancel record is written before its message disappears.
+    // Search cancel records second, because one is written before its message disappears.
     let evidence = cancelled::find(&timers.store, messages, source).await?;
     let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
         outcome: known_outcome(message, &found, evidence, source),
@@ -128,7 +128,7 @@ fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> 
     Some((Rank::Transferred, ImportOutcome::Refused(cause)))
 }
 
-/// For a message that has completed here in an unknown way.
+/// The outcome for a message that has completed here in an unknown way.
 fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     let outcome = match source {
         _ if source.may_hold_again() => return None,

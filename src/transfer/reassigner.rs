@@ -1,4 +1,4 @@
-//! Takes the messages of a forced redirect to the journal of its target, so that their first broker
+//! Moves the messages of a forced redirect to the target's journal, so that their original broker
 //! can be removed.
 //!
 //! ```text
@@ -29,7 +29,7 @@ use crate::timers::{Timer, TimerService, TimerState, text};
 use crate::upstream::nameservers::NameServers;
 use crate::upstream::new_topics::NewTopics;
 
-/// So many messages are withdrawn at a time.
+/// The number of messages withdrawn at a time.
 const BATCH_MESSAGES: usize = 500;
 /// Messages whose due time is this close are left to be delivered.
 const DUE_MARGIN_MS: u64 = 5_000;
@@ -44,7 +44,7 @@ pub(crate) struct Reassigner {
     pub(crate) journal: Arc<Journal>,
     pub(crate) nameservers: NameServers,
     pub(crate) new_topics: NewTopics,
-    /// This proxy, as the history names the new owner of a transferred message.
+    /// This proxy's identity, which the history records as the new owner of each message.
     pub(crate) owner: String,
 }
 
@@ -101,7 +101,8 @@ impl Reassigner {
         first_loss.map_or(Ok(()), |loss| Err(anyhow!("{loss}")))
     }
 
-    /// Keeps an import from restoring cancelled messages once the source queue and this disk are gone.
+    /// Copies the cancel records to the target. Without them, an import could restore cancelled
+    /// messages once the source queue and this disk are gone.
     async fn copy_cancels(&self, reassignment: &Reassignment) -> anyhow::Result<()> {
         let store = &self.timers.store;
         let target = reassignment.target();
@@ -118,8 +119,8 @@ impl Reassigner {
                     let added = self.journal.add_cancels(&[target.to_owned()], batch).await;
                     added.map_err(|cause| anyhow!(cause))
                 };
-                // Before the store, whose records the next pass skips, and again after it, because a
-                // compaction may have started in between.
+                // Append to the journal first, because the next pass skips records that are in the
+                // store. Append again afterwards, in case a compaction started in between.
                 append().await?;
                 store.add_cancels(batch.to_vec()).await?;
                 append().await?;
@@ -129,7 +130,8 @@ impl Reassigner {
         Ok(())
     }
 
-    /// Returns whether the redirect applies to the topic. Like any redirect, it may create it.
+    /// Returns whether the topic can be redirected to `target`. If it is missing there, allows
+    /// delivery to create it.
     async fn prepare_topic(&self, topic: &[u8], target: &str) -> anyhow::Result<bool> {
         let response = self.nameservers.route(topic).await?;
         let route = match response.header.code {
@@ -156,12 +158,12 @@ impl Reassigner {
             bail!(rejection);
         }
         let withdrawn = join_all(batch.iter().map(|(lsn, held)| self.withdraw(*lsn, held))).await;
-        // A delivery in flight can delay that for longer than a lease.
+        // Check again: a delivery in flight can delay a withdrawal for longer than a lease.
         if let Err(cause) = self.journal.check_reassignment(reassignment) {
             withdrawn.into_iter().flatten().flatten().for_each(WithdrawnMessage::put_back);
             bail!(cause);
         }
-        // In the order of the batch, which is that of the deliveries.
+        // Submit in batch order, to preserve the delivery order.
         let start = |(original, earlier): (anyhow::Result<Option<WithdrawnMessage>>, _)| {
             let started = original.transpose()?.map(|it| self.replace(it, earlier, reassignment));
             Some(async { started?.await })
@@ -191,7 +193,7 @@ impl Reassigner {
             .collect())
     }
 
-    /// `None` if the message is left to its delivery or to another request.
+    /// Returns `None` if the message is skipped in favor of its delivery or another request.
     async fn withdraw(&self, lsn: Lsn, held: &Held) -> anyhow::Result<Option<WithdrawnMessage>> {
         let is_in_doubt = self.timers.in_doubt.load().iter().any(|it| it.ids.contains(&held.id));
         if is_in_doubt || held.hold.due_ms.abs_diff(self.timers.now_ms()) <= DUE_MARGIN_MS {
@@ -229,7 +231,8 @@ impl Reassigner {
         }
     }
 
-    /// `maybe_sent`: the original has been attempted, perhaps since this replacement was stored.
+    /// Reuses the replacement from an interrupted pass. `maybe_sent` means that a delivery of the
+    /// original was attempted, possibly after the replacement was stored.
     async fn adopt(&self, earlier: Timer, maybe_sent: bool) -> anyhow::Result<Found> {
         let record = match earlier.state {
             TimerState::Delivered => earlier.record,
@@ -244,8 +247,9 @@ impl Reassigner {
         record.context("a message is being changed")
     }
 
-    /// Waits however long the target takes. An original that is put back now can no longer be
-    /// cancelled for certain, because the cancel's lookup may have preceded the replacement.
+    /// Waits, without a timeout, until the target's journal has the replacement, and then completes
+    /// the original. If the original is put back instead, its cancel can no longer be confirmed:
+    /// the cancel's lookup may have missed the replacement.
     async fn complete(
         &self,
         original: WithdrawnMessage,
@@ -298,8 +302,8 @@ fn record_of(hold: Hold, outcome: Option<Outcome>) -> anyhow::Result<Found> {
     }
 }
 
-/// One that has left this store or was cancelled does not count, because an import may have restored
-/// the original since.
+/// Finds the replacement of `original`. Ignores one that was transferred or cancelled, because an
+/// import may have restored the original since.
 fn replacement_among(found: Duplicates, original: &Held, target: &str) -> Option<Timer> {
     let is_later = |record: &Found| {
         let hold = &record.held.hold;

@@ -49,7 +49,7 @@ fn path_of(root: &Path, file: &SavedFile) -> PathBuf {
     root.join(dir_of(file.kind)).join(&file.name)
 }
 
-/// The name without its extension. `None` unless a proxy may have given a file this name.
+/// The name without its extension. `None` if no proxy could have generated the name.
 fn stem_of(name: &str) -> Option<&str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_valid = name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed);
@@ -104,7 +104,7 @@ impl SavedFiles {
         spawn_blocking(write).await.map_err(|_| HoldError::Closed)?
     }
 
-    /// The hash keeps the name apart from those of this proxy's own files.
+    /// Writes a peer's file. A content hash in its name prevents collisions with local files.
     fn add(&self, kind: SavedKind, stem: &str, contents: &[u8]) -> io::Result<PathBuf> {
         let hash = format!("-{:016x}", xxh3_64(contents));
         let stem = stem.strip_suffix(&hash).unwrap_or(stem);

@@ -105,7 +105,7 @@ impl TargetClient {
         self.client.address
     }
 
-    /// What the operator must know about the messages that are there now.
+    /// The warning, if any, for the operator about the messages now at the target.
     pub(super) fn warning(
         &self,
         to: &EvacuationTarget,
@@ -218,8 +218,8 @@ impl TargetClient {
     }
 }
 
-/// Where the target must redirect `from`, given its `brokers`. A cluster that has neither broker
-/// gets the redirect only through its own one for `to`; otherwise its import names the remedy.
+/// The redirect of `from` to add at the target, given the target's `brokers`. If it has neither
+/// broker, follows its own redirect of `to`. Without one, the import fails and reports the remedy.
 fn missing_redirect<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Option<&'a String> {
     let find = |name: &str| brokers.iter().find(|it| it.broker == name);
     let has_master = |name: &str| find(name).is_some_and(|it| it.address.is_some());

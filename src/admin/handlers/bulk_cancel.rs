@@ -22,7 +22,7 @@ use crate::store::Mark;
 use crate::timers::{Operation, Originals, Selector};
 use crate::util::background::run_in_background;
 
-/// How many other readings of unknown names are looked up.
+/// The limit on lookups of alternative spellings of unmatched lines.
 const MAX_LOOKUPS: usize = 32;
 /// A longer name is neither looked up nor quoted in full.
 const MAX_SHOWN_CHARS: usize = 256;
@@ -76,7 +76,7 @@ async fn cancel_lines(
     call.across_handover(api, is_decided, attempt).await
 }
 
-/// A line that is neither an id nor a key may be a `SCHEDULE_NAME`.
+/// Retries the lines that matched no id or key as `SCHEDULE_NAME`s.
 async fn cancel_unmatched_by_name(
     api: &AdminServices,
     topic: Option<&str>,
@@ -163,7 +163,7 @@ fn named_by_id<'a>((name, result): (&&str, &'a mut NameResult)) -> Originals<'a>
     named.map(|it| (id.clone(), it)).collect()
 }
 
-/// Fails if a name seems to be unknown only because of how the list was saved.
+/// Fails if a line appears to be unmatched only because of the list's format.
 async fn check_format(
     api: &AdminServices,
     call: &mut ApiCall,
@@ -189,7 +189,7 @@ async fn check_format(
         if name.text.contains("\u{1b}[") {
             return Err(format_error(name, "remove the terminal's color codes", matched));
         }
-        // The matches show that the list has no columns.
+        // Other lines matched, so the list has no columns.
         if matched > 0 && !name.is_enclosed() {
             continue;
         }

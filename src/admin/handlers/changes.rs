@@ -28,7 +28,7 @@ use crate::timers::{self, MAX_MESSAGES, Operation, Originals, Selector, TimerErr
 const MAX_CLOCK_DIFFERENCE_MS: i64 = 3_600_000;
 /// Exceeds the time for which a request is repeated during a handover.
 const REPEAT_PERIOD_MS: i64 = 3_000;
-/// Part of the token of a preview that some peer has missed. No proxy confirms it.
+/// Added to a preview's token if a peer did not respond. It matches no proxy's own token.
 const MISSING_TOKEN: &str = "0000000000000000";
 
 pub(crate) async fn cancel_one(
@@ -99,8 +99,8 @@ fn check_max_delay(api: &AdminServices, delay_ms: i64) -> Result<(), Problem> {
     Err(Problem::of("due", format!("is {delay} ahead, but --max-delay allows only {max}")))
 }
 
-/// Whether the change is not repeated during a handover. A reschedule to a near time is not, even if
-/// it is incomplete: the second attempt would find its message delivered.
+/// Whether to accept this result instead of retrying during a handover. A reschedule to a near time
+/// is accepted even if incomplete, because a retry would find its message delivered.
 fn is_final(api: &AdminServices, operation: Operation, changed: &Changed) -> bool {
     let is_due_soon = matches!(operation, Operation::Reschedule(due_ms)
         if due_ms < api.status.overrides.now_ms() + REPEAT_PERIOD_MS);
@@ -145,7 +145,7 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
         ChangeQuery::Key(it) => by_key(Some(it.topic), it.key, it.tag, &call)?,
         ChangeQuery::Name(it) => by_schedule_name(Some(it.topic), &it.name, &call)?,
     };
-    // With a wrong `expect`, the request must change nothing. A peer has checked it already.
+    // A wrong `expect` must have no effect. If the request was forwarded, it is already checked.
     if let (ChangeQuery::Name(it), Operation::Cancel) = (&query, operation)
         && (expect.is_none() || call.is_forwarded())
     {
@@ -156,7 +156,7 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
     }
     let (selector, query) = (&selector, &query);
     if expect.is_some() {
-        // A second attempt would find fewer messages.
+        // Do not retry across a handover: a second attempt would count fewer messages.
         return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
     let attempt = |mut call: ApiCall| async move {
@@ -225,7 +225,7 @@ async fn change_at_one(
     Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
 
-/// A result without an id stands for the earlier cancels that are not confirmed.
+/// Whether no result identifies a message. One without an id represents unconfirmed cancels.
 fn names_no_message(results: &Results) -> bool {
     results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
 }
@@ -262,13 +262,14 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         return Err(problem);
     }
     let mut changed = all.merge()?;
-    // The range may end between two copies. A copy needs no backup if its original has one.
-    // An undecided original may be withdrawn, so that the next preview lacks it.
+    // Also cancel retry copies, which may lie outside the range. The original's backup covers them.
+    // Include undecided originals: they may be withdrawn, and so be missing from the next preview.
     let is_saved = |it: &MessageResult| {
         matches!(it.outcome, Outcome::Cancelled | Outcome::MaybeDelivered | Outcome::Undecided)
     };
     let originals = with_ids(&mut changed.body.results).filter(|(_, it)| is_saved(it)).collect();
-    // Copies are looked up by key, which a load serves separately from lists.
+    // Copies are looked up by key. While a journal loads, such lookups are served separately from
+    // lists.
     call.peers = call.peers.for_messages(Extent::Names);
     let missing = extend_to_copies(api, Operation::Cancel, originals, &mut call).await;
     changed.add_missing(missing);
@@ -283,7 +284,8 @@ fn with_ids(results: &mut Results) -> impl Iterator<Item = (String, &mut Message
     results.messages.iter_mut().map(|it| (it.id.clone(), it))
 }
 
-/// Returns the proxies that gave no result. A peer that has forwarded the request does this itself.
+/// Applies the change to retry copies, and returns the proxies that gave no result. Does nothing
+/// for a peer's request, because that peer runs the second round.
 async fn extend_to_copies(
     api: &AdminServices,
     operation: Operation,

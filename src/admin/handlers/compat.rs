@@ -37,13 +37,15 @@ pub(crate) async fn check_peer_files(State(api): Api) -> Json<FileCheck> {
     Json(Arc::clone(&api.saved_files).check().await)
 }
 
-/// No announcement is honored, so its proxy delivers no unjournaled message before the handback.
+/// Rejects every announcement, so that the caller delivers no unjournaled message before the
+/// handback.
 pub(crate) async fn refuse_presence(call: ApiCall) -> Result<Json<PresenceAccepted>, Problem> {
     call.query::<PresenceQuery>()?;
     Ok(Json(PresenceAccepted { valid_ms: 0 }))
 }
 
-/// The changes during a takeover are only in the journal, so any key may have been among them.
+/// Changes made during a takeover are only in the journal, so they are reported as matching any
+/// key.
 pub(crate) async fn cancelled_keys(
     State(api): Api,
     call: ApiCall,

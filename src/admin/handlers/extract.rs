@@ -93,7 +93,7 @@ impl ApiCall {
         Err(Problem::new(StatusCode::FORBIDDEN, why))
     }
 
-    /// For the uses of a route that are not open to applications.
+    /// Rejects an application token. Use it where only part of a route is open to applications.
     pub(super) fn check_is_operator(&self, action: &str) -> Result<(), Problem> {
         if !self.scope.is_limited() {
             return Ok(());
@@ -115,7 +115,7 @@ impl ApiCall {
         parse_query(self.uri.query().unwrap_or_default())
     }
 
-    /// Repeats a user's request while it is undecided because a journal is changing hands.
+    /// Retries a user's request while a journal handover leaves it undecided.
     pub(super) async fn across_handover<T, F: Future<Output = Result<T, Problem>>>(
         self,
         api: &AdminServices,
@@ -146,7 +146,7 @@ impl ApiCall {
         self.peers.gather(&self.request, local).await.merge().map(Json)
     }
 
-    /// Like [`Self::run_on_all`], but a silent peer is not missed if another proxy has its journal.
+    /// Like [`Self::run_on_all`], but tolerates a silent peer if another proxy owns its journal.
     pub(super) async fn run_on_owners<T: Merge>(
         &self,
         local: impl Future<Output = Result<T, Problem>>,

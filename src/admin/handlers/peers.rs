@@ -54,7 +54,7 @@ pub(crate) async fn remove(State(api): Api, call: ApiCall) -> Reply<PeerRemoved>
     let is_by_operator = process.is_none();
     // Remove the peer first, so that the request is not forwarded to it.
     let removed = api.peers.members.remove(&address, process);
-    // This proxy may know it only by its journal.
+    // The peer may be known only from the journal roster.
     let is_listed = api.status.overrides.snapshot().roster.contains_key(&address);
     let is_removed = is_listed || !removed.is_empty();
     let mut names: Vec<_> = removed.into_iter().filter_map(|member| member.journal).collect();

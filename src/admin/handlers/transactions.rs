@@ -23,7 +23,8 @@ pub(crate) async fn find(
         return Err(Problem::of("marks", format!("has more than {MAX_MARKS} entries")));
     }
     let timers = &api.timers;
-    // Before the search: a commit that starts later asks the peer, and finds it busy in turn.
+    // Do this before the search. A local commit that starts later then asks the peer, which
+    // responds with "undecided".
     timers.commits.record_check_back(key_hash);
     if timers.commits.is_being_held(&marks) {
         return Err(undecided("it is holding the message at the moment"));
@@ -35,7 +36,7 @@ pub(crate) async fn find(
     let held = match timers.find_transaction(topic.as_bytes(), &marks).await? {
         TransactionSearch::Held(record) => {
             if let Some((journal, record)) = api.status.journal.as_ref().zip(record) {
-                // The peer rolls the half message back, which may be the only replicated copy.
+                // The peer will roll back the half message, possibly the only replicated copy.
                 journal.confirm_pending(&record).await.map_err(|cause| undecided(&cause))?;
             }
             true

@@ -73,8 +73,8 @@ impl Connections {
         Connection { shared: Arc::clone(&self.0), number, usage }
     }
 
-    /// Tells the connection that has been idle the longest to close, or else the one with the
-    /// newest request, which spares long-running ones. Returns whether there was one.
+    /// Evicts the connection that has been idle the longest. If none is idle, evicts the one with
+    /// the newest request, to spare long-running ones. Returns whether it evicted any.
     pub(super) fn evict_one(&self) -> bool {
         let table = self.0.table.lock();
         let now = Instant::now();

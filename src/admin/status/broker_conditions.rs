@@ -1,4 +1,5 @@
-//! Derives the conditions of the brokers from their connections, and from what waits for them.
+//! Derives broker conditions from the connection state, and from other conditions that involve a
+//! broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,8 @@ use crate::upstream::broker_metadata::MasterHealth;
 
 type Masters = BTreeMap<String, MasterHealth>;
 
-/// `all` has the other conditions. `causes` name the `redirect` for a broker without a master.
+/// Appends the broker conditions to `all`, which must already have the other conditions. `causes`
+/// supplies the `redirect` hint for a broker without a master.
 pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause]) {
     let unreachable = |broker: &str| BrokerUnreachable.about(ConditionParams::of_broker(broker));
     let needs_broker = |it: &&Condition| {
@@ -48,7 +50,7 @@ pub(super) fn add(all: &mut Vec<Condition>, masters: &Masters, causes: &[Cause])
 pub(super) struct LastOutages(Vec<Condition>);
 
 impl LastOutages {
-    /// Name servers drop a dead master. If it was the last one, that is still the same fault.
+    /// Keeps reporting an outage after the name servers have dropped the last master.
     pub(super) fn carry_over(&mut self, all: &mut Vec<Condition>, masters: &Masters) {
         if masters.is_empty() {
             all.extend(self.0.iter().cloned());
@@ -73,8 +75,8 @@ fn clusters_with_clients(masters: &Masters) -> BTreeSet<&String> {
     masters.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect()
 }
 
-/// The name servers may also list other teams' clusters. Until a client shows which one is used,
-/// all count.
+/// Lowers broker conditions of unused clusters to `Info`, because the name servers may list other
+/// teams' clusters. All clusters count as used until a client connects.
 fn demote_unused_clusters(all: &mut [Condition], masters: &Masters) {
     let cluster_of = |it: &Condition| Some(&masters.get(it.params.broker.as_ref()?)?.cluster);
     let mut used = clusters_with_clients(masters);

@@ -106,13 +106,13 @@ fn possible_journal_causes(effect: ConditionCode) -> &'static [ConditionCode] {
     }
 }
 
-/// Whether the two concern no different brokers, topics or journals.
+/// Whether the two conditions agree on every parameter that both have.
 fn have_same_subject(cause: &Condition, effect: &Condition) -> bool {
-    // A peer's journal identifies only its own takeover.
+    // A peer's parameters must match only for the takeover of its journal.
     if cause.code == PeerUnreachable && effect.code != JournalTakenOver {
         return true;
     }
-    // A broker that fails this proxy's own journal also fails those that it follows.
+    // If this proxy's journal fails on a broker, so do the journals that it follows there.
     if cause.code == JournalUnavailable && effect.code == JournalStandbyBlocked {
         return cause.params.broker == effect.params.broker;
     }
@@ -120,7 +120,8 @@ fn have_same_subject(cause: &Condition, effect: &Condition) -> bool {
     !cause.params.pairs().any(differs)
 }
 
-/// Sets `caused_by`. A cause becomes as urgent as its effects, so that it hides no page.
+/// Sets `caused_by`. A cause inherits the highest severity of its effects, so that no page is
+/// suppressed.
 pub(super) fn link(conditions: &mut [Condition]) {
     conditions.sort_by_key(|it| it.code);
     let direct_cause = |effect: &Condition| {
@@ -139,7 +140,7 @@ pub(super) fn link(conditions: &mut [Condition]) {
 }
 
 fn can_explain(cause: &Condition, effect: &Condition) -> bool {
-    // A broker that nobody uses explains only what concerns that broker.
+    // An unused broker can explain only conditions about that broker.
     let is_unused = cause.severity == Severity::Info && cause.params.broker.is_some();
     have_same_subject(cause, effect) && !(is_unused && effect.params.broker.is_none())
 }

@@ -9,7 +9,7 @@ use crate::config::times::stamp;
 use crate::dispatch::admin_handle::Overview;
 use crate::timers::text;
 
-/// Less lateness is usual during a burst.
+/// The lateness at which to page. Smaller values are normal during a burst.
 const PAGE_AFTER_MS: i64 = 60_000;
 
 pub(super) fn conditions(overview: &Overview, causes: &[Cause], now_ms: EpochMs) -> Vec<Condition> {

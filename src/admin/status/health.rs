@@ -20,7 +20,8 @@ use crate::shutdown::{Stage, Stopping};
 use crate::store::HoldError;
 use crate::upstream::broker_config::ACCOUNT_REJECTED_WARNING;
 
-/// Limits the size of a status, and the number of series. Many topics must not displace another code.
+/// Limits the size of a status and the number of series. The limit is per code, so that a condition
+/// on many topics cannot crowd out the others.
 const MAX_CONDITIONS_PER_CODE: usize = 50;
 /// How long a rejected client is reported.
 const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
@@ -94,7 +95,7 @@ impl StatusService {
         all
     }
 
-    /// Leaves the due messages out, so that it never waits for the dispatcher.
+    /// Ignores the due messages, so that it never waits for the dispatcher.
     pub(in crate::admin) fn ready(&self) -> Ready {
         self.ready_with(&self.conditions(&Overview::default(), &[]))
     }
@@ -121,8 +122,8 @@ impl StatusService {
             && !self.journal.iter().any(|journal| journal.is_cut_off())
     }
 
-    /// No send is held without a connection to its master. A later outage does not count, because
-    /// clients still need the routes to the slaves.
+    /// Whether no master has been reached yet, so that no send can be held. A later outage does not
+    /// count, because clients still need the routes to the slaves.
     fn lacks_broker(&self, missing: &[&str]) -> bool {
         let masters = self.broker_registry.health(None);
         if masters.is_empty() && missing.contains(&Latch::NameServer.name()) {
@@ -180,7 +181,7 @@ impl StatusService {
         all
     }
 
-    /// Why the next send would fail, or else why a recent one has.
+    /// The reason why the next send would fail, or else why a recent send failed.
     fn send_condition(&self, last: Option<&FailedSend>) -> Option<Condition> {
         if let Some(rejection) = self.timers.store.rejection() {
             let code = match rejection {
@@ -194,7 +195,8 @@ impl StatusService {
     }
 }
 
-/// Keeps the first conditions of each code, and no effect without its cause. Causes come first.
+/// Applies the limit per code, and drops the effects of dropped causes. Causes must be sorted
+/// first.
 fn limit(conditions: &mut Vec<Condition>) {
     let mut counts = BTreeMap::new();
     let mut kept = HashSet::new();
@@ -233,17 +235,17 @@ fn ready(missing: &[&str], conditions: &[Condition]) -> Ready {
     }
 }
 
-/// Whether `warnings` lists it. Other fields have the rest.
+/// Whether the condition belongs in `warnings`. Other response fields report the rest.
 fn is_warning(condition: &Condition) -> bool {
     use ConditionCode as Code;
     match condition.code {
-        // `missing`
+        // Reported in `missing`.
         Code::Starting | Code::JournalStarting | Code::NoNameServer | Code::WrongCluster => false,
         Code::StoreFailed | Code::DiskFull => false,
         // Usual for a while after a start or a fault.
         Code::NoBroker | Code::SendsRejected => false,
         Code::BrokerUnreachable => condition.caused_by.is_none(),
-        // `causes`
+        // Reported in `causes`.
         Code::BrokerFailing
         | Code::TopicNotWritable
         | Code::MessagesRejected
@@ -251,7 +253,7 @@ fn is_warning(condition: &Condition) -> bool {
         | Code::MessagesLate
         | Code::TopicPaused
         | Code::RateLimited => false,
-        // `journals`
+        // Reported in `journals`.
         Code::JournalTakenOver | Code::JournalUnprotected => false,
         _ => true,
     }

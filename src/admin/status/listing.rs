@@ -142,8 +142,8 @@ impl StatusService {
             .collect())
     }
 
-    /// Adds when messages expire. Marks overdue ones as in flight or parked, and adds the reason
-    /// why they are waiting.
+    /// Adds expiry times. Marks overdue messages as in flight or parked, and adds the reason why
+    /// they are waiting.
     pub(crate) async fn add_delivery_state(&self, timers: &[Timer], messages: &mut [Message]) {
         for (timer, message) in timers.iter().zip(&mut *messages) {
             let record = timer.record.as_ref().filter(|_| message.state.is_held());

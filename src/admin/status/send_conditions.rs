@@ -1,4 +1,5 @@
-//! Derives a condition from the latest failed send. Producers retry, so a brief failure is no page.
+//! Derives a condition from the latest failed send. A brief failure does not page, because
+//! producers retry.
 
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use crate::metrics::why;
 
 /// How long a failed send is reported.
 const REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// How long a send that found the disk or the memory full is reported. It bridges the moments in
-/// which a delivery has made room.
+/// How long a full disk or memory is reported after a failed send. This keeps the condition from
+/// flapping as deliveries free space.
 const LIMIT_REPORT_PERIOD: Duration = Duration::from_secs(5);
-/// Rejections are urgent once they have recurred for this long, and until none has for this long.
+/// Rejections become urgent after recurring for this long. An equally long pause resets that.
 const REJECTION_PERIOD: Duration = Duration::from_secs(200);
-/// The timeouts of one slow sync lie within this period.
+/// Timeouts within this period are attributed to a single slow sync.
 const STALL_PERIOD: Duration = Duration::from_secs(10);
 
 /// The times of failures that follow each other closely.
@@ -35,7 +36,7 @@ impl FailureSeries {
 #[derive(Default)]
 pub(super) struct SendHistory {
     timeouts: FailureSeries,
-    /// Only those that no other condition explains.
+    /// Only the rejections that no other condition explains.
     rejections: FailureSeries,
     last_explained: Option<Duration>,
 }
@@ -63,7 +64,7 @@ impl SendHistory {
         Some(condition)
     }
 
-    /// The conditions must be linked to their causes.
+    /// Lowers brief rejections to `Info`. Call this after linking conditions to their causes.
     pub(super) fn demote_brief_rejections(
         &mut self,
         conditions: &mut [Condition],

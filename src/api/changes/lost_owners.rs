@@ -18,10 +18,10 @@ impl Results {
         self.match_transfers();
     }
 
-    /// Resolves messages that have moved with a journal, and that its owner does not remember.
-    /// Requires results from the owners of all journals.
+    /// Resolves messages that moved in a takeover and are unknown to the journal's owner. Requires
+    /// results from the owners of all journals.
     pub(crate) fn settle_taken_over(&mut self) {
-        // After an evacuation, the owner is an address.
+        // A takeover records the new owner's name, whereas an evacuation records an address.
         for it in self.transferred.extract_if(.., |it| parse_name(&it.to).is_ok()) {
             let why = format!("it has completed since {} took it over; no history says how", it.to);
             self.messages.push(MessageResult {

@@ -29,7 +29,7 @@ pub(crate) struct ChangeByNameQuery {
     pub(crate) expect: Option<usize>,
 }
 
-/// A name is forwarded as a name, so that a peer that does not know names fails.
+/// A name is forwarded as `name`, not as a key, so that a peer without name support rejects it.
 #[derive(Debug, Clone, Serialize)]
 #[serde(untagged)]
 pub(crate) enum ChangeQuery {

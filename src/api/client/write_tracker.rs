@@ -18,7 +18,7 @@ pub(super) struct WriteProgress {
 }
 
 impl WriteProgress {
-    /// Whether the server cannot have the whole first request, whose body has `body_len` bytes.
+    /// Whether the first request, with a body of `body_len` bytes, was certainly not sent in full.
     /// Valid once the connection has failed.
     pub(super) fn is_cut_off(&self, body_len: usize) -> bool {
         self.is_closed.load(Ordering::Acquire) || self.bytes.load(Ordering::Acquire) < body_len

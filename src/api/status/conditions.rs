@@ -39,7 +39,7 @@ pub(crate) struct Condition {
     /// The number of affected messages or records, if it is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) count: u64,
-    /// The id of the condition that this one follows from. That one has no cause itself.
+    /// The id of the condition that is the root cause of this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) caused_by: Option<String>,
     /// The proxies that report it. Only with peers.
@@ -67,7 +67,7 @@ impl ConditionParams {
         all.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)))
     }
 
-    /// Braces in a value stay as they are.
+    /// Substitutes the parameters into `template`. Braces inside a value are not expanded.
     fn fill(&self, template: &str) -> String {
         let value_of = |name| self.pairs().find(|(it, _)| *it == name).map_or("?", |(_, it)| it);
         let parts = template.split(['{', '}']).enumerate();

@@ -71,7 +71,7 @@ impl Status {
         parts.join("; ")
     }
 
-    /// A queue whose messages are in the store of no proxy that has responded.
+    /// Finds an unrecovered queue that none of the responding proxies has loaded.
     fn unrecovered_queue(&self) -> Option<&JournalQueue> {
         let is_stored = |queue: &JournalQueue| {
             self.journals.iter().any(|it| {

@@ -50,7 +50,7 @@ impl AdminCommand {
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
     let mut response = proxy.send(command.request.clone()).await?;
-    // 503 means that a peer did not respond, so what is not an id may still be a key.
+    // 503 means that a peer did not respond. The argument may still match as a key.
     let may_be_key =
         response.0.status() == StatusCode::SERVICE_UNAVAILABLE && command.is_lookup_by_id;
     if let Some(fallback) = &command.fallback

@@ -37,7 +37,7 @@ use crate::upstream::connect_options::ConnectOptions;
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
 use crate::util::text::plural;
 
-/// The exit code if any message was delivered early, or with its name.
+/// The exit code if any message reached its broker early or with its `SCHEDULE_NAME`.
 const EXIT_FOUND: u8 = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CLOCK_SKEW_MS: i64 = 1_000;

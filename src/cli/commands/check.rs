@@ -28,7 +28,7 @@ use crate::setup::{Findings, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_f
 use crate::upstream::connect_options::ConnectOptions;
 use crate::util::text::plural;
 
-/// Connections to each peer address. A load balancer passes them to different proxies.
+/// The number of connections per peer address, to detect a load balancer.
 const PEER_SAMPLES: usize = 12;
 
 /// Prints one line per check.

@@ -54,7 +54,7 @@ pub fn verify(dir: &Path) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-/// A proxy has held these messages, but no file says for which cluster.
+/// Reports a directory that has pending messages but no record of their cluster.
 fn lost_cluster(dir: &Path, report: &InspectReport) -> Option<Damaged> {
     let exists = |name| dir.join(name).exists();
     // The survey reports a missing file that still has its version file.

@@ -248,7 +248,7 @@ struct ImportPager<R: Read> {
     is_empty: bool,
     /// The first trailer that does not match its export.
     defect: Option<String>,
-    /// The line that did not fit the previous page, as a page of its own so far.
+    /// The line that did not fit the previous page. It starts the next page.
     overflow: (Vec<usize>, Vec<u8>),
 }
 
@@ -330,7 +330,7 @@ impl ImportCounts {
 }
 
 async fn evacuate(proxy: &AdminOptions, to: &str, ids: bool) -> anyhow::Result<ExitCode> {
-    /// Under continuing sends, no pass may ever be empty.
+    /// While producers keep sending, every pass may find new messages.
     const MAX_PASSES: u32 = 10;
     let (mut progress, mut rejected) = (TransferProgress::new(), BTreeMap::<String, usize>::new());
     let mut after = None;

@@ -34,7 +34,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Invalid> {
     Ok(normalize(&bytes).into_bytes())
 }
 
-/// Undoes what editors, indented copies and `cat` do to PEM text.
+/// Repairs PEM text that was altered by an editor, indented, or concatenated with `cat`.
 fn normalize(bytes: &[u8]) -> String {
     // The text around the sections may have any encoding.
     let text = text_file::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes));

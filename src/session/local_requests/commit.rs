@@ -74,7 +74,8 @@ pub(super) struct Commits {
     unconfirmed: DashMap<String, PendingCommit>,
     set_aside: SetAsideCommits,
     in_flight: Semaphore,
-    /// For commits that may be repetitions. Each reads cancel files here and at every peer.
+    /// Limits concurrent searches for an earlier commit. Each search reads cancel files here and at
+    /// every peer.
     searches: Semaphore,
 }
 
@@ -117,19 +118,19 @@ struct Commit {
     key: TransactionKey,
     /// Stays true if the proxy restarts in observe mode, so that the message is not early.
     is_delayed: bool,
-    /// The message is on disk or void, so its half message is rolled back.
+    /// The half message must be rolled back, because the message is on disk or void.
     is_held: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
     /// When the first attempt failed.
     open_since: Option<Instant>,
-    /// When it first could not be decided whether the message has been cancelled.
+    /// When the proxy first failed to determine whether the message was cancelled.
     undecided_since_ms: OnceLock<EpochMs>,
     /// The [`TransactionMarks::identity`], once the half message has been fetched.
     identity: Option<u64>,
-    /// Makes cancels wait that name any key of the fetched half message.
+    /// A guard that makes cancels by any key of the fetched half message wait.
     all_keys: Option<PendingCommit>,
-    /// An earlier run received it, and may have completed it just before a crash.
+    /// An earlier run received this commit, and may have completed it just before a crash.
     is_resumed: bool,
     named: NamedCommit,
 }
@@ -163,8 +164,8 @@ impl Commit {
     }
 }
 
-/// A committed message is or was held: here, at another proxy, in a journal or in a file. Or a
-/// later request of its name has made it void.
+/// A committed message that the broker must not deliver. Either it is or was held (here, at another
+/// proxy, in a journal or in a file), or a later request with its name has made it void.
 #[derive(Default)]
 struct Holding {
     /// Its record in this store, if the journal may still have to replicate it.
@@ -273,7 +274,7 @@ impl LocalRequests {
         if is_delayed && !commit.is_held && ext_number(request, "commitOrRollback") == Some(COMMIT)
         {
             self.commits.open.expect_commits();
-            // A check-back under the new name may have come first.
+            // If the broker was renamed, a check-back under its new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
             if commit.identity.replace(marks.identity()).is_none() {
@@ -301,7 +302,8 @@ impl LocalRequests {
         Ok(())
     }
 
-    /// A check-back also ends the retries under a name that the broker may have had before.
+    /// Stops the transaction's retries. A check-back also stops those registered under a former
+    /// name of the broker.
     fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
         self.commits.open.resolve(key, request, identity);
         if !is_check_back(request) {

@@ -1,5 +1,5 @@
-//! Hashes the content of messages. The Java client keeps the unique key of a `Message` object that
-//! an application fills with another body, so only the content tells such sends from retries.
+//! Hashes the content of messages. The Java client keeps the unique key when an application reuses
+//! a `Message` object with a new body. Only the content distinguishes such a send from a retry.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -84,7 +84,7 @@ impl<'a> CopyRound<'a> {
         Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
     }
 
-    /// Not every owner reports the content in the first round.
+    /// Looks up the content hash if the owner did not report it in the first round.
     async fn add_content_hash(&mut self, send: &mut SendIdentity) {
         let has_record = send.unique_key.is_some();
         if send.content_hash.is_some() || !has_record || Instant::now() >= self.deadline {
@@ -123,7 +123,7 @@ impl<'a> CopyRound<'a> {
         all
     }
 
-    /// Remembers which proxies gave no result.
+    /// Unwraps the response, and records the proxies that gave no result.
     pub(super) fn body_of<T>(&mut self, response: Result<Merged<T>, Problem>) -> Option<T> {
         match response {
             Ok(Merged { body, unanswered, problems }) => {
@@ -146,7 +146,8 @@ fn has_unmatched_transfer(merged: &mut Merged<BulkResults>) -> bool {
     })
 }
 
-/// `known`: the results of the first round, which a repeated change could not improve on.
+/// Merges the copies' results into `original`. A decided result from the first round, in `known`,
+/// takes precedence over the second round's.
 fn include_copies(
     original: &mut MessageResult,
     NameResult { results: mut copies, many }: NameResult,

@@ -25,7 +25,7 @@ const OUT_OF_TIME: &str = "a peer of an earlier release could not be checked for
     repeat the request with fewer messages, or with their unique keys";
 
 impl CopyRound<'_> {
-    /// Sets the identity of a result whose owner does not report it.
+    /// Looks up the message to fill in `result.send`, which older peers do not report.
     pub(super) async fn identify_at_older_peer(&mut self, name: &str, result: &mut MessageResult) {
         let Some(id) = message_id::decode(name).filter(|_| self.peers.has_peers()) else { return };
         if Instant::now() >= self.deadline {
@@ -53,7 +53,7 @@ impl CopyRound<'_> {
         Some(self.peers.gather(&request, not_here::<Messages>()).await.merge().ok()?.body)
     }
 
-    /// The results for the copies at `older`.
+    /// Changes the copies of `send` at the `older` peers, and returns their results.
     pub(super) async fn change_at_older_peers(
         &mut self,
         older: &[String],

@@ -1,4 +1,4 @@
-//! Turns the state of a copy, or of a message that may be one, into a result for its original.
+//! Converts the state of a proven or possible copy into a result for the original message.
 
 use crate::api::changes::{MessageResult, Outcome, Results};
 use crate::api::copies::SendIdentity;
@@ -25,7 +25,7 @@ impl TimerService {
 }
 
 impl SendIdentity {
-    /// What the result of `other`, which [`Self::may_be_same_send`], means for this message.
+    /// Converts `own`, the result of the possible copy `other`, into a result for this message.
     pub(super) fn result_of_copy(&self, other: &Self, own: MessageResult) -> Option<MessageResult> {
         let cause = || format!("{} may be a copy from a retried send", own.id);
         match own.outcome {

@@ -1,4 +1,4 @@
-//! The files in `expired/`. Each gets backup lines for up to a minute.
+//! The files in `expired/`. Backup lines are appended to each file for up to a minute.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -41,7 +41,7 @@ impl ExpiredFiles {
         self.list()
     }
 
-    /// `send --from` renames the files that it has sent.
+    /// Lists the `.jsonl` files. This excludes sent files, which `send --from` renames.
     fn list(&self) -> io::Result<Vec<PathBuf>> {
         let entries = match access::read_dir(&self.dir) {
             Err(err) if err.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -96,7 +96,7 @@ impl ExpiredFiles {
         if std::mem::replace(&mut self.is_repaired, true) {
             return;
         }
-        // The last file that this proxy has written may have an earlier name than one from a peer.
+        // Check every file: one from a peer may sort after the last one written here.
         for path in self.list().unwrap_or_default() {
             if let Err(err) = self.remove_torn_line(&path) {
                 tracing::warn!(file = %path.display(), %err, "cannot check the file's last line");
@@ -104,7 +104,7 @@ impl ExpiredFiles {
         }
     }
 
-    /// The message of such a line has not completed, so it is saved again.
+    /// Removes a partly written last line. Its message is still pending, and will be saved again.
     fn remove_torn_line(&self, path: &Path) -> io::Result<()> {
         let file = File::options().read(true).write(true).open(path)?;
         let Some(last) = file.metadata()?.len().checked_sub(1) else {
@@ -126,7 +126,7 @@ impl ExpiredFiles {
 }
 
 impl CurrentFile {
-    /// `None` if it is complete, or an operator has moved or changed it.
+    /// Returns `None` if the file is full or too old, or if an operator has moved or changed it.
     fn reopen(self) -> Option<(File, Self)> {
         if self.len >= MAX_BYTES || since_boot() >= self.created_at + MAX_AGE {
             return None;

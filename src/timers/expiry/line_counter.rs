@@ -17,7 +17,7 @@ struct Counted {
 }
 
 impl LineCounter {
-    /// The lines of all these files. One that cannot be read counts as one line. It blocks.
+    /// Returns the total number of lines. An unreadable file counts as one line. Blocks on I/O.
     pub(super) fn count(&mut self, paths: Vec<PathBuf>) -> usize {
         let earlier = std::mem::take(&mut self.files);
         let mut total = 0;

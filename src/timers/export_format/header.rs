@@ -1,6 +1,7 @@
-//! The send header in a line. JSON text cannot hold every header that a client can send: not one
-//! with invalid UTF-8, and within the line limit not a large one of control characters. Only such a
-//! header is written in Base64 too, or instead.
+//! Encodes and decodes the send header of an export line.
+//!
+//! JSON text cannot represent invalid UTF-8, and escaping many control characters can exceed the
+//! line limit. Such a header is written in Base64, in addition to the text or in place of it.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -66,7 +67,7 @@ fn decode(text: &str) -> Result<Header, String> {
     stored::decode(&bytes.into()).map_err(|err| err.to_string())
 }
 
-/// Gives each field that still reads as it was written its original bytes.
+/// Restores the original bytes of each field that has not been edited.
 fn restore_fields(fields: &mut [(Bytes, Bytes)], exact: &Header) {
     // Different bytes can have the same text.
     let mut originals = HashMap::<_, VecDeque<_>>::new();
@@ -81,7 +82,7 @@ fn restore_fields(fields: &mut [(Bytes, Bytes)], exact: &Header) {
     }
 }
 
-/// The bytes as a line has them.
+/// Replaces invalid UTF-8, as writing a line does.
 pub(super) fn as_text(bytes: &[u8]) -> Bytes {
     String::from_utf8_lossy(bytes).into_owned().into()
 }

@@ -121,7 +121,8 @@ impl ExportRecord {
         Mark::all(self.source.as_ref().map_or(&[], |source| source.marks.as_bytes()))
     }
 
-    /// Whether it is a line of a file in `expired/`, unless a wrong clock has put it there.
+    /// Whether this line comes from a file in `expired/`. False if the message is not due yet,
+    /// which means that a wrong clock expired it.
     pub(crate) fn has_expired(&self, now_ms: EpochMs) -> bool {
         self.due_ms.is_none_or(|due_ms| due_ms <= now_ms)
             && self.marks().any(|mark| mark == Mark::Expiry(NEVER_EXPIRES))
@@ -162,7 +163,7 @@ impl ExportRecord {
             by_name(listed) != by_name(&original)
         });
         if as_text(send.topic()) != topic {
-            // Some brokers take other names, so this check is only for edits.
+            // Check only an edited topic, because some brokers accept names that fail the check.
             check_topic(&topic)?;
             record.set(SendField::Topic, topic);
         }

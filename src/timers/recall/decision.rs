@@ -1,4 +1,4 @@
-//! Decides which message a recall means, in the same way for one proxy and for a group.
+//! Chooses the target of a recall, in the same way for one proxy and for a group.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -16,10 +16,10 @@ pub(super) enum Decision {
     Means(Box<RecallCandidate>),
 }
 
-/// Of equal candidates, the first is chosen.
+/// Chooses the candidate that fits best. The first one wins a tie.
 pub(super) fn decide(candidates: Vec<RecallCandidate>) -> Decision {
     let mut candidates = shortlist(candidates);
-    // A message's present owner knows better what became of it.
+    // Prefer the current owner's report on a message to a former owner's.
     let owned = candidates.iter().filter(|it| it.state != CandidateState::Transferred);
     let owned: HashSet<_> = owned.filter_map(|it| it.send.content_hash).collect();
     candidates.retain(|it| {
@@ -36,7 +36,7 @@ pub(super) fn decide(candidates: Vec<RecallCandidate>) -> Decision {
         if candidates.iter().any(|it| it.state == CandidateState::Pending) {
             return Decision::Ambiguous;
         }
-        // It is too late for all of them, and nothing shows whose copies are meant.
+        // None is pending, and the target is unknown, so do not match copies by content.
         best.send.content_hash = None;
     }
     Decision::Means(best)

@@ -20,7 +20,7 @@ use crate::timers::resolve::Operation;
 use crate::timers::{TimerError, TimerService};
 use crate::util::slowdown::RequestTimeout;
 
-/// What remains for the local messages if a peer has used up the time.
+/// The minimum time allowed for local messages, even if a slow peer has used up the deadline.
 const MIN_LOCAL_TIME: RequestTimeout = RequestTimeout::from_millis(500);
 
 const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this unique key and \
@@ -122,7 +122,7 @@ impl TimerService {
         Ok(merged)
     }
 
-    /// The messages that peers of earlier releases have reported on, as if they were still pending.
+    /// Converts the results from older peers into candidates, and treats those as pending.
     async fn candidates_at_older_peers(
         &self,
         recall: &Recall,
@@ -138,8 +138,8 @@ impl TimerService {
     }
 }
 
-/// Whether a peer has messages with the key and has not merely selected them. A peer of an earlier
-/// release ignores the step.
+/// Whether a peer has executed the whole recall instead of only selecting candidates. Peers of
+/// earlier releases do that, because they ignore the step.
 fn has_decided_alone(responses: &Recalled) -> bool {
     responses.outcome != RecallOutcome::Unknown || !responses.results.is_empty()
 }

@@ -64,7 +64,7 @@ impl TimerService {
     pub(super) fn recall_candidate(&self, recall: &Recall, timer: &Timer) -> RecallCandidate {
         let mut send = SendIdentity { unique_key: None, ..timer.send_identity() };
         let record = timer.record.as_ref();
-        // A later record has only the level, which the broker's table turns into a time.
+        // Only the first record has the original due time, so derive it from the delay level.
         if let Some((record, level)) = record.zip(send.level.as_ref())
             && record.lsn.0 != timer.id.0
         {
@@ -94,7 +94,7 @@ impl TimerService {
         }
     }
 
-    /// The messages with the key, without those in the history that cannot matter.
+    /// Finds the messages with the recall's key. Skips history entries that cannot affect it.
     async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
         let Recall { topic, key, due_ms, .. } = recall;
         let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
@@ -115,7 +115,8 @@ impl TimerService {
         Ok(Timer::join(timers.into_iter().filter_map(|it| it.record).collect(), history))
     }
 
-    /// For a much-used key, only the entries around the due times of the recall and of `timers`.
+    /// Returns the history of the recall's key. If there are too many entries, returns only those
+    /// near the due times of the recall and of `timers`.
     async fn history_of_key(
         &self,
         recall: &Recall,
@@ -138,7 +139,7 @@ impl TimerService {
     }
 }
 
-/// How well a message for the recall's broker fits.
+/// How well a message fits the recall, assuming that the broker matches.
 pub(super) fn fit_of(recall: &Recall, send: &SendIdentity) -> Fit {
     let Some(due_ms) = recall.due_ms else { return Fit::Key };
     let has_handle = recall.broker.is_some();

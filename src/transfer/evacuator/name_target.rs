@@ -1,4 +1,5 @@
-//! Records a target that gets named messages, and that the sends of their names do not reach.
+//! Records an evacuation target that receives named messages but is not a peer. Later sends with
+//! those names cannot reach it.
 
 use std::sync::Arc;
 
@@ -10,9 +11,11 @@ use crate::peers::Peers;
 use crate::store::MessagePage;
 use crate::transfer::target::{EvacuationTarget, TargetClient};
 
-/// Call it before the page is sent. Fails unless every peer has the entry, because this proxy may
-/// be lost, or leave them, at any time after that. The entry stays even if the target rejects the
-/// page, because a peer may be evacuating to it too.
+/// Adds the target to the overrides. Call this before the page is sent.
+///
+/// Fails unless every peer has the entry, because this proxy may fail or leave the group
+/// afterwards. The entry stays even if the target rejects the page, because a peer may be
+/// evacuating to it too.
 pub(super) async fn record(
     page: &MessagePage,
     (to, target): (&EvacuationTarget, &TargetClient),
@@ -30,7 +33,7 @@ pub(super) async fn record(
         return Ok(());
     }
     responses.into_complete().map_err(explain_missing_peer)?;
-    // Again for each page, so that no earlier removal at a peer wins.
+    // Set the entry for every page, so that it supersedes an earlier removal at a peer.
     let entry = Override::NameTarget(Some(to.name.clone()));
     let now_ms = overrides.now_ms();
     let saved = overrides.change(move |all| all.set(&store, entry, now_ms)).await;
@@ -39,7 +42,7 @@ pub(super) async fn record(
     pushed.map_err(|cause| mention_entry(explain_missing_peer(cause), to, overrides))
 }
 
-/// The entry outlasts a failed page, so its error must name the remedy.
+/// Adds to `err` how to remove the target's entry, which remains after a failed page.
 pub(super) fn mention_entry(
     err: anyhow::Error,
     to: &EvacuationTarget,

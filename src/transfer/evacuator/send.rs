@@ -16,7 +16,7 @@ use crate::util::background::run_in_background;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// A request without effect proves that the target does not have its messages.
+    /// If a request has no effect, the target certainly does not have its messages.
     First,
     /// An earlier attempt may have got through.
     Repeated,
@@ -25,7 +25,7 @@ pub(super) enum Attempt {
 pub(super) struct Sent {
     /// One for each message, and none is undecided.
     pub(super) outcomes: Vec<ImportOutcome>,
-    /// Why the target has turned a request away. Its messages and all later ones stay here.
+    /// Why the target rejected a request. That request's messages and all later ones stay here.
     pub(super) rejection: Option<anyhow::Error>,
 }
 

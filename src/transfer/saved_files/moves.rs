@@ -12,7 +12,7 @@ use crate::disk::access;
 use crate::transfer::target::TargetClient;
 
 impl SavedFiles {
-    /// Call it when nothing is saved any more. Fails if a file stays here.
+    /// Call this once no task can save more files. Fails if any file is not moved.
     pub(crate) async fn move_to_peers(self: Arc<Self>) -> anyhow::Result<()> {
         let mut files = Arc::clone(&self).close_and_list().await?;
         let mut cause = anyhow!("no peer is known");
@@ -36,7 +36,7 @@ impl SavedFiles {
         spawn_blocking(close).await?
     }
 
-    /// Leaves the files in `files` that the peer with this store has not taken.
+    /// Moves `files` to the peer with this store id. After an error, `files` has the rest.
     async fn move_all(
         self: &Arc<Self>,
         files: &mut Vec<SavedFile>,

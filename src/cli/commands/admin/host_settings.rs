@@ -42,7 +42,7 @@ impl AdminOptions {
             let keeps_ca = sources.is_given("settings") || is_peer(values.clone(), &target);
             values.retain(|flag, _| flag == "admin-ca" && keeps_ca);
         }
-        // The variable for --admin also selects other hosts' proxies.
+        // The environment variable for --admin may point to a proxy on another host.
         if host_admin == target && self.is_on_this_machine() {
             values.extend(sources.environment.clone());
         }

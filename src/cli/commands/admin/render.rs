@@ -18,7 +18,7 @@ use crate::api::transfer::{HandoffResolved, HandoffStatus};
 use crate::cli::text::{Text, truncated};
 use crate::timers::MAX_MESSAGES;
 
-/// For the keys and the tag in a list. A single message and `--json` have all of them.
+/// Limits the width of keys and tags in a list. A single message and `--json` show them in full.
 const MAX_KEY_COLUMNS: usize = 64;
 const UNCONFIRMED: &str =
     "INCOMPLETE: not confirmed by the proxies listed above; retry when they respond";

@@ -34,7 +34,7 @@ pub(super) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Their addresses, by name.
+    /// The address of each master, by broker name.
     pub(super) fn masters(&self) -> BTreeMap<String, String> {
         let masters = self.brokers.iter().filter(|(broker, _)| broker.id == 0);
         masters.map(|(broker, address)| (broker.name.clone(), address.clone())).collect()

@@ -36,7 +36,7 @@ pub(super) fn read(dir: &Path) -> anyhow::Result<Contents> {
     }
     let found = survey_unlocked(dir, Depth::Index, &mut |_, _| ());
     Ok(match App::probe_data_dir(dir)? {
-        // Its writes may have looked like damage.
+        // A proxy started during the scan, and its writes may have looked like corruption.
         DirectoryState::InUse { store_id } => Contents::InUse { store_id },
         _ => Contents::Stopped(Box::new(found)),
     })

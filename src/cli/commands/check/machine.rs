@@ -79,7 +79,7 @@ pub(super) async fn check_ports(
     }
 }
 
-/// Listens in place of the proxy, unless that is running.
+/// Binds the proxy's ports for the test, unless they are already in use.
 pub(super) async fn check_advertised_address(report: &CheckReport, config: &Config) {
     let ip = config.listen.ip();
     let mut ports = vec![config.listen.port()];

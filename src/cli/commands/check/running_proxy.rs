@@ -38,7 +38,7 @@ impl RunningProxy {
         Self { stats, admin_port: settings.config.admin.port() }
     }
 
-    /// `None` if that is unknown.
+    /// Whether the running proxy uses `port`, or `None` if that is unknown.
     pub(super) fn uses_port(&self, port: u16) -> Option<bool> {
         let stats = self.stats.as_ref()?;
         let listen = stats.flag("listen").parse::<SocketAddr>().ok()?.port();

@@ -118,7 +118,7 @@ impl Producer {
         if response.header.code == response::SYSTEM_BUSY
             && response.remark().contains(NOTHING_STORED)
         {
-            // With its original born time, the message looks like a send from before its cancel.
+            // Reset the born time. With the original one, the send appears to predate its cancel.
             let key = SendField::BornTimestamp.key(request.header.code);
             request.header.ext.set(key.into(), now_ms.to_string().into());
             response = attempt(request).await?;

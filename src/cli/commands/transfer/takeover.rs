@@ -13,7 +13,7 @@ use crate::clock::{Clock, SystemClock};
 
 /// A proxy loads over a million messages a minute.
 const LOAD_TIMEOUT: Duration = Duration::from_mins(10);
-/// A load that is paused for longer needs room that only the caller or an operator can make.
+/// A longer pause means that the load needs space, which only the caller or an operator can free.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -21,7 +21,7 @@ use crate::sync::Mutex;
 
 /// Enough for two versions of a file with 4,000 commits.
 const RESERVE_BYTES: u64 = 8 << 20;
-/// The shortest pause between saves. It is at least as long as the last save took.
+/// The minimum pause between saves. After a slower save, the pause is as long as that save.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// How often a failed save is repeated, and a used reserve is refilled.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ struct Contents {
 #[derive(Clone)]
 pub(super) struct CommitFile {
     open: Arc<OpenCommits>,
-    /// Locked from a snapshot to the end of its save, so that no older one overwrites it.
+    /// Locked from taking a snapshot until it is saved, so that snapshots are written in order.
     writer: Arc<Mutex<Writer>>,
 }
 
@@ -43,7 +43,7 @@ struct Writer {
     reserve: SpaceReserve,
     /// The version of the open commits that is on disk.
     saved_version: u64,
-    /// Whether the file exists, or may after a failed save.
+    /// Whether the file may exist. Even a failed save can create it.
     has_file: bool,
     is_closed: bool,
 }
@@ -64,7 +64,7 @@ impl CommitFile {
         Self { open, writer: Arc::new(Mutex::new(writer)) }
     }
 
-    /// Blocks.
+    /// Reads the saved commits. Blocks on I/O.
     pub(super) fn load(&self) -> io::Result<Vec<SavedCommit>> {
         let mut writer = self.writer.lock();
         let contents = writer.file.load()?;
@@ -72,7 +72,7 @@ impl CommitFile {
         Ok(contents.map(|it| it.commits).unwrap_or_default())
     }
 
-    /// Never returns.
+    /// Saves the open commits whenever they change. Never returns.
     pub(super) async fn keep_saved(&self) -> anyhow::Result<()> {
         self.open.changed().await;
         let mut is_failing = false;

@@ -51,7 +51,7 @@ pub(super) async fn forward(
             Err(CommitError::Retry(format!("code {code}: {remark}")))
         }
         Ok((code, remark)) => Err(CommitError::Final { code, remark }),
-        // It may have been executed, and a broker delivers once per commit.
+        // Do not retry: the broker may have executed the commit, and would deliver twice.
         Err(err) => Err(CommitError::Final { code: SYSTEM_BUSY, remark: err.to_string() }),
     }
 }

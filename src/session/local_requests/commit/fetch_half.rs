@@ -25,8 +25,8 @@ const NOT_FOUND_PREFIX: &str = "can not find message";
 /// How often a half message is requested while it may be in the broker's write buffer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A broker with a write buffer shows a message some time after it has acknowledged it. So the
-/// message counts as lost only if it is still missing at the end of a retry.
+/// Fetches the half message. A broker with a write buffer acknowledges a message before it is
+/// readable, so there it counts as lost only if it is still missing at the end of a retry.
 pub(super) async fn fetch_half(
     client: &Client,
     commit: &Commit,

@@ -25,7 +25,8 @@ use crate::store::{Found, Held, Hold, Lsn, Outcome};
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl LocalRequests {
-    /// Where the message is or was held. `None`: it is due, and the broker can commit it.
+    /// Holds the message unless an earlier commit did. Returns `None` if the message is due and the
+    /// broker can commit it.
     pub(super) async fn hold_once(
         &self,
         half: &BrokerMessage,
@@ -45,7 +46,7 @@ impl LocalRequests {
         }
         self.record_if_check_back(half, commit);
         let search = self.search_permit(half, commit).await?;
-        // Before the search, so that two proxies that ask each other cannot both go on.
+        // Register before the search, so that two proxies that ask each other cannot both hold it.
         let _holding = self.parts.timers.commits.begin_hold(&marks.written);
         let may_be_repeated = self.may_be_repeated(half, commit);
         if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
@@ -58,7 +59,7 @@ impl LocalRequests {
         let has_expired = expired.is_some();
         let message = expired.or_else(|| committed_message(half, now_ms, &policy));
         let is_due_at_broker = message.is_none();
-        // A peer may have it open too, and would not learn of a commit at the broker.
+        // A peer may be retrying the same commit, and would not notice if the broker executed it.
         let is_shared = may_be_repeated && self.parts.peers.is_enabled();
         let overdue = || committed_message(half, half.born_ms, &policy).filter(|_| is_shared);
         let Some(message) = message.or_else(overdue) else { return Ok(None) };
@@ -111,7 +112,7 @@ impl LocalRequests {
         }
     }
 
-    /// The inner error is a refusal, after which nothing is stored.
+    /// Stores the message. The inner error means that the store rejected it and wrote nothing.
     async fn hold(
         &self,
         message: &CommittedMessage,

@@ -18,7 +18,7 @@ use crate::timers::PendingCommit;
 const MAX_OPEN_COMMITS: usize = 100_000;
 /// Keeps the file below the size limit of state files.
 const MAX_SAVED_BYTES: usize = 128 << 20;
-/// The least that a commit counts against that limit, so that it also limits their number.
+/// The minimum size charged per commit, so that the byte limit also bounds the number of commits.
 const MIN_COST_BYTES: usize = MAX_SAVED_BYTES / MAX_OPEN_COMMITS;
 
 /// The half message's offset; `None` for a check-back response, which may mean any earlier offset.
@@ -38,11 +38,11 @@ type Entries = HashMap<TransactionKey, Vec<Retry>>;
 
 pub(super) struct OpenCommits {
     entries: Mutex<Entries>,
-    /// Changes with `entries`, under their lock.
+    /// Incremented on each change to `entries`, while that is locked.
     version: AtomicU64,
     changed: Notify,
     is_expected: AtomicBool,
-    /// In bytes.
+    /// One permit per byte of `MAX_SAVED_BYTES`.
     capacity: Arc<Semaphore>,
     gauge: Gauge,
 }
@@ -68,7 +68,7 @@ impl OpenCommits {
         }
     }
 
-    /// Whether a retry of this transaction is open, and has come at least as far.
+    /// Whether this transaction has an open retry that has reached at least `progress`.
     pub(super) fn has_retry(
         &self,
         key: &TransactionKey,
@@ -175,7 +175,7 @@ impl OpenCommits {
 }
 
 impl OpenCommit {
-    /// Takes over what an attempt has found out. Once it is held, cancels no longer wait.
+    /// Records the progress of an attempt. Once the message is held, cancels no longer wait.
     pub(super) fn record_progress(&self, commit: &mut Commit) {
         let progress = commit.progress();
         let mut all = self.registry.lock();

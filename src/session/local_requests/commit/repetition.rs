@@ -27,13 +27,14 @@ use crate::timers::{PendingCommits, TransactionSearch, text};
 use crate::util::slowdown::RequestTimeout;
 
 const SEARCH_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
-/// How long a commit waits for an operator to restore a history file. It only prevents a duplicate.
+/// How long a commit waits for an operator to restore a history file. Giving up risks only a
+/// duplicate delivery.
 const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 /// The born time comes from the producer's clock.
 const CLOCK_TOLERANCE_MS: i64 = 600_000;
 
 impl Commit {
-    /// Whether it is the producer's own commit, and no earlier run has had it.
+    /// Whether this is the producer's original commit, not a check-back or a resumed commit.
     fn is_first(&self) -> bool {
         !is_check_back(&self.request) && !self.is_resumed
     }
@@ -54,8 +55,8 @@ impl LocalRequests {
             || !commits.is_before_check_back(key_hash(half), half.born_ms)
     }
 
-    /// Limits the searches, so that the peers respond in time to a backlog of commits too. The wait
-    /// is brief, because the transaction is locked meanwhile.
+    /// Limits concurrent searches, so that a backlog of commits does not overload the peers. Waits
+    /// only briefly, because the transaction is locked meanwhile.
     pub(super) async fn search_permit(
         &self,
         half: &BrokerMessage,
@@ -69,7 +70,7 @@ impl LocalRequests {
         permit.map(Result::ok).map_err(|_| CommitError::retry("many late commits are waiting"))
     }
 
-    /// Where an earlier commit of the transaction has held the message.
+    /// Searches for a message held by an earlier commit of the same transaction.
     pub(super) async fn find_earlier(
         &self,
         half: &BrokerMessage,
@@ -78,7 +79,7 @@ impl LocalRequests {
         may_be_repeated: bool,
     ) -> Result<Option<Holding>, CommitError> {
         let broker = &commit.admission.broker.name;
-        // Before the store, into which a takeover moves the journal's messages.
+        // Search the journal first, because a takeover moves messages from there into the store.
         if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
             let found = journal.has_transaction(broker, real_topic(half), &marks.searched);
             if found.await.map_err(CommitError::Retry)? {
@@ -103,7 +104,8 @@ impl LocalRequests {
         }
     }
 
-    /// For a message that may have been cancelled.
+    /// Handles a message that may have been cancelled: retries until a deadline, and then sets the
+    /// message aside.
     async fn wait_or_set_aside(
         &self,
         half: &BrokerMessage,
@@ -194,7 +196,7 @@ fn key_hash(half: &BrokerMessage) -> u64 {
     PendingCommits::hash_of(half.properties().get(name::UNIQ_KEY).unwrap_or_default())
 }
 
-/// Fails unless a peer has held the message, or all know that they have not.
+/// Returns whether a peer has held the message. Fails if none has, but some result is missing.
 async fn ask_peers(
     peers: &mut FanOut,
     query: &TransactionQuery,

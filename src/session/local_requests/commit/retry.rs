@@ -98,7 +98,7 @@ impl LocalRequests {
         let started = Instant::now();
         commit.open_since = Some(started);
         let cause = loop {
-            // Two proxies that have found each other busy must not retry at the same time.
+            // Add jitter, so that two proxies that blocked each other do not retry together.
             let pause = backoff.next().mul_f64(new_rng().random_range(0.8..=1.0));
             tokio::select! {
                 biased;
@@ -110,7 +110,7 @@ impl LocalRequests {
                 let mut attempt = pin!(self.retry_once(&mut commit, &open));
                 tokio::select! {
                     result = &mut attempt => result,
-                    // The broker may be executing the commit, which the next run would repeat.
+                    // Wait for the result, or the next run could repeat an executed commit.
                     () = stopping.reached(Stage::Draining) => {
                         let result = timeout(RESPONSE_TIMEOUT.get(), attempt).await;
                         result.unwrap_or_else(|_| Err(CommitError::retry("shutting down")))

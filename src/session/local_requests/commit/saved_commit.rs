@@ -17,7 +17,7 @@ use crate::remoting::route::BrokerId;
 use crate::remoting::stored;
 use crate::timers::PendingCommit;
 
-/// After a restart, a cancel by any further key of the message does not wait for its commit.
+/// The number of keys saved per commit. After a restart, cancels by other keys do not wait for it.
 const MAX_KEY_HASHES: usize = 16;
 /// An upper bound for the field names, the numbers and the layout of one commit in the file.
 const OVERHEAD_BYTES: usize = 296;
@@ -61,7 +61,7 @@ impl SavedCommit {
             is_binary: commit.request.serialize == SerializeType::RocketMq,
             header: STANDARD.encode(stored::encode(&commit.request.header)),
             body: STANDARD.encode(&commit.request.body),
-            // From the end, where the unique key is.
+            // Take from the end, because the unique key is last.
             key_hashes: pending.key_hashes().iter().rev().take(MAX_KEY_HASHES).copied().collect(),
             progress: commit.progress(),
         }

@@ -27,13 +27,14 @@ const MAX_HALF_AGE_MS: i64 = 24 * 3_600_000;
 const MIN_WAIT_MS: i64 = 600_000;
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// When a commit stops waiting. A broker stores the half message again when it checks back.
+/// When an undecided commit is set aside. A broker stores the half message again at a check-back.
 pub(super) fn set_aside_at_ms(half: &BrokerMessage, undecided_since_ms: EpochMs) -> EpochMs {
     let expiry_ms = half.stored_ms.saturating_add(MAX_HALF_AGE_MS);
     expiry_ms.max(undecided_since_ms.saturating_add(MIN_WAIT_MS))
 }
 
-/// An offset is unique only within its broker, whose name may have any character.
+/// Includes the broker, because offsets are unique only per broker. Its name is hashed, because it
+/// may contain any character.
 fn file_name(stored_ms: EpochMs, broker: &str, log_offset: impl Display) -> String {
     format!("{stored_ms}-{:016x}-{log_offset}.jsonl", xxh3_64(broker.as_bytes()))
 }
@@ -55,7 +56,7 @@ impl SetAsideCommits {
         broker: &str,
         policy: &Policy,
     ) -> io::Result<PathBuf> {
-        // Before the earliest due time, so that a message that is overdue by now is converted too.
+        // Use a time before the due time, so that an overdue message is converted too.
         let accepted_ms = half.born_ms.min(half.stored_ms);
         let message = committed_message(half, accepted_ms, policy)
             .or_else(|| committed_message(half, 0, policy))
@@ -69,7 +70,7 @@ impl SetAsideCommits {
         Ok(path)
     }
 
-    /// Follows the operator's deletions. Never returns.
+    /// Updates the gauge periodically, because an operator may delete files. Never returns.
     pub(super) async fn keep_counted(&self) -> anyhow::Result<()> {
         loop {
             self.count().await;

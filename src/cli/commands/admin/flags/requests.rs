@@ -161,7 +161,7 @@ impl CommonArgs {
 }
 
 impl SelectorArgs {
-    /// Also returns the request to send if that one matches nothing.
+    /// Returns the request, and a fallback to send if it matches nothing.
     fn change(self, method: Method, expect: Option<usize>) -> (Request, Option<Request>) {
         let key = self.id_or_key.unwrap_or_default();
         let Some(topic) = self.topic else {
