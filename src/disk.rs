@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
-use self::access::outlast_shortage;
+use self::access::retry_during_shortage;
 use self::failure::sync_error;
 
 /// Concurrency of one [`Disk::sync_all`] call.
@@ -160,7 +160,7 @@ impl Disk {
     pub fn create(&self, path: &Path) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        outlast_shortage(|| {
+        retry_during_shortage(|| {
             self.fault.before(DiskOp::Create, path)?;
             options.open(path)
         })

@@ -17,14 +17,14 @@ use super::failure::Failure;
 
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(20);
 /// A shortage is logged when it has lasted for one second.
-const LOGGED_ATTEMPT: u32 = 50;
+const LOG_AFTER_ATTEMPTS: u32 = 50;
 /// Attempts that must fail with an I/O error before it counts as a bad sector.
 const IO_ERROR_ATTEMPTS: u32 = 3;
 
-type StopTest = Box<dyn Fn() -> bool>;
+type StopPredicate = Box<dyn Fn() -> bool>;
 
 thread_local! {
-    static IS_STOPPING: RefCell<Option<StopTest>> = const { RefCell::new(None) };
+    static IS_STOPPING: RefCell<Option<StopPredicate>> = const { RefCell::new(None) };
 }
 
 /// Ends the effect of [`wait_during_shortages`] when it is dropped.
@@ -79,7 +79,7 @@ fn access<T>(path: &Path, mut operation: impl FnMut() -> io::Result<T>) -> io::R
     };
     let mut attempts = 1;
     loop {
-        match outlast_shortage(&mut attempt) {
+        match retry_during_shortage(&mut attempt) {
             Err(err) if is_io_error(&err) && attempts < IO_ERROR_ATTEMPTS => attempts += 1,
             result => return result,
         }
@@ -91,14 +91,16 @@ fn is_io_error(err: &io::Error) -> bool {
 }
 
 /// Retries `operation` during a shortage, if this thread has called [`wait_during_shortages`].
-pub(super) fn outlast_shortage<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn retry_during_shortage<T>(
+    mut operation: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     let may_wait = || IS_STOPPING.with_borrow(|test| test.as_ref().is_some_and(|test| !test()));
     let mut attempts = 0_u32;
     loop {
         match operation() {
             Err(err) if Failure::of(&err) == Failure::Shortage && may_wait() => {
                 attempts = attempts.saturating_add(1);
-                if attempts == LOGGED_ATTEMPT {
+                if attempts == LOG_AFTER_ATTEMPTS {
                     tracing::error!(
                         %err,
                         "the store is waiting to open a file, so messages may be late; check \
@@ -108,7 +110,7 @@ pub(super) fn outlast_shortage<T>(mut operation: impl FnMut() -> io::Result<T>) 
                 std::thread::sleep(SHORTAGE_PAUSE);
             }
             result => {
-                if attempts >= LOGGED_ATTEMPT && result.is_ok() {
+                if attempts >= LOG_AFTER_ATTEMPTS && result.is_ok() {
                     tracing::info!("the store can open files again");
                 }
                 return result;

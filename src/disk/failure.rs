@@ -6,7 +6,7 @@ use rustix::io::Errno;
 
 /// Errors caused by a temporary lack of resources in the process or on the host.
 const SHORTAGES: [Errno; 4] = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::AGAIN];
-const FULL_DISKS: [Errno; 2] = [Errno::NOSPC, Errno::DQUOT];
+const DISK_FULL_ERRORS: [Errno; 2] = [Errno::NOSPC, Errno::DQUOT];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
@@ -71,7 +71,7 @@ fn classify_text(text: String) -> io::Error {
         let description = errno.to_string();
         description.split(" (").next().is_some_and(|cause| text.contains(cause))
     };
-    let failure = if FULL_DISKS.iter().any(is_named) {
+    let failure = if DISK_FULL_ERRORS.iter().any(is_named) {
         Failure::Full
     } else if SHORTAGES.iter().any(is_named) {
         Failure::Shortage

@@ -126,7 +126,7 @@ impl CancelRecord {
     /// The searches that find this record.
     pub(super) fn searches(&self) -> impl Iterator<Item = CancelSearch> {
         let is_gap = matches!(self.cause, CancelCause::Forgotten | CancelCause::Unrecorded)
-            || self.is_lost_transactions();
+            || self.is_transaction_gap();
         let is_unconfirmed = self.is_unconfirmed() || self.cause == CancelCause::Settled;
         let searches = [
             (self.key != NO_KEY).then_some(CancelSearch::Key(self.key)),
@@ -278,7 +278,7 @@ impl CancelRecord {
         Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
     }
 
-    pub(super) fn is_lost_transactions(&self) -> bool {
+    pub(super) fn is_transaction_gap(&self) -> bool {
         self.key == ANY_TRANSACTION
     }
 
@@ -367,12 +367,12 @@ impl CancelRecord {
     }
 
     /// Returns a copy that is kept until `max(latest_due_ms, from_ms) + extra_ms`.
-    pub(super) fn kept_longer(self, from_ms: EpochMs, extra_ms: i64) -> Self {
+    pub(super) fn with_extended_retention(self, from_ms: EpochMs, extra_ms: i64) -> Self {
         Self { latest_due_ms: self.latest_due_ms.max(from_ms).saturating_add(extra_ms), ..self }
     }
 
     /// Whether a store passes the record on to its journal and to the target of an evacuation.
-    pub(super) fn is_passed_on(&self) -> bool {
+    pub(super) fn is_propagated(&self) -> bool {
         (self.as_cancel().is_some() && !self.is_transient)
             || self.is_transaction()
             || self.floor_time().is_some()
@@ -410,7 +410,7 @@ impl CancelRecord {
     pub(crate) fn import(bytes: &[u8]) -> Option<Self> {
         let record = Self::decode(bytes).filter(|_| bytes.len() == CANCEL_RECORD_LEN)?;
         let is_valid = record.place == NO_PLACE && record.key.id < TimerId::LIMIT;
-        let is_known = record.is_passed_on() || record.cause == CancelCause::KeyRequest;
+        let is_known = record.is_propagated() || record.cause == CancelCause::KeyRequest;
         (is_known && is_valid).then_some(record)
     }
 

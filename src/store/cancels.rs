@@ -90,7 +90,7 @@ impl Store {
         };
         let (records, horizon) = self.scan_cancels(Some(searches), ALL_TIMES, is_wanted).await?;
         let mut matches = CancelMatches { horizon, ..CancelMatches::default() };
-        for record in records.into_iter().chain(self.own_unrecorded()?) {
+        for record in records.into_iter().chain(self.own_unrecorded_marker()?) {
             match record.cause {
                 CancelCause::Unrecorded => matches.unrecorded.push(record),
                 _ => matches.by_key.entry(record.key).or_default().push(record),
@@ -116,7 +116,7 @@ impl Store {
     }
 
     /// The gap marker for the ids that an earlier release issued in this store, if there are any.
-    fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
+    fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files().format.ids_before(end);
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
@@ -148,7 +148,7 @@ impl Store {
 
     /// Whether a release without cancel records may have held messages in this store.
     pub(crate) fn has_unrecorded_ids(&self) -> bool {
-        !matches!(self.own_unrecorded(), Ok(None))
+        !matches!(self.own_unrecorded_marker(), Ok(None))
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
@@ -170,21 +170,21 @@ impl Store {
                 marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
             let searches = keys.iter().copied().map(CancelSearch::Key).collect();
             let is_wanted = move |it: &CancelRecord| {
-                it.is_transaction() && (keys.contains(&it.key) || it.is_lost_transactions())
+                it.is_transaction() && (keys.contains(&it.key) || it.is_transaction_gap())
             };
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
             let (records, horizon) =
                 self.scan_cancels(Some(searches), EpochMs::MIN..until_ms, is_wanted).await?;
-            if !records.iter().all(CancelRecord::is_lost_transactions) {
+            if !records.iter().all(CancelRecord::is_transaction_gap) {
                 return Ok(Some(true));
             }
             let needed_until_ms = written_ms.saturating_add(window_ms);
-            let is_lost_earlier = records.iter().any(|it| it.latest_due_ms >= needed_until_ms);
+            let has_gap_marker = records.iter().any(|it| it.latest_due_ms >= needed_until_ms);
             let cancels = &self.shared.finder.key_index.latest()?.cancels;
             // A clock that was set back may be wrong, so this does not apply to short-lived records.
             let is_unexpired = window_ms == longest_ms && cancels.is_unexpired_since(written_ms);
             let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
-            if !is_lost_earlier && lost_until_ms <= earliest_ms.saturating_add(window_ms) {
+            if !has_gap_marker && lost_until_ms <= earliest_ms.saturating_add(window_ms) {
                 return Ok(Some(false));
             }
         }
@@ -202,11 +202,11 @@ impl Store {
         let next_ms = self.shared.finder.key_index.latest()?.cancels.next_end_ms(from_ms);
         let has_broker = broker.map(CancelRecord::has_broker);
         let select = move |record: &CancelRecord| {
-            record.is_passed_on() && has_broker.as_ref().is_none_or(|test| test(record))
+            record.is_propagated() && has_broker.as_ref().is_none_or(|test| test(record))
         };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
         let (mut records, horizon) = self.scan_cancels(None, due_ms, select).await?;
-        records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
+        records.extend(self.own_unrecorded_marker()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
         // A higher floor may be kept for a shorter time.

@@ -80,9 +80,9 @@ impl HiddenCancels<'_> {
         let path = log_path(self.log_dir, seq);
         let lsn = |offset| self.format.lsn(seq, offset);
         let end = lsn(scanned.contents.end);
-        if scanned.is_cut_off && is_last {
+        if scanned.is_truncated && is_last {
             self.check_lost_end(&path, end)?;
-        } else if !is_last && (scanned.is_cut_off || scanned.torn > 0) {
+        } else if !is_last && (scanned.is_truncated || scanned.torn > 0) {
             self.check(&path, end..self.format.lsn(seq.next(), 0))?;
         }
         // A power failure can leave holes in a write that was not synced, and so not confirmed.

@@ -31,7 +31,7 @@ impl Store {
 
     /// Whether the history has every completion from this time on.
     pub(crate) fn has_history_since(&self, from_ms: EpochMs) -> bool {
-        self.shared.history.is_whole_since(from_ms)
+        self.shared.history.is_complete_since(from_ms)
     }
 
     /// Empty without a journal.

@@ -10,7 +10,7 @@ use crate::clock::EpochMs;
 use crate::config::times::stamp;
 
 /// A response names at most this many losses.
-const MAX_NAMED: usize = 20;
+const MAX_REPORTED_LOSSES: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LossKind {
@@ -92,7 +92,7 @@ impl LossReport {
 impl<T: fmt::Display> Extend<T> for LossReport {
     fn extend<I: IntoIterator<Item = T>>(&mut self, losses: I) {
         for loss in losses.into_iter().map(|loss| loss.to_string()) {
-            if self.named.len() < MAX_NAMED {
+            if self.named.len() < MAX_REPORTED_LOSSES {
                 self.named.insert(loss);
             } else {
                 self.has_more |= !self.named.contains(&loss);
@@ -114,9 +114,12 @@ mod tests {
     #[test]
     fn a_report_names_each_loss_once_up_to_its_limit() {
         let mut report = LossReport::default();
-        report.extend((0..MAX_NAMED).chain(0..3));
-        assert_eq!(report.lines().len(), MAX_NAMED);
-        report.extend([MAX_NAMED]);
-        assert_eq!(report.lines()[MAX_NAMED..], ["more messages are unreadable: run verify"]);
+        report.extend((0..MAX_REPORTED_LOSSES).chain(0..3));
+        assert_eq!(report.lines().len(), MAX_REPORTED_LOSSES);
+        report.extend([MAX_REPORTED_LOSSES]);
+        assert_eq!(
+            report.lines()[MAX_REPORTED_LOSSES..],
+            ["more messages are unreadable: run verify"]
+        );
     }
 }

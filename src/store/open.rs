@@ -290,7 +290,7 @@ impl Engine {
 
     /// Records the latest due time of the recovered near messages and sealed files. Call this
     /// before more messages become near.
-    fn report_near(&self, in_log: &[Due], far: &mut far::Far) {
+    fn record_recovered_near_time(&self, in_log: &[Due], far: &mut far::Far) {
         let near_ms = in_log.iter().map(|it| it.due_ms).chain(far.latest_sealed_due_ms()).max();
         // Nothing else sets it.
         let _set = self.at_start.near_ms.set(near_ms.unwrap_or(EpochMs::MIN));
@@ -323,7 +323,7 @@ impl Engine {
         let boundaries = Boundaries::at(self.clock.wall_ms());
         let _wait = far::wait_for_descriptors(&self.queue);
         let mut far = far::Far::new(self.far_context(boundaries), initial.far)?;
-        self.report_near(&initial.dues, &mut far);
+        self.record_recovered_near_time(&initial.dues, &mut far);
         let mut writer = Writer {
             far: Arc::clone(&self.far),
             boundaries,

@@ -53,18 +53,18 @@ struct Search<'a> {
 }
 
 impl Store {
-    /// Waits up to `patience` for the holds that match `names` to be committed, because lookups
+    /// Waits up to `max_wait` for the holds that match `names` to be committed, because lookups
     /// cannot find them earlier. Returns the names that may still be missing. Here a name is an id,
     /// or the [`super::unique_key_hash`] of any key.
     pub(crate) async fn wait_for_holds(
         &self,
         mut names: Vec<u64>,
-        patience: Duration,
+        max_wait: Duration,
     ) -> HashSet<u64> {
         names.sort_unstable();
         let mut missing = self.shared.queue.find_names(&names);
         if !missing.is_empty()
-            && matches!(Box::pin(timeout(patience, self.sync())).await, Ok(Ok(())))
+            && matches!(Box::pin(timeout(max_wait, self.sync())).await, Ok(Ok(())))
         {
             missing.clear();
         }
@@ -95,17 +95,17 @@ impl Store {
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 
-    /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.
+    /// Fails if more than `limit` messages are pending, or if one step takes longer than `max_wait`.
     /// A later call continues where a failed or cancelled one has stopped. The caller must use
     /// [`Self::check_reachable`].
     pub(crate) async fn find_candidates(
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
         self.load_matches(|| query.names()).await;
-        let candidates = self.search_key(query, limit, patience).await?;
+        let candidates = self.search_key(query, limit, max_wait).await?;
         if candidates == Candidates::default() {
             // The key index omits set-aside messages, which may still be delivered.
             self.check_none_set_aside(&Filter::default().due_ms)?;
@@ -119,12 +119,12 @@ impl Store {
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
         self.load_matches(|| query.names()).await;
         self.check_reachable(|| query.names()).await?;
-        Ok(self.search_key(query, limit, patience).await?.open)
+        Ok(self.search_key(query, limit, max_wait).await?.open)
     }
 
     /// Tells later searches for `query` to skip these records, which have completed.
@@ -139,7 +139,7 @@ impl Store {
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
         let finder = &self.shared.finder;
         let undone_withdrawals = self.shared.counts.undone_withdrawals();
@@ -152,33 +152,33 @@ impl Store {
             earlier: progress.open.clone(),
             ..PageRequest::first(query, BATCHED_PAGE_RECORDS)
         };
-        let page = within(patience, finder.read_page_of(first)).await?;
+        let page = within(max_wait, finder.read_page_of(first)).await?;
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
-        let needs_no_state = page.found.is_empty() || (is_one_message && !query.is_name());
-        if page.is_last && progress.completed == 0 && needs_no_state {
+        let can_skip_probes = page.found.is_empty() || (is_one_message && !query.is_name());
+        if page.is_last && progress.completed == 0 && can_skip_probes {
             return Ok(Candidates { open: keep_latest(page.found), ..Candidates::default() });
         }
         let search =
             Search { store: self, query, limit, progress, open: Vec::new(), completed: Vec::new() };
-        Box::pin(search.run(page, patience)).await
+        Box::pin(search.run(page, max_wait)).await
     }
 }
 
 impl Search<'_> {
-    async fn run(mut self, mut page: Page, patience: Duration) -> Result<Candidates, LookupError> {
+    async fn run(mut self, mut page: Page, max_wait: Duration) -> Result<Candidates, LookupError> {
         let earlier = page.found.iter().filter(|it| it.lsn < self.progress.next).count();
         // A record that is missing or not pending may have been replaced since the page was read.
         let mut may_have_newer = earlier < self.progress.open.len();
         loop {
             let is_last = page.is_last;
-            may_have_newer |= within(patience, self.examine(page)).await?;
+            may_have_newer |= within(max_wait, self.examine(page)).await?;
             if is_last && !may_have_newer {
                 return Ok(self.finish());
             }
             let size = if is_last { BATCHED_PAGE_RECORDS } else { PAGE_RECORDS };
             let next =
                 PageRequest { from: self.progress.next, ..PageRequest::first(self.query, size) };
-            page = within(patience, self.store.shared.finder.read_page_of(next)).await?;
+            page = within(max_wait, self.store.shared.finder.read_page_of(next)).await?;
             may_have_newer = false;
         }
     }
@@ -237,8 +237,8 @@ fn keep_latest(records: Vec<Found>) -> Vec<Found> {
 }
 
 fn within<T>(
-    patience: Duration,
+    max_wait: Duration,
     step: impl Future<Output = Result<T, LookupError>>,
 ) -> impl Future<Output = Result<T, LookupError>> {
-    timeout(patience, step).map(|done| done.unwrap_or(Err(LookupError::Busy)))
+    timeout(max_wait, step).map(|done| done.unwrap_or(Err(LookupError::Busy)))
 }

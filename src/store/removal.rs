@@ -22,7 +22,7 @@ use crate::sync::Mutex;
 
 const DAY_MS: i64 = 86_400_000;
 /// How long after its due time an unconfirmed cancel is still resumed by a restart.
-pub(super) const REMINDER_MS: i64 = 7 * DAY_MS;
+pub(super) const REMINDER_RETENTION_MS: i64 = 7 * DAY_MS;
 /// How much longer a settled record is kept than its reminder. A cancel file can keep the reminder
 /// up to a day longer than required.
 const SETTLED_MARGIN_MS: i64 = 2 * DAY_MS;
@@ -184,7 +184,7 @@ impl Removal {
         let mut records = self.records(CancelCause::Completed(record.completion()));
         let now_ms = self.history.now_ms();
         let settled = reminder.map(|it| it.with_cause(CancelCause::Settled));
-        records.extend(settled.map(|it| it.kept_longer(now_ms, SETTLED_MARGIN_MS)));
+        records.extend(settled.map(|it| it.with_extended_retention(now_ms, SETTLED_MARGIN_MS)));
         let history =
             self.history.replaced.clone().filter(|_| is_transient).unwrap_or(self.history);
         let on_durable = move |outcome: Result<(), HoldError>| {
@@ -201,7 +201,8 @@ impl Removal {
         let maybe_sent = completion == Completion::MaybeDelivered;
         let mut records = self.records(CancelCause::Unconfirmed { maybe_sent });
         if let Some(last) = records.last() {
-            let reminder = last.kept_longer(self.history.now_ms(), REMINDER_MS);
+            let reminder =
+                last.with_extended_retention(self.history.now_ms(), REMINDER_RETENTION_MS);
             self.set_reminder(reminder);
             records.push(reminder);
         }

@@ -14,13 +14,13 @@ use super::key_hash::key_hash;
 use super::message::{LaneKey, Lsn, Place, TimerId};
 use super::query::history::{HistoryQuery, Identity};
 use super::query::{Found, LookupError};
-use super::removal::REMINDER_MS;
+use super::removal::REMINDER_RETENTION_MS;
 use crate::clock::EpochMs;
 
 /// The search for reminders skips the cancel files up to this long after the queue's last entry.
 /// Those files have most other records, but no relevant reminder: a reminder is written around that
-/// entry or later, and is kept for at least [`REMINDER_MS`].
-const SKIPPED_MS: i64 = REMINDER_MS / 7;
+/// entry or later, and is kept for at least [`REMINDER_RETENTION_MS`].
+const REMINDER_SEARCH_OFFSET_MS: i64 = REMINDER_RETENTION_MS / 7;
 /// If the key index is not ready by then, the tombstones have no details.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -55,7 +55,9 @@ impl Store {
         broker: &str,
         last_entry_ms: EpochMs,
     ) -> Result<usize, LookupError> {
-        let from_ms = last_entry_ms.min(self.shared.history.now_ms()).saturating_add(SKIPPED_MS);
+        let from_ms = last_entry_ms
+            .min(self.shared.history.now_ms())
+            .saturating_add(REMINDER_SEARCH_OFFSET_MS);
         let places = self.unsettled_places(broker, from_ms).await?;
         if places.is_empty() {
             return Ok(0);

@@ -31,7 +31,7 @@ impl<S: Source> Dispatcher<S> {
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
             let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(lsn);
             let is_parked = || self.lanes.values().any(|state| state.lane.is_parked(lsn));
-            let is_excluded = withdrawal.is_for_unsent && (may_be_sent || is_parked());
+            let is_excluded = withdrawal.requires_unsent && (may_be_sent || is_parked());
             return withdrawal.reply_to_probe(is_pending && !is_excluded);
         }
         let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };

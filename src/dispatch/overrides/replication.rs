@@ -107,13 +107,13 @@ impl Overrides {
         let moves: usize = self.moves.values().map(BTreeMap::len).sum();
         let queues: usize = self.roster.values().map(BTreeMap::len).sum();
         let losses: usize = self.losses.values().map(BTreeMap::len).sum();
-        let of_journals = moves + queues + losses + self.proxies.len();
+        let journal_entries = moves + queues + losses + self.proxies.len();
         paused.len()
             + rates.len()
             + redirects.len()
             + renamed.len()
             + name_targets.len()
-            + of_journals
+            + journal_entries
     }
 
     pub(super) fn forget_old_removals(&mut self, now_ms: EpochMs) {

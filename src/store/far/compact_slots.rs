@@ -81,16 +81,16 @@ struct Rewrite {
 /// Tracks the extra bytes that a rewrite must read to keep up with its growing source.
 struct SourceGrowth {
     len: u64,
-    owed_bytes: u64,
+    catch_up_bytes: u64,
 }
 
 impl SourceGrowth {
     /// Whether the next step must follow at once.
     fn needs_step(&mut self, len: u64) -> bool {
-        self.owed_bytes += len.saturating_sub(self.len) * READS_PER_APPENDED_BYTE;
+        self.catch_up_bytes += len.saturating_sub(self.len) * READS_PER_APPENDED_BYTE;
         self.len = len;
-        let rest = self.owed_bytes.checked_sub(STEP_BYTES);
-        self.owed_bytes = rest.unwrap_or(self.owed_bytes);
+        let rest = self.catch_up_bytes.checked_sub(STEP_BYTES);
+        self.catch_up_bytes = rest.unwrap_or(self.catch_up_bytes);
         rest.is_some()
     }
 }
@@ -281,7 +281,7 @@ impl Far {
         Ok(Some(Rewrite {
             source: source.number,
             offset: HEADER_LEN,
-            growth: SourceGrowth { len: source.len, owed_bytes: 0 },
+            growth: SourceGrowth { len: source.len, catch_up_bytes: 0 },
             copy: SlotFile::create_temporary(dir, number, source.slot, format, disk)?,
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start),
@@ -435,7 +435,7 @@ mod tests {
     fn a_rewrite_outruns_a_source_that_grows_faster_than_its_pace() {
         const FIRST_LEN: u64 = 200 << 20;
         const APPENDED_PER_MS: u64 = 15_000;
-        let mut growth = SourceGrowth { len: FIRST_LEN, owed_bytes: 0 };
+        let mut growth = SourceGrowth { len: FIRST_LEN, catch_up_bytes: 0 };
         let (mut len, mut offset) = (FIRST_LEN, 0);
         while offset < len && len < 2 * FIRST_LEN {
             offset += STEP_BYTES;

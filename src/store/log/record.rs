@@ -273,12 +273,12 @@ pub(crate) fn is_harmless_when_corrupt(bytes: &[u8], lsn: Lsn) -> bool {
     }
     let as_hold = Record { kind: RecordKind::Hold, lsn, bytes };
     let fields_len = as_hold.sections().map(|all| all.iter().map(|it| it.len()).sum::<usize>());
-    let fields_fill =
+    let fields_match_length =
         fields_len.map(|len| (HOLD_FIXED_LEN + len).next_multiple_of(ALIGN)) == Some(bytes.len());
     let has_length = u32_at(bytes, 0).map(|len| len as usize) == Some(bytes.len());
     let has_kind = bytes.get(17) == Some(&(RecordKind::Hold as u8));
     let has_own_id = u64_at(bytes, HEADER_LEN) == Some(lsn.0);
-    match fields_fill {
+    match fields_match_length {
         true => has_kind || has_own_id,
         false => has_length && has_kind && has_own_id,
     }

@@ -37,7 +37,7 @@ pub(crate) struct SegmentScan {
     /// The highest position that a batch reports as synced.
     pub(crate) synced_end: Lsn,
     /// Whether the file is truncated before the end of its records.
-    pub(crate) is_cut_off: bool,
+    pub(crate) is_truncated: bool,
     /// Length of the torn tail, up to its last nonzero byte.
     pub(crate) torn: u64,
     /// Why the segment's header or length is invalid. Set by the caller.
@@ -77,7 +77,7 @@ pub(crate) fn scan(
     found.contents.end = end as u64;
     found.torn = torn_len(&bytes[end..], format.lsn(seq, end as u64));
     let is_short = (bytes.len() as u64) < format.segment_bytes;
-    found.is_cut_off = is_short && (found.torn > 0 || bytes.len() < end + END_MARKER_LEN);
+    found.is_truncated = is_short && (found.torn > 0 || bytes.len() < end + END_MARKER_LEN);
     found
 }
 

@@ -59,7 +59,7 @@ struct AllocatorThread {
     /// contain the completions of an older one.
     reclaimed: VecDeque<Arc<Segment>>,
     /// A segment whose removal is unfinished. It is older than all of `reclaimed`.
-    unremoved: Option<SegmentSeq>,
+    pending_removal: Option<SegmentSeq>,
     /// A sync error during a removal. It stops further removals and fails the next allocation.
     sync_failure: Option<io::Error>,
 }
@@ -81,7 +81,7 @@ impl SegmentAllocator {
             clock,
             spares: outgoing,
             reclaimed: VecDeque::new(),
-            unremoved: None,
+            pending_removal: None,
             sync_failure: None,
         };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
@@ -121,7 +121,7 @@ impl AllocatorThread {
     /// segments are removed one at a time while idle. The newest few are kept for recycling.
     fn run(mut self, incoming: &Receiver<AllocatorTask>) {
         loop {
-            let task = match (self.reclaimed.len(), self.unremoved) {
+            let task = match (self.reclaimed.len(), self.pending_removal) {
                 (_, Some(_)) => incoming.recv_timeout(REMOVAL_RETRY_INTERVAL),
                 (0 | 1, None) => incoming.recv().map_err(RecvTimeoutError::from),
                 (2..=MAX_RECYCLABLE_SEGMENTS, None) => incoming.recv_timeout(RECYCLE_IDLE_TIMEOUT),
@@ -149,7 +149,7 @@ impl AllocatorThread {
 
     fn remove_all_but(&mut self, kept: usize) {
         while self.finish_removal() && self.reclaimed.len() > kept {
-            self.unremoved = self.reclaimed.pop_front().map(|segment| segment.seq);
+            self.pending_removal = self.reclaimed.pop_front().map(|segment| segment.seq);
         }
     }
 
@@ -158,10 +158,10 @@ impl AllocatorThread {
         while self.finish_removal()
             && let Some(segment) = self.reclaimed.pop_front()
         {
-            self.unremoved = Some(segment.seq);
+            self.pending_removal = Some(segment.seq);
             if let Ok(old) = Arc::try_unwrap(segment) {
                 let recycled = self.recycle(old, seq)?;
-                self.unremoved = None;
+                self.pending_removal = None;
                 return Ok(recycled);
             }
         }
@@ -190,18 +190,18 @@ impl AllocatorThread {
 
     /// Returns whether no segment remains to be removed.
     fn finish_removal(&mut self) -> bool {
-        let Some(seq) = self.unremoved.filter(|_| self.sync_failure.is_none()) else {
-            return self.unremoved.is_none();
+        let Some(seq) = self.pending_removal.filter(|_| self.sync_failure.is_none()) else {
+            return self.pending_removal.is_none();
         };
         match self.remove(seq) {
-            Ok(()) => self.unremoved = None,
+            Ok(()) => self.pending_removal = None,
             Err(err) => {
                 let file = log_path(&self.log_dir, seq);
                 tracing::warn!(file = %file.display(), %err, "cannot remove an old timerlog file");
                 self.sync_failure = Some(err).filter(|err| Failure::of(err) == Failure::Sync);
             }
         }
-        self.unremoved.is_none()
+        self.pending_removal.is_none()
     }
 
     /// Removes the index first. A segment without an index is only slower to read, but recovery

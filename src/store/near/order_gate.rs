@@ -104,7 +104,7 @@ pub struct Withdrawal {
     /// The message's topic, for the per-topic counts.
     pub(crate) topic: Bytes,
     /// For a probe: a message that a broker may have does not count as pending.
-    pub(crate) is_for_unsent: bool,
+    pub(crate) requires_unsent: bool,
     reply: WithdrawalReply,
 }
 
@@ -134,7 +134,7 @@ impl Withdrawal {
         Self {
             place,
             topic: Bytes::new(),
-            is_for_unsent: false,
+            requires_unsent: false,
             reply: WithdrawalReply::Withdraw(Box::new(reply)),
         }
     }
@@ -144,13 +144,13 @@ impl Withdrawal {
         Self {
             place,
             topic: Bytes::new(),
-            is_for_unsent: false,
+            requires_unsent: false,
             reply: WithdrawalReply::Probe(Box::new(is_pending)),
         }
     }
 
     pub(crate) fn only_unsent(self) -> Self {
-        Self { is_for_unsent: true, ..self }
+        Self { requires_unsent: true, ..self }
     }
 
     pub(crate) fn is_probe(&self) -> bool {

@@ -10,7 +10,7 @@ use crate::store::key_hash::{key_hash, split_keys, unique_key_hash};
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A lookup of at most this many ids and keys runs in a batch with others.
-const FEW_NAMES: usize = 4;
+const MAX_BATCHED_NAMES: usize = 4;
 
 /// The requested ids and keys, each with its position in the request.
 #[derive(Debug, Default)]
@@ -95,7 +95,8 @@ impl Finder {
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         // Fails until recovery has published the first checkpoint.
         self.key_index.latest()?;
-        let is_small = bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= FEW_NAMES;
+        let is_small =
+            bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= MAX_BATCHED_NAMES;
         let query = Arc::clone(&bulk);
         let in_log = move |finder: &Self| finder.find_all_in_log(&query, limit, on_corrupt);
         let mut found = self.run_by_size(is_small, in_log).await?;

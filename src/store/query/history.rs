@@ -333,7 +333,7 @@ impl History {
     }
 
     /// Whether the history still has every record from `from_ms` on.
-    pub(crate) fn is_whole_since(&self, from_ms: EpochMs) -> bool {
+    pub(crate) fn is_complete_since(&self, from_ms: EpochMs) -> bool {
         from_ms > self.oldest_ms().max(*self.lossy_until_ms.lock())
     }
 

@@ -65,7 +65,7 @@ impl SealedKeyIndex {
             let rest = &bucket[bucket.partition_point(is_before)..];
             rest.iter().take_while(move |(known, _)| *known == hash).map(|(_, offset)| *offset)
         };
-        first_of(hashes.iter().map(|hash| offsets_of(short_hash(*hash))), limit)
+        merge_sorted(hashes.iter().map(|hash| offsets_of(short_hash(*hash))), limit)
     }
 
     pub(crate) fn has_message_at(&self, offset: u64) -> bool {
@@ -86,7 +86,7 @@ fn bucket_of(hash: u32, buckets: usize) -> usize {
 }
 
 /// Merges sorted lists of distinct offsets, up to `limit`.
-fn first_of(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: usize) -> Vec<u32> {
+fn merge_sorted(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: usize) -> Vec<u32> {
     let mut found: Vec<_> = lists.flat_map(|list| list.take(limit)).collect();
     found.sort_unstable();
     found.dedup();
@@ -186,7 +186,7 @@ impl ActiveKeyIndex {
             Some(first.into_iter().chain(later.iter().copied()))
         });
         let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
-        ActiveMatches { seq: state.seq, offsets: first_of(lists, limit), end }
+        ActiveMatches { seq: state.seq, offsets: merge_sorted(lists, limit), end }
     }
 
     /// Returns `None` if segment `seq` is sealed.

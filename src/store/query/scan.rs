@@ -71,7 +71,7 @@ pub(crate) struct Scan {
     limit: usize,
     with_bodies: bool,
     /// Whether the scan runs at the lowest CPU priority.
-    is_idle_work: bool,
+    is_lowest_priority: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -116,13 +116,13 @@ impl Scan {
             before: Lsn(u64::MAX),
             limit,
             with_bodies: false,
-            is_idle_work: false,
+            is_lowest_priority: false,
         }
     }
 
     /// Like [`Scan::new`], with bodies and at the lowest priority.
     pub(crate) fn for_export(filter: &Filter, after: Option<Place>, limit: usize) -> Self {
-        Self { with_bodies: true, is_idle_work: true, ..Self::new(filter, after, limit) }
+        Self { with_bodies: true, is_lowest_priority: true, ..Self::new(filter, after, limit) }
     }
 
     pub(crate) fn of_broker(broker: String, order: PageOrder) -> Self {
@@ -238,7 +238,7 @@ impl PendingVisitor for PageCollector<'_> {
         }
     }
 
-    fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
+    fn on_loss(&mut self, loss: Loss) -> io::Result<()> {
         self.losses.push(loss);
         Ok(())
     }
@@ -262,7 +262,7 @@ impl Finder {
         scan: &Scan,
         set_aside: &[Loss],
     ) -> Result<MessagePage, LookupError> {
-        if scan.is_idle_work {
+        if scan.is_lowest_priority {
             minimize_thread_priority();
         }
         self.scan_with_retry(queue, SnapshotPurpose::Query, &|cut| {

@@ -133,7 +133,7 @@ impl KeyIndexer {
         let slots: Vec<_> = first.files.iter().map(|state| (state.slot, 0)).collect();
         live.set(slots.iter().copied());
         let (table, applied) = match source {
-            Source::Memory => (KeyDatabase::in_memory(&live)?, self.nothing_applied()),
+            Source::Memory => (KeyDatabase::in_memory(&live)?, self.empty_applied_state()),
             // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
@@ -191,10 +191,10 @@ impl KeyIndexer {
         }
         invalidate(&self.dir);
         directory::reset(&self.dir)?;
-        Ok((open()?, self.nothing_applied()))
+        Ok((open()?, self.empty_applied_state()))
     }
 
-    fn nothing_applied(&self) -> AppliedState {
+    fn empty_applied_state(&self) -> AppliedState {
         AppliedState { store_id: self.format.store_id, ..AppliedState::default() }
     }
 

@@ -45,7 +45,7 @@ pub(super) trait PendingVisitor {
     fn visit(&mut self, file: u32, lanes: &[LaneKey], pending: &[SlotEntry]);
 
     /// Receives a loss. The default is meant for counts, and fails only on unknown completions.
-    fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
+    fn on_loss(&mut self, loss: Loss) -> io::Result<()> {
         match loss.kind {
             LossKind::UnknownCompletions => Err(io::Error::other(loss.to_string())),
             _ => Ok(()),
@@ -103,7 +103,7 @@ impl Finder {
         let log: Vec<_> = numbers.filter_map(|seq| segments.get(seq)).collect();
         // Get the checkpoint after the segments, so that it covers all removed segments.
         let checkpoint = self.key_index.latest().map_err(io::Error::other)?;
-        segments.losses().into_iter().try_for_each(|loss| visitor.leave_out(loss))?;
+        segments.losses().into_iter().try_for_each(|loss| visitor.on_loss(loss))?;
         let completed = self.scan_log(cut, &log, &checkpoint, from, visitor)?;
         self.scan_files(cut, &checkpoint, &completed, from, visitor)
     }
@@ -123,7 +123,7 @@ impl Finder {
         let mut recent = HashSet::new();
         for segment in log.iter().rev() {
             let (contents, loss) = self.contents(segment, cut)?;
-            loss.map_or(Ok(()), |loss| visitor.leave_out(loss))?;
+            loss.map_or(Ok(()), |loss| visitor.on_loss(loss))?;
             yield_cpu();
             if format.lsn(segment.seq, contents.end) > checkpoint.position {
                 // A completion without a due time is for a message that was never in a slot file.
@@ -166,7 +166,7 @@ impl Finder {
         let (mut contents, loss) = match SegmentContents::read(log_dir, segment.seq, format) {
             Some(contents) => (contents, None),
             None => {
-                let (bytes, failure) = read_readable(segment, format.segment_bytes)?;
+                let (bytes, failure) = read_skipping_errors(segment, format.segment_bytes)?;
                 let codec = RecordCodec::new(format.store_id);
                 let mut scanned = scan(&bytes, segment.seq, format, &codec);
                 scanned.treat_as_sealed();
@@ -213,7 +213,7 @@ impl Finder {
                 if latest.sealed != state.sealed {
                     return Err(io::ErrorKind::NotFound.into());
                 }
-                visitor.leave_out(loss)?;
+                visitor.on_loss(loss)?;
             }
         }
         Ok(())
@@ -228,7 +228,7 @@ impl Finder {
 }
 
 /// Reads a segment, with zeros for the parts that cannot be read. Returns the first such error.
-fn read_readable(segment: &Segment, len: u64) -> io::Result<(Bytes, Option<io::Error>)> {
+fn read_skipping_errors(segment: &Segment, len: u64) -> io::Result<(Bytes, Option<io::Error>)> {
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     let mut failure = None;
     if segment.read_at(&mut bytes, 0).is_err() {
