@@ -442,7 +442,7 @@ impl App {
         self.tasks.spawn(save.map(Ok));
         let timers = Arc::clone(&context.services.timers);
         let expiry = Arc::new(ExpiryService::new(timers, context.metrics.expiry.clone()));
-        self.tasks.spawn(Arc::clone(&expiry).keep_counted().map(Ok));
+        self.tasks.spawn(Arc::clone(&expiry).run_gauge_updates().map(Ok));
         let dispatcher = dispatcher
             .with_expirer(expiry)
             .with_parked_lanes(parked_lanes)

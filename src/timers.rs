@@ -164,7 +164,7 @@ impl TimerService {
     }
 
     /// Returns all matching history entries. Fails if there are more than `limit`.
-    async fn whole_history(
+    async fn query_full_history(
         &self,
         query: HistoryQuery,
         limit: usize,

@@ -118,11 +118,11 @@ const REMAINING: &str = "more messages match than one request handles";
 impl MessageResult {
     /// A placeholder result that conveys [`Changed::more`] to peers, because earlier releases
     /// ignore that field.
-    pub(crate) fn for_remaining() -> Self {
+    pub(crate) fn more_placeholder() -> Self {
         Self { why: Some(REMAINING.to_owned()), ..Self::default() }
     }
 
-    pub(crate) fn is_for_remaining(&self) -> bool {
+    pub(crate) fn is_more_placeholder(&self) -> bool {
         self.id.is_empty() && self.why.as_deref() == Some(REMAINING)
     }
 

@@ -109,7 +109,7 @@ impl SendIdentity {
 
     /// Whether either is a retry of the other. Compares the content only if both hashes are known.
     pub(crate) fn is_same_send(&self, other: &Self) -> bool {
-        if !self.is_alike(other) {
+        if !self.matches_key_and_content(other) {
             return false;
         }
         let is_in_window = self.is_accepted_near(other);
@@ -140,7 +140,7 @@ impl SendIdentity {
             is_inconclusive || (is_open && is_within_retry_window(due_later_ms))
         };
         self.is_same_send(other)
-            || (self.is_alike(other)
+            || (self.matches_key_and_content(other)
                 && self.is_accepted_near(other)
                 && self.has_due_difference(other, may_be_retry))
     }
@@ -150,7 +150,7 @@ impl SendIdentity {
         self.content_hash.is_some() && other.content_hash.is_some() && self.is_same_send(other)
     }
 
-    fn is_alike(&self, other: &Self) -> bool {
+    fn matches_key_and_content(&self, other: &Self) -> bool {
         self.key_hash.is_some()
             && self.key_hash == other.key_hash
             && self.topic == other.topic

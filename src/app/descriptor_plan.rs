@@ -90,7 +90,7 @@ impl Plan {
         Shares {
             clients,
             name_server_connections: usize::try_from(self.clients()).unwrap_or(usize::MAX),
-            clients_at_most: self.available().max(clients).saturating_add(HEADROOM / 2),
+            clients_hard_limit: self.available().max(clients).saturating_add(HEADROOM / 2),
             admin_connections: usize::try_from(admin_connections).unwrap_or(usize::MAX),
         }
     }

@@ -54,7 +54,7 @@ impl App {
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
         }
-        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
+        let has_sent_cancels = open_commits == 0 && self.send_cancels_if_empty(deadline).await;
         let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
@@ -62,7 +62,7 @@ impl App {
         let has_saved_files = !self.move_saved_files().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         let may_leave =
-            is_intact && self.store.is_known_empty() && has_passed_cancels && !has_saved_files;
+            is_intact && self.store.is_known_empty() && has_sent_cancels && !has_saved_files;
         if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
             peers.leave().await;
         }
@@ -87,7 +87,7 @@ impl App {
 
     /// If the store is empty, sends its cancel records to a peer. Returns whether it is empty and
     /// that succeeded.
-    async fn pass_cancels_if_empty(&self, deadline: Instant) -> bool {
+    async fn send_cancels_if_empty(&self, deadline: Instant) -> bool {
         let is_recovered = self.readiness.has(Latch::Recovered);
         let peers = self.final_steps.peers.as_ref().filter(|_| is_recovered);
         let Some((peers, timers)) = peers else { return false };

@@ -19,7 +19,7 @@ pub(crate) struct Shares {
     /// many that start together would otherwise leave nothing for their broker connections.
     pub(crate) name_server_connections: usize,
     /// Above this, the newest client connections are closed. At least `clients`.
-    pub(crate) clients_at_most: u64,
+    pub(crate) clients_hard_limit: u64,
     pub(crate) admin_connections: usize,
 }
 
@@ -29,7 +29,7 @@ impl Default for Shares {
         Self {
             clients: u64::MAX,
             name_server_connections: usize::MAX,
-            clients_at_most: u64::MAX,
+            clients_hard_limit: u64::MAX,
             admin_connections: 1_024,
         }
     }
@@ -63,12 +63,12 @@ impl DescriptorBudget {
     pub(crate) fn set_shares(&self, shares: Shares) -> u64 {
         let mut state = self.0.lock();
         state.shares = shares;
-        if state.used <= shares.clients_at_most {
+        if state.used <= shares.clients_hard_limit {
             return 0;
         }
         let mut remaining: u64 = state.revocable.values().map(|(cost, _)| cost).sum();
         let mut revoked = 0;
-        while remaining > shares.clients_at_most
+        while remaining > shares.clients_hard_limit
             && let Some((_, (cost, token))) = state.revocable.pop_last()
         {
             token.cancel();
@@ -120,8 +120,8 @@ impl Drop for DescriptorPermit {
 mod tests {
     use super::*;
 
-    fn shares(clients: u64, clients_at_most: u64) -> Shares {
-        Shares { clients, clients_at_most, ..Shares::default() }
+    fn shares(clients: u64, clients_hard_limit: u64) -> Shares {
+        Shares { clients, clients_hard_limit, ..Shares::default() }
     }
 
     #[test]

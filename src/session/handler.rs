@@ -102,7 +102,7 @@ impl RequestContext {
         }
         let mut result = self.admit(&request, &intent).await;
         if let (Ok(Some(_)), Intent::Hold(messages)) = (&result, &mut intent)
-            && let Some(time) = send_time.filter(|time| self.may_be_missed(&request, *time))
+            && let Some(time) = send_time.filter(|time| self.may_be_overtaken(&request, *time))
             && let Err(rejection) = self.check_late(&request, messages, time)
         {
             result = Err(rejection);

@@ -47,7 +47,7 @@ impl RequestContext {
     }
 
     /// Whether a change may have overtaken the request, or may do so before it reaches the store.
-    pub(super) fn may_be_missed(&self, request: &Command, time: SendTime) -> bool {
+    pub(super) fn may_be_overtaken(&self, request: &Command, time: SendTime) -> bool {
         time.is_late() || !self.sequencer.is_idle(topic_of(request))
     }
 

@@ -115,7 +115,7 @@ impl TimerService {
                 results.messages.extend((!is_by_id).then(|| undecided.clone()));
             }
         }
-        Box::pin(self.mark_unproven(&names, &mut results)).await;
+        Box::pin(self.mark_unmatched_undecided(&names, &mut results)).await;
         for at in (0..results.len()).filter(|at| unstored.contains(names.keys[*at], names.ids[*at]))
         {
             let undecided = MessageResult {
@@ -142,7 +142,7 @@ impl TimerService {
     }
 
     /// Marks ids and keys without a match as undecided if the history may be missing entries.
-    async fn mark_unproven(&self, names: &Names<'_>, results: &mut [NameResult]) {
+    async fn mark_unmatched_undecided(&self, names: &Names<'_>, results: &mut [NameResult]) {
         let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
         let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
         if unmatched.is_empty() {
@@ -209,7 +209,7 @@ impl TimerService {
         let mut history = if by_hash.is_empty() {
             Vec::new()
         } else {
-            self.whole_history(wanted, MAX_BULK_RECORDS).await?
+            self.query_full_history(wanted, MAX_BULK_RECORDS).await?
         };
         names.scope.filter_history(&mut history, &records);
         let mut timers = Timer::join(records, history);
@@ -221,7 +221,7 @@ impl TimerService {
         }
         let copies = self.delivered_copies(&timers).await?;
         let mut of_copies = vec![BTreeSet::new(); copies.timers.len()];
-        for (positions, own) in matched.iter().zip(&copies.of_each) {
+        for (positions, own) in matched.iter().zip(&copies.indexes_by_send) {
             // The copies of a message that was named by its id are changed in a second round.
             let keys = positions.iter().filter(|at| names.ids[**at].is_none());
             own.iter().flatten().for_each(|copy| of_copies[*copy].extend(keys.clone()));

@@ -117,24 +117,24 @@ impl TimerService {
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
-        let Copies { mut timers, of_each, is_proven } = Copies::among(candidates, sends)?;
+        let Copies { mut timers, indexes_by_send, is_proven } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
         let select = |send: &SendIdentity| {
             Some(KeyRequest::of_hash(Some(send.topic.as_bytes()), send.key_hash?, None))
         };
         let recorded =
             self.record_for_replaced(operation, || sends.iter().filter_map(select).collect());
-        self.apply_to_proven(&mut timers, &is_proven, operation, deadline).await;
+        self.apply_to_proven_copies(&mut timers, &is_proven, operation, deadline).await;
         recorded.await;
         let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
             results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),
         };
-        Ok(BulkResults(sends.iter().zip(of_each).map(result).collect()))
+        Ok(BulkResults(sends.iter().zip(indexes_by_send).map(result).collect()))
     }
 
     /// Applies `operation` to the proven copies, and only inspects the other timers.
-    pub(super) async fn apply_to_proven(
+    pub(super) async fn apply_to_proven_copies(
         &self,
         timers: &mut [Timer],
         is_proven: &[bool],
@@ -188,7 +188,7 @@ impl TimerService {
             return Ok(Vec::new());
         };
         let query = HistoryQuery::new([], sends.iter().filter_map(|it| it.key_hash));
-        self.whole_history(query.due_in(due_ms), MAX_BULK_RECORDS).await
+        self.query_full_history(query.due_in(due_ms), MAX_BULK_RECORDS).await
     }
 }
 
@@ -212,7 +212,7 @@ pub(super) struct Copies {
     pub(super) timers: Vec<Timer>,
     /// For each message, the indexes of its copies in `timers`. `None` if there are too many to be
     /// retries of one send.
-    pub(super) of_each: Vec<Option<Vec<usize>>>,
+    pub(super) indexes_by_send: Vec<Option<Vec<usize>>>,
     /// For each timer, whether it is certainly a copy.
     is_proven: Vec<bool>,
 }
@@ -242,7 +242,7 @@ impl Copies {
             let matches = group(send).iter().filter(|(_, it)| is_copy(it));
             let matches: Vec<_> = matches.take(MAX_UNCONFIRMED + 1).collect();
             if matches.len() > MAX_UNCONFIRMED {
-                copies.of_each.push(None);
+                copies.indexes_by_send.push(None);
                 continue;
             }
             let position = |(at, copy): &(usize, SendIdentity)| {
@@ -255,7 +255,7 @@ impl Copies {
                 position
             };
             let own = matches.into_iter().map(position).collect();
-            copies.of_each.push(Some(own));
+            copies.indexes_by_send.push(Some(own));
         }
         Ok(copies)
     }

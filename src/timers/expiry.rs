@@ -53,7 +53,7 @@ impl ExpiryService {
     }
 
     /// Updates the gauges periodically, because an operator may delete files. Never returns.
-    pub(crate) async fn keep_counted(self: Arc<Self>) {
+    pub(crate) async fn run_gauge_updates(self: Arc<Self>) {
         let counter = Arc::new(Mutex::new(LineCounter::default()));
         loop {
             // After an error, the gauges keep their values.

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) struct PendingCommits {
     state: Mutex<State>,
     /// A commit within this time of its half message needs no search for an earlier commit.
-    prompt_time: Duration,
+    no_search_period: Duration,
 }
 
 /// All keys are hashed. The hashes are saved with open commits, so the function must not change.
@@ -44,7 +44,7 @@ struct HalfMessage {
     born_ms: Option<EpochMs>,
     /// Until this time, the commit needs no search for an earlier one. A check-back clears the
     /// field, even at a peer, because the peer must ask this proxy.
-    unchecked_until: Option<Instant>,
+    skip_search_until: Option<Instant>,
 }
 
 impl Default for State {
@@ -75,8 +75,8 @@ impl PendingCommits {
     /// `lease` is the journal's lease period. After a lease expires, peers stop asking this proxy
     /// about check-backs.
     pub(crate) fn new(lease: Option<Duration>) -> Self {
-        let prompt_time = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
-        Self { state: Mutex::default(), prompt_time }
+        let no_search_period = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
+        Self { state: Mutex::default(), no_search_period }
     }
 
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
@@ -89,8 +89,8 @@ impl PendingCommits {
         let keys = key_hashes(unique_key, keys);
         let mut state = self.lock();
         state.key_count += keys.len();
-        let unchecked_until = Some(Instant::now() + self.prompt_time);
-        let half = HalfMessage { keys, born_ms, unchecked_until };
+        let skip_search_until = Some(Instant::now() + self.no_search_period);
+        let half = HalfMessage { keys, born_ms, skip_search_until };
         let replaced = state.half_messages.put(xxh3_64(unique_key), half);
         state.key_count -= replaced.map_or(0, |half| half.keys.len());
         while let Some(oldest) = state.half_messages.peek_lru().map(|(_, half)| half.keys.len())
@@ -124,7 +124,7 @@ impl PendingCommits {
     /// Notes that a check-back has reached this proxy or a peer.
     pub(crate) fn record_check_back(&self, key_hash: u64) {
         if let Some(half) = self.lock().half_messages.peek_mut(&key_hash) {
-            half.unchecked_until = None;
+            half.skip_search_until = None;
         }
     }
 
@@ -132,7 +132,7 @@ impl PendingCommits {
     pub(crate) fn is_before_check_back(&self, key_hash: u64, born_ms: EpochMs) -> bool {
         let state = self.lock();
         let half = state.half_messages.peek(&key_hash).filter(|it| it.born_ms == Some(born_ms));
-        let until = half.and_then(|half| half.unchecked_until);
+        let until = half.and_then(|half| half.skip_search_until);
         until.is_some_and(|until| Instant::now() < until)
     }
 

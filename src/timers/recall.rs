@@ -60,47 +60,47 @@ impl TimerService {
         };
         // Deciding again shows whether a message has arrived since the selection.
         candidates.splice(..0, chosen.cloned());
-        let is_chosen = |meant: &RecallCandidate| {
+        let is_chosen = |target: &RecallCandidate| {
             chosen.is_none_or(|it| {
-                it.fit != Fit::Other && it.send.accepted_ms == meant.send.accepted_ms
+                it.fit != Fit::Other && it.send.accepted_ms == target.send.accepted_ms
             })
         };
         let has_record = selection.timers.iter().any(|it| it.record.is_some());
         let if_empty = if has_record { RecallOutcome::Mismatch } else { RecallOutcome::Unknown };
         let results = match decide(candidates) {
             Decision::NoMatch => Results::default(),
-            Decision::Means(meant) if is_chosen(&meant) => {
-                self.cancel_meant(recall, &meant, selection).await?
+            Decision::Target(target) if is_chosen(&target) => {
+                self.cancel_target(recall, &target, selection).await?
             }
             Decision::Ambiguous if chosen.is_none() => undecided(AMBIGUOUS),
-            Decision::Ambiguous | Decision::Means(_) => undecided(CHANGED),
+            Decision::Ambiguous | Decision::Target(_) => undecided(CHANGED),
         };
         Ok(Recalled::new(results, if_empty))
     }
 
-    async fn cancel_meant(
+    async fn cancel_target(
         &self,
         recall: &Recall,
-        meant: &RecallCandidate,
+        target: &RecallCandidate,
         Selection { mut timers, deadline }: Selection,
     ) -> Result<Results, LookupError> {
-        match meant.fit {
+        match target.fit {
             Fit::Other | Fit::Unknown => {
                 timers.retain(|it| self.recall_candidate(recall, it).fit == Fit::Unknown);
-                Ok(Box::pin(self.results_without_proof(timers, deadline)).await)
+                Ok(Box::pin(self.uncertain_results(timers, deadline)).await)
             }
             Fit::Key => {
                 self.apply(&mut timers, Operation::Cancel, deadline).await;
                 Ok(self.results(&timers))
             }
             Fit::CurrentDue | Fit::OriginalDue => {
-                self.cancel_with_copies(recall, meant, timers, deadline).await
+                self.cancel_with_copies(recall, target, timers, deadline).await
             }
         }
     }
 
     /// Reports on messages that may or may not be the recall's target. Never reports success.
-    async fn results_without_proof(&self, mut timers: Vec<Timer>, deadline: Instant) -> Results {
+    async fn uncertain_results(&self, mut timers: Vec<Timer>, deadline: Instant) -> Results {
         self.apply(&mut timers, Operation::Inspect, deadline).await;
         let mut results = self.results(&timers);
         for result in &mut results.messages {
@@ -117,15 +117,16 @@ impl TimerService {
     async fn cancel_with_copies(
         &self,
         recall: &Recall,
-        meant: &RecallCandidate,
+        target: &RecallCandidate,
         mut timers: Vec<Timer>,
         deadline: Instant,
     ) -> Result<Results, LookupError> {
-        let sent = &meant.send;
+        let sent = &target.send;
         if sent.content_hash.is_some() {
             let unread = timers.iter_mut().filter(|it| it.content_hash.is_none());
-            let unread =
-                unread.filter(|it| may_be(sent, it) || sent.may_be_same_send(&it.send_identity()));
+            let unread = unread.filter(|it| {
+                may_be_transferred_back(sent, it) || sent.may_be_same_send(&it.send_identity())
+            });
             Box::pin(with_deadline(deadline, self.read_content_hashes(unread.collect()))).await?;
         }
         let is_proven = |timer: &Timer| {
@@ -134,8 +135,8 @@ impl TimerService {
                 sent.content_hash.is_some() && sent.content_hash == send.content_hash;
             sent.is_same_message(&send)
                 || sent.is_proven_copy(&send)
-                || (fit == meant.fit && has_same_content)
-                || may_be(sent, timer)
+                || (fit == target.fit && has_same_content)
+                || may_be_transferred_back(sent, timer)
         };
         let (mut proven, mut possible): (Vec<_>, Vec<_>) = timers.into_iter().partition(is_proven);
         possible.retain(|it| sent.may_be_same_send(&it.send_identity()));
@@ -160,7 +161,7 @@ fn undecided(why: &str) -> Results {
 }
 
 /// Whether `timer` may be the message `sent`, transferred back from a proxy that rescheduled it.
-fn may_be(sent: &SendIdentity, timer: &Timer) -> bool {
+fn may_be_transferred_back(sent: &SendIdentity, timer: &Timer) -> bool {
     let has_other_content = timer.content_hash.zip(sent.content_hash).is_some_and(|(a, b)| a != b);
     timer.has_changed_owner() && timer.accepted_ms == sent.accepted_ms && !has_other_content
 }

@@ -64,7 +64,7 @@ impl TimerService {
     /// Returns an undecided result if a slot with these due times is set aside. Lookups miss its
     /// messages, but they will be delivered if the slot is restored.
     pub(super) fn result_for_set_aside(&self, due_ms: &Range<EpochMs>) -> Option<MessageResult> {
-        self.store.check_none_set_aside(due_ms).err().map(further_matches)
+        self.store.check_none_set_aside(due_ms).err().map(undecided_matches)
     }
 }
 
@@ -72,11 +72,11 @@ impl TimerService {
 /// lookup may miss, such as messages with an unconfirmed cancel.
 pub(super) fn add_unconfirmed(results: &mut Results, check: Result<(), LookupError>) {
     if results.messages.iter().all(|it| it.outcome != Outcome::Undecided) {
-        results.messages.extend(check.err().map(further_matches));
+        results.messages.extend(check.err().map(undecided_matches));
     }
 }
 
-fn further_matches(cause: LookupError) -> MessageResult {
+fn undecided_matches(cause: LookupError) -> MessageResult {
     MessageResult {
         outcome: Outcome::Undecided,
         why: Some(format!("further messages may match: {cause}")),

@@ -240,7 +240,7 @@ impl TimerService {
         }
         let (topic, key) = selector.topic_and_key();
         let with_key = HistoryQuery::default().or_key(topic, key);
-        let mut history = self.whole_history(with_key, MAX_MESSAGES).await?;
+        let mut history = self.query_full_history(with_key, MAX_MESSAGES).await?;
         selector.scope().filter_history(&mut history, &[]);
         Ok(history.into_iter().map(Timer::from).filter(Timer::has_changed_owner).collect())
     }
@@ -250,10 +250,10 @@ impl TimerService {
     pub(super) async fn candidates(
         &self,
         selector: &Selector,
-        patience: Duration,
+        step_timeout: Duration,
     ) -> Result<Candidates, LookupError> {
         let query = selector.query();
-        let find = self.store.find_candidates(&query, MAX_MESSAGES, patience);
+        let find = self.store.find_candidates(&query, MAX_MESSAGES, step_timeout);
         let mut candidates = with_deadline(Instant::now() + BULK_TIMEOUT.get(), find).await?;
         candidates.open.retain(|it| selector.admits(it));
         candidates.completed.retain(|it| selector.admits(it));

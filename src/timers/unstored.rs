@@ -23,8 +23,8 @@ impl Unstored {
         self.0.contains(&unique_key_hash(key)) || id.is_some_and(|id| self.0.contains(&id.0))
     }
 
-    pub(super) fn extend(&mut self, names: HashSet<u64>) {
-        self.0.extend(names);
+    pub(super) fn extend(&mut self, ids_and_hashes: HashSet<u64>) {
+        self.0.extend(ids_and_hashes);
     }
 
     pub(super) fn check_empty(&self) -> Result<(), TimerError> {
@@ -60,9 +60,9 @@ impl TimerService {
     ) -> Unstored {
         self.record_changes(&key_hashes);
         let committing = self.commits.wait(&key_hashes).await;
-        let mut names = key_hashes;
-        names.extend(ids.iter().flatten().map(|id| id.0));
-        let mut unstored = self.store.wait_for_holds(names, WRITE_TIMEOUT.get()).await;
+        let mut ids_and_hashes = key_hashes;
+        ids_and_hashes.extend(ids.iter().flatten().map(|id| id.0));
+        let mut unstored = self.store.wait_for_holds(ids_and_hashes, WRITE_TIMEOUT.get()).await;
         unstored.extend(committing);
         Unstored(unstored)
     }
@@ -83,8 +83,8 @@ impl TimerService {
         key: &[u8],
         id: Option<TimerId>,
     ) -> Result<(), TimerError> {
-        let mut names = vec![unique_key_hash(key)];
-        names.extend(id.map(|id| id.0));
-        Unstored(self.store.wait_for_holds(names, WRITE_TIMEOUT.get()).await).check_empty()
+        let mut ids_and_hashes = vec![unique_key_hash(key)];
+        ids_and_hashes.extend(id.map(|id| id.0));
+        Unstored(self.store.wait_for_holds(ids_and_hashes, WRITE_TIMEOUT.get()).await).check_empty()
     }
 }

@@ -58,10 +58,14 @@ fn known_outcome(
     let is_undone = |it: &&DuplicateMatch| {
         it.timer.state == TimerState::MaybeDelivered && message.outlives_revocable_cancels(source)
     };
-    let of_matches =
-        found.matches.iter().filter(|it| !is_undone(it)).filter_map(|it| of_match(it, source));
-    let ranked =
-        of_matches.chain(of_evidence(evidence, source)).chain(of_gap(found.gap.as_ref(), source));
+    let of_matches = found
+        .matches
+        .iter()
+        .filter(|it| !is_undone(it))
+        .filter_map(|it| outcome_from_match(it, source));
+    let ranked = of_matches
+        .chain(outcome_from_evidence(evidence, source))
+        .chain(outcome_from_gap(found.gap.as_ref(), source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
     if rank == Rank::Completed && message.is_restored {
         // "Known" would drop a message that an operator has brought back.
@@ -75,7 +79,10 @@ fn known_outcome(
     Some(outcome)
 }
 
-fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_match(
+    duplicate: &DuplicateMatch,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     let timer = &duplicate.timer;
     match &timer.state {
         TimerState::Unknown(_) => Some((Rank::Unknown, ImportOutcome::Undecided)),
@@ -96,7 +103,10 @@ fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, I
     }
 }
 
-fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_evidence(
+    evidence: CancelEvidence,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     match evidence {
         CancelEvidence::Completed => Some((Rank::Completed, ImportOutcome::Known(None))),
         CancelEvidence::Transferred => transferred("another proxy", source),
@@ -111,7 +121,10 @@ fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, 
     }
 }
 
-fn of_gap(gap: Option<&HistoryGap>, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_gap(
+    gap: Option<&HistoryGap>,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     // The source of a handoff knows that the message is pending.
     let gap = gap.filter(|_| source == (ImportSource::File { again: false }))?;
     let cause =

@@ -190,15 +190,15 @@ async fn check_format(
             return Err(format_error(name, "remove the terminal's color codes", matched));
         }
         // Other lines matched, so the list has no columns.
-        if matched > 0 && !name.is_enclosed() {
+        if matched > 0 && !name.has_outer_punctuation() {
             continue;
         }
-        let readings: Vec<_> = name.other_readings().take(MAX_LOOKUPS + 1).collect();
+        let readings: Vec<_> = name.alternative_spellings().take(MAX_LOOKUPS + 1).collect();
         for reading in readings {
             lookups += 1;
             let is_misread = match lookups <= MAX_LOOKUPS && reading.len() <= MAX_SHOWN_CHARS {
                 true => is_known(api, call, topic, reading).await,
-                false => matched == 0 && name.is_enclosed(),
+                false => matched == 0 && name.has_outer_punctuation(),
             };
             if is_misread {
                 return Err(format_error(name, &name.format_hint(), matched));

@@ -27,7 +27,7 @@ impl ListedName {
     }
 
     /// Whether it starts or ends with punctuation, which few real keys do.
-    pub(super) fn is_enclosed(&self) -> bool {
+    pub(super) fn has_outer_punctuation(&self) -> bool {
         self.text.starts_with(PUNCTUATION) || self.text.ends_with(PUNCTUATION)
     }
 
@@ -37,7 +37,7 @@ impl ListedName {
     }
 
     /// The names that may have been meant, if the punctuation is not part of a name.
-    pub(super) fn other_readings(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn alternative_spellings(&self) -> impl Iterator<Item = &str> {
         let inner = self.text.trim_matches(PUNCTUATION);
         let parts = inner.split(PUNCTUATION).filter(move |part| *part != inner);
         [inner].into_iter().chain(parts).filter(|it| !it.is_empty() && *it != self.text)

@@ -226,7 +226,7 @@ async fn change_at_one(
 }
 
 /// Whether no result identifies a message. One without an id represents unconfirmed cancels.
-fn names_no_message(results: &Results) -> bool {
+fn has_no_message_id(results: &Results) -> bool {
     results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
 }
 
@@ -249,7 +249,7 @@ async fn cancel_range(api: &AdminServices, mut call: ApiCall) -> Reply<Changed> 
         // Ignore messages that have entered the range at other proxies since the preview.
         all.errors.retain(|(_, problem)| !problem.is_preview());
     } else if all.errors.iter().any(|(_, it)| it.is_preview())
-        && all.bodies.iter().all(|(_, it)| names_no_message(&it.results))
+        && all.bodies.iter().all(|(_, it)| has_no_message_id(&it.results))
     {
         if !all.unanswered.is_empty() {
             let missing = Preview { confirm: MISSING_TOKEN.to_owned(), ..Preview::default() };
@@ -300,9 +300,9 @@ async fn extend_to_copies(
 
 /// Finalizes the response, unless the caller is a peer that merges it with others first.
 fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
-    merged.body.results.messages.retain(|it| !it.is_for_remaining());
+    merged.body.results.messages.retain(|it| !it.is_more_placeholder());
     if call.is_forwarded() && merged.body.more == Some(true) {
-        merged.body.results.messages.push(MessageResult::for_remaining());
+        merged.body.results.messages.push(MessageResult::more_placeholder());
     }
     if call.caller == Caller::Peer {
         return Ok(Json(merged));

@@ -119,7 +119,7 @@ struct Commit {
     /// Stays true if the proxy restarts in observe mode, so that the message is not early.
     is_delayed: bool,
     /// The half message must be rolled back, because the message is on disk or void.
-    is_held: bool,
+    needs_rollback: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
     /// When the first attempt failed.
@@ -142,7 +142,7 @@ impl Commit {
             admission,
             key,
             is_delayed: false,
-            is_held: false,
+            needs_rollback: false,
             unreplicated: None,
             open_since: None,
             undecided_since_ms: OnceLock::new(),
@@ -154,7 +154,7 @@ impl Commit {
     }
 
     fn progress(&self) -> Progress {
-        if self.is_held && self.unreplicated.is_none() {
+        if self.needs_rollback && self.unreplicated.is_none() {
             Progress::Held
         } else if self.is_delayed {
             Progress::Delayed
@@ -224,7 +224,7 @@ impl LocalRequests {
             }
             Err(CommitError::Retry(cause)) => {
                 self.log_incomplete(&commit, &cause);
-                let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
+                let code = if commit.needs_rollback { SUCCESS } else { SYSTEM_BUSY };
                 self.retry_in_background(commit, pending);
                 request.reply(
                     code,
@@ -249,7 +249,7 @@ impl LocalRequests {
     fn log_incomplete(&self, commit: &Commit, cause: &str) {
         if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
             let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
-            let (client, is_held) = (&commit.admission.client, commit.is_held);
+            let (client, is_held) = (&commit.admission.client, commit.needs_rollback);
             tracing::warn!(client, broker, %msg_id, is_held, cause, unlogged, "a commit has not completed");
         }
     }
@@ -271,7 +271,9 @@ impl LocalRequests {
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         commit.is_delayed = is_delayed;
-        if is_delayed && !commit.is_held && ext_number(request, "commitOrRollback") == Some(COMMIT)
+        if is_delayed
+            && !commit.needs_rollback
+            && ext_number(request, "commitOrRollback") == Some(COMMIT)
         {
             self.commits.open.expect_commits();
             // If the broker was renamed, a check-back under its new name may have come first.
@@ -284,11 +286,11 @@ impl LocalRequests {
                     Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
             let holding = self.hold_once(&half, marks, commit).await?;
-            commit.is_held = holding.is_some();
+            commit.needs_rollback = holding.is_some();
             Holding { record: commit.unreplicated, named: commit.named } =
                 holding.unwrap_or_default();
         }
-        if commit.is_held {
+        if commit.needs_rollback {
             self.await_journal(&mut commit.unreplicated).await?;
             if let Some(name) = stamped_name(&half) {
                 let finish = self.parts.names.finish_commit(name, commit.named);

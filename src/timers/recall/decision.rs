@@ -13,7 +13,7 @@ pub(super) enum Decision {
     NoMatch,
     /// Cancelling one of the candidates could be wrong, and cancelling all would lose a message.
     Ambiguous,
-    Means(Box<RecallCandidate>),
+    Target(Box<RecallCandidate>),
 }
 
 /// Chooses the candidate that fits best. The first one wins a tie.
@@ -39,7 +39,7 @@ pub(super) fn decide(candidates: Vec<RecallCandidate>) -> Decision {
         // None is pending, and the target is unknown, so do not match copies by content.
         best.send.content_hash = None;
     }
-    Decision::Means(best)
+    Decision::Target(best)
 }
 
 /// The candidates that can affect a decision, best first.
@@ -88,7 +88,7 @@ mod tests {
             RecallCandidate { fit, state, send }
         });
         match decide(candidates.collect()) {
-            Decision::Means(best) => best.send.id,
+            Decision::Target(best) => best.send.id,
             other => format!("{other:?}"),
         }
     }

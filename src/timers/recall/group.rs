@@ -96,7 +96,7 @@ impl TimerService {
                 return Ok(Merged { body, ..first });
             }
             Decision::NoMatch => Box::default(),
-            Decision::Means(chosen) => chosen,
+            Decision::Target(chosen) => chosen,
         };
         // A proxy that gave no result may have a message that fits better.
         if first.is_partial() && recall.due_ms.is_some() && chosen.fit != Fit::OriginalDue {

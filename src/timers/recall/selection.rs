@@ -133,7 +133,9 @@ impl TimerService {
         let named = recall.due_ms.map(|due_ms| SendIdentity { due_ms, ..SendIdentity::default() });
         let sends: Vec<_> = timers.iter().map(Timer::send_identity).chain(named).collect();
         match SendIdentity::all_copy_due_times(&sends) {
-            Some(due_ms) => self.whole_history(with_key().due_in(due_ms), MAX_BULK_RECORDS).await,
+            Some(due_ms) => {
+                self.query_full_history(with_key().due_in(due_ms), MAX_BULK_RECORDS).await
+            }
             None => Ok(newest),
         }
     }

@@ -22,9 +22,9 @@ const SENT_EXTENSION: &str = "sent";
 
 /// The highest stamp of each name. An export during a replace has the older message too.
 #[derive(Debug, Default)]
-struct NewestOfNames(HashMap<u128, Stamp>);
+struct HighestStamps(HashMap<u128, Stamp>);
 
-impl NewestOfNames {
+impl HighestStamps {
     /// Expired messages are sent without their names.
     fn name_of(record: &ExportRecord, now_ms: EpochMs) -> Option<(u128, Stamp)> {
         record.name_and_stamp().filter(|_| !record.has_expired(now_ms))
@@ -122,8 +122,8 @@ fn trailer(messages: usize) -> String {
 }
 
 /// Checks every line, and that no export in the file is truncated.
-fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<NewestOfNames> {
-    let mut newest = NewestOfNames::default();
+fn validate(file: impl Read, now_ms: EpochMs) -> anyhow::Result<HighestStamps> {
+    let mut newest = HighestStamps::default();
     let mut lines = LineReader::new(to_utf8(file)?);
     let mut checker = TrailerChecker::default();
     while let Some((number, line)) = lines.next_line()? {

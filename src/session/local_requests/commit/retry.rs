@@ -49,7 +49,7 @@ impl LocalRequests {
     /// returns.
     pub(crate) async fn save_commits(self: Arc<Self>) -> anyhow::Result<()> {
         let Commits { file, set_aside, .. } = &self.commits;
-        tokio::try_join!(file.keep_saved(), set_aside.keep_counted()).map(drop)
+        tokio::try_join!(file.keep_saved(), set_aside.run_gauge_updates()).map(drop)
     }
 
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
@@ -79,7 +79,7 @@ impl LocalRequests {
             Ok(request) if saved.request_len() <= MAX_RETRIED_BYTES => commit.request = request,
             _ => return self.log_abandoned(&commit.key, "the request is too large to keep"),
         }
-        let pending = (!commit.is_held).then_some(pending);
+        let pending = (!commit.needs_rollback).then_some(pending);
         match self.commits.open.insert(
             &commit.key,
             &commit.request,
@@ -128,7 +128,7 @@ impl LocalRequests {
                 }
             }
         };
-        if !commit.is_held {
+        if !commit.needs_rollback {
             let broker = &commit.key.0;
             let msg_id = commit.key.1.escape_ascii();
             tracing::error!(

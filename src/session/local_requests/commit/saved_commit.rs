@@ -76,7 +76,7 @@ impl SavedCommit {
         let broker = BrokerId { cluster: self.cluster, name: self.broker, id: self.broker_id };
         Ok(Commit {
             is_delayed: self.progress >= Progress::Delayed,
-            is_held: self.progress == Progress::Held,
+            needs_rollback: self.progress == Progress::Held,
             is_resumed: true,
             ..Commit::new(request, Arc::new(admission(broker, self.client)), key)
         })

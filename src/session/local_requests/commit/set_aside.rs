@@ -71,7 +71,7 @@ impl SetAsideCommits {
     }
 
     /// Updates the gauge periodically, because an operator may delete files. Never returns.
-    pub(super) async fn keep_counted(&self) -> anyhow::Result<()> {
+    pub(super) async fn run_gauge_updates(&self) -> anyhow::Result<()> {
         loop {
             self.count().await;
             sleep(COUNT_INTERVAL).await;
