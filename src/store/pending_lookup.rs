@@ -95,7 +95,7 @@ impl Store {
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 
-    /// Fails if more than `limit` messages are pending, or if one step takes longer than `max_wait`.
+    /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
     /// A later call continues where a failed or cancelled one has stopped. The caller must use
     /// [`Self::check_reachable`].
     pub(crate) async fn find_candidates(
