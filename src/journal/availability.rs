@@ -1,4 +1,4 @@
-//! What a send needs to know while this proxy has no lease on its queue.
+//! Decides how a send is handled while this proxy has no lease on its queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::net::fence::Fence;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A send has arrived after all leases had run out. A standby may be confirming changes, and the
-/// journal would not show their order with it.
+/// A send arrived after all of this proxy's leases had expired. A standby may be confirming
+/// changes, and the journal would not show whether they came before or after the send.
 pub(crate) struct CutOff;
 
 impl Journal {

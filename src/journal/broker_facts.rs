@@ -1,4 +1,4 @@
-//! What a broker's configuration and runtime information say about its use for a journal.
+//! Extracts what the journal needs from a broker's configuration and runtime information.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Copies of the messages that have changed while a standby had this proxy's queue. Each leaves the
-//! store, and the next claim loads what the queue has made of it. All other messages stay.
+//! Copies of the messages that changed while a standby owned this proxy's queue. They are removed
+//! from the store, and the next claim loads their current state. Other messages stay in the store.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -26,7 +26,7 @@ use crate::store::{
 };
 use crate::util::slowdown::RequestTimeout;
 
-/// How long a message may be withdrawn by another request.
+/// How long to wait for a message that another request has withdrawn.
 const WITHDRAWAL_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -36,9 +36,9 @@ pub(super) struct ChangedCopies {
     pub(super) queue: Arc<Queue>,
     pub(super) copies: Arc<Copies>,
     pub(super) overrides: Overrides,
-    /// The queue has the messages with lower ids, and no other one.
+    /// Messages with lower ids are journaled. All others are not.
     pub(super) unjournaled_from: u64,
-    /// The completions that the queue has, although the outbox may still have them too.
+    /// The completions that are already journaled. The outbox may still contain them.
     pub(super) journaled_completions: HashSet<TimerId>,
     /// The name of the queue's owner.
     pub(super) owner: String,
@@ -89,9 +89,10 @@ impl ChangedCopies {
             | Record::Overrides(_)
             | Record::LastHolds(_) => false,
         };
-        // It would follow the messages with the same due time that a pass has not reached.
+        // A rewritten message would be reordered behind the messages with the same due time that
+        // the compaction pass has not reached yet.
         ensure!(!records.iter().any(is_rewrite), "the owner is writing all messages again");
-        // Only now, because a request may have withdrawn one of these messages first.
+        // Take the completions after the discard: a request may have withdrawn a message first.
         let mut completed = self.queue.outbox.lock().take_completions();
         completed.retain(|(key, _)| !changed.contains(key));
         self.restore(completed).await?;
@@ -143,8 +144,8 @@ impl ChangedCopies {
         }
     }
 
-    /// Fails if one of the later records cannot stay, or if the queue has messages that the store
-    /// cannot read.
+    /// Fails if the store has an unjournaled reschedule of a journaled message, an unjournaled
+    /// reassignment, or unreadable messages of this queue.
     pub(super) async fn check_tail(&self) -> anyhow::Result<()> {
         let store = self.context.store();
         store.sync().await?;
@@ -167,7 +168,7 @@ impl ChangedCopies {
         record.held.id.0 < self.unjournaled_from
     }
 
-    /// Fails unless the queue has this very record.
+    /// Fails unless this version of the message is journaled.
     fn check_version(&self, record: &Found) -> anyhow::Result<()> {
         ensure!(record.lsn.0 < self.unjournaled_from, "a reschedule was not journaled");
         Ok(())
@@ -178,7 +179,7 @@ impl ChangedCopies {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        // A loaded message is not indexed by such an id.
+        // The index cannot find a loaded message by an id that is not unique.
         ensure!(
             keys.iter().all(|key| key.id.is_unique()),
             "a message has an id that is not unique"
@@ -233,7 +234,7 @@ impl ChangedCopies {
         self.add(decode_all(encoded.into()).context("cannot encode a message")?).await
     }
 
-    /// The table gets no checkpoint, so no later process takes it for the whole queue.
+    /// Writes no checkpoint, so a later process cannot mistake the table for a full copy.
     async fn add(&mut self, records: Vec<(Record, Bytes)>) -> anyhow::Result<()> {
         for (record, _) in &records {
             match record {

@@ -74,7 +74,8 @@ impl Journal {
         }
     }
 
-    /// No request needs the response of a proxy whose journal a standby has retired.
+    /// Removes a proxy from the group after a standby has retired its journal. Requests then no
+    /// longer need its response.
     async fn remove_proxy(&self, name: &str) -> Result<(), String> {
         let overrides = &self.context.parts.overrides;
         let name = name.to_owned();
@@ -163,7 +164,7 @@ impl Journal {
         }
     }
 
-    /// Ends the report that a journal's messages may be missing.
+    /// Clears the report that a journal's messages may be missing.
     pub(crate) async fn acknowledge_loss(&self, name: &str) -> Result<(), String> {
         let overrides = &self.context.parts.overrides;
         if overrides.snapshot().brokers_with_loss(name).is_empty() {
@@ -194,7 +195,7 @@ impl Journal {
     /// names are missing. The owner must still be silent for the takeover timeout.
     ///
     /// A queue that cannot be read keeps its checks for when its broker returns: the operator has
-    /// not seen what they find.
+    /// not seen their results yet.
     pub(crate) fn force_takeover(&self, name: &str) -> Result<(), String> {
         let queues = self.named(name)?;
         let mut has_effect = false;
@@ -204,7 +205,8 @@ impl Journal {
             has_effect |= ends_wait;
             let forces_claim = {
                 let report = queue.report.lock();
-                // A rolling update stops a running owner next, and the queue lacks its messages.
+                // Ending the readiness wait must not force a claim from a running owner. A rolling
+                // update stops that owner next, and the queue lacks its messages.
                 report.has_obstacle && (report.is_abandoned || !(ends_wait || had_ended_wait))
             };
             if forces_claim {

@@ -41,7 +41,7 @@ impl Journal {
             add(JournalLag, "this standby is behind, so a takeover would be late");
         }
         let is_following = report.role == Role::Standby && report.problem.is_none();
-        // An obstacle names its own remedy.
+        // An obstacle's message already includes a remedy.
         let wait = self.copies_wait(queue).filter(|_| !report.has_obstacle);
         if let Some(detail) = wait.and_then(|wait| explain_readiness_wait(queue, wait)) {
             add(JournalStandbyBlocked, &detail);
@@ -103,7 +103,7 @@ pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
     }
 }
 
-/// `None` if the wait needs no remedy, or the queue's problem names it.
+/// `None` if the wait needs no remedy, or if the queue's problem already includes one.
 fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Option<String> {
     match wait {
         CopiesWait::Reading | CopiesWait::Rejected => None,
@@ -183,7 +183,7 @@ fn invalid_entries(queue: &Queue, report: &Report) -> Option<Condition> {
         report.invalid_entries,
         queue.topic()
     ));
-    // The blocked takeover is reported, and has the remedy that applies.
+    // The blocked takeover has its own condition, which includes the right remedy.
     if report.has_obstacle {
         condition.severity = Severity::Info;
     }

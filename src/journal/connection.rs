@@ -50,9 +50,9 @@ pub(super) struct Masters {
     pub(super) cluster: Cluster,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) has_account: bool,
-    /// Has each broker's current configuration. One-time checks do without it.
+    /// Provides each broker's current configuration. `None` for one-time checks.
     registry: Option<Arc<BrokerRegistry>>,
-    /// For each broker, the masters that have been listed beside it at other addresses.
+    /// For each broker, the masters that were listed at the same time at other addresses.
     neighbors: Mutex<BTreeMap<String, BTreeSet<String>>>,
 }
 
@@ -123,8 +123,8 @@ impl Connector for Masters {
 }
 
 impl MasterConnection {
-    /// The table of brokers can be outdated. A renamed broker has the same queue, but one of its
-    /// `neighbors` must grant no lease for it.
+    /// Checks the broker's name, because the broker table can be outdated. A renamed broker is
+    /// accepted. One of the `neighbors` is a different broker, and must not grant a lease.
     fn identify(&mut self, neighbors: &BTreeSet<String>) -> anyhow::Result<()> {
         let Some(name) = self.first_config.name_other_than(&self.broker) else { return Ok(()) };
         let Self { address, broker, .. } = &*self;

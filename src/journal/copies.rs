@@ -48,7 +48,7 @@ const WITHDRAWN_TRANSACTIONS: u8 = b'w';
 const MAX_TOMBSTONES: u64 = 1_000_000;
 /// Brokers stop checking a transaction back after about 15 minutes.
 const TRANSACTION_TTL_MS: i64 = 24 * 3_600_000;
-/// The last record written may be the short-lived one, whose counterpart lasts this much longer.
+/// A transaction's short-lived record may overwrite its long-lived one, which lasts this much more.
 const WITHDRAWN_TRANSACTION_TTL_MS: i64 = 72 * 3_600_000;
 /// How long a cancel is kept after its latest due time.
 pub(super) const CANCEL_TTL_MS: i64 = 3_600_000;
@@ -69,7 +69,7 @@ pub(super) struct Copies {
     tombstones: AtomicU64,
     /// The highest id so far in each range. A new message exceeds it, and so needs no lookup.
     highest_ids: Mutex<BTreeMap<u64, u64>>,
-    /// The copies have the effects of all entries up to here.
+    /// The copies reflect all entries up to this position.
     position: Mutex<Option<OwnerPosition>>,
 }
 
@@ -110,7 +110,7 @@ impl Copies {
         self.messages.load(Ordering::Relaxed)
     }
 
-    /// Without `update`, no later process continues the copies. Only one thread may call this at
+    /// Without `update`, a later process cannot reuse the copies. Only one thread may call this at
     /// a time.
     pub(super) fn apply(
         &self,
@@ -177,9 +177,9 @@ impl Copies {
         Ok(())
     }
 
-    /// Whether the broker has lost the first tombstone of a repeated cancel. A pending message with
-    /// its key may also have been imported since, which only the lack of an origin rules out.
-    /// `earlier` are the records of the current batch.
+    /// Whether the broker lost the first tombstone of a repeated cancel, so the copy is still
+    /// pending. A copy with an origin does not count: it may have been imported after the cancel.
+    /// `earlier` are the preceding records of the current batch.
     fn was_missed(
         &self,
         key: MessageKey,
@@ -255,7 +255,7 @@ impl Copies {
         Ok(places)
     }
 
-    /// The ids and hashes among `names` that lead to a pending message.
+    /// The ids and hashes among `names` that match a pending message.
     pub(super) fn names_in_use(&self, names: &LookupNames) -> anyhow::Result<HashSet<u64>> {
         let ids = names.ids.iter().map(|id| (INDEX, id.0));
         let mut found = HashSet::new();
@@ -311,8 +311,8 @@ impl Copies {
         Ok(())
     }
 
-    /// The earlier messages with the due time of these, which must be stored first to keep their
-    /// order. More than a page is returned only for a strictly ordered message.
+    /// The messages that precede these and have the same due time. They must be stored first to
+    /// keep the order. More than a page is returned only for a strictly ordered message.
     pub(super) fn predecessors(&self, same_due: &[CopyPlace]) -> anyhow::Result<Vec<CopyPlace>> {
         let Some(last) = same_due.last() else { return Ok(Vec::new()) };
         let mut few = self.places_before(*last, MAX_PAGE_MESSAGES + 1)?;
@@ -399,7 +399,7 @@ impl Copies {
     }
 }
 
-/// Replaces the index entry of a message, and deletes what only the previous one led to.
+/// Replaces the index entry of a message, and deletes the table keys that become stale.
 fn update_index(
     batch: &mut dyn TableBatch,
     key: MessageKey,

@@ -110,7 +110,7 @@ impl Table for Database {
     fn reclaim(&self, live_bytes: u64) -> anyhow::Result<()> {
         let db = self.db()?;
         let size = |name| anyhow::Ok(db.property_int_value(name)?.unwrap_or(0));
-        // The compaction rewrites the keys, so it must free more than they take.
+        // The compaction rewrites all keys, so it only pays off if it frees more than their size.
         let needed_bytes = 2 * live_bytes + size("rocksdb.total-sst-files-size")?;
         if size("rocksdb.total-blob-file-size")? > needed_bytes + MEMTABLE_BYTES as u64 {
             db.compact_range(None::<&[u8]>, None::<&[u8]>);

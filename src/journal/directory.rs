@@ -32,7 +32,7 @@ pub(super) struct JournalDirectory {
 }
 
 impl JournalDirectory {
-    /// Creates the directories, and deletes the copies that cannot be continued.
+    /// Creates the directories, and deletes the copies that cannot be reused.
     pub(super) fn prepare(
         disk: &Disk,
         data_dir: &Path,
@@ -70,7 +70,8 @@ impl JournalDirectory {
 }
 
 /// A table's directory is named `QUEUE.ID`, and ids ascend. Deletes everything but the oldest table
-/// of each queue: it still exists only if it may have messages that the queue has lost.
+/// of each queue. An older table is only left behind if it may contain messages that the queue has
+/// lost.
 fn find_tables(copies_dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
     let mut tables = BTreeMap::new();
     let mut entries = std::fs::read_dir(copies_dir)?.collect::<io::Result<Vec<_>>>()?;

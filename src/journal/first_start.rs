@@ -1,7 +1,7 @@
 //! `journal/first-start.json`: where the log ended when the directory first had a journal, and
 //! whether a proxy has been ready on it since.
 //!
-//! No standby has responded in place of this proxy for the messages from before.
+//! No standby has confirmed a change to the messages before that position.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) struct FirstStart {
     pub(super) has_been_ready: bool,
 }
 
-/// What the directory shows of earlier runs, besides the file.
+/// How the directory was used before, judging by its other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EarlierUse {
     WithoutJournal,
@@ -62,12 +62,12 @@ impl FirstStart {
             return Ok(Self { file, log_end: Some(log_end), started_ms, has_been_ready });
         }
         let is_first = is_missing && earlier == EarlierUse::WithoutJournal;
-        // Release 0cd96f6 does not write the file, and its upgrade replaces no disk.
+        // Release 0cd96f6 does not write the file. An upgraded directory is not a new one.
         let has_been_ready = is_missing && earlier == EarlierUse::AsOwner;
-        // After a crash, the next start must not pass for the first.
+        // Save now, so that a restart after a crash is not mistaken for the first start.
         let contents = Contents { log_end: 0, started_ms: now_ms, has_been_ready };
         match file.save_blocking(&contents) {
-            // Once it had ownership files, the directory would pass for an upgraded one.
+            // Without this file, the directory would look upgraded once it has ownership files.
             Err(err) if earlier != EarlierUse::AsOwner => return Err(err),
             saved => warn_on_error(saved),
         }

@@ -78,7 +78,8 @@ pub(super) struct EntryHeader {
     pub(super) is_last_part: bool,
     /// The broker has lost entries, and the owner is writing all pending messages again.
     pub(super) is_refilling: bool,
-    /// The writer's store has every message that it took over. Release 0cd96f6 never says so.
+    /// The writer's store has every message that it took over. Release 0cd96f6 never sets this
+    /// flag.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_loaded: bool,
     /// The writer records its cancels and reschedules while it has another proxy's queue. Release
@@ -126,8 +127,8 @@ impl EntryHeader {
         owners.find(|(id, _)| *id == owner).map(|(_, coverage)| coverage)
     }
 
-    /// Whether a proxy has claimed the queue without all its messages after the `earlier` entry.
-    /// Such a claim clears the former owners. A full list may have dropped them for another reason.
+    /// Whether a proxy has claimed the queue with incomplete copies since the `earlier` entry. Such
+    /// a claim clears `former_owners`. A full list proves nothing, because it drops old owners.
     pub(super) fn has_incomplete_claim_since(&self, earlier: &Self) -> bool {
         let mut owners = self.former_owners.iter().map(|(id, _)| *id).chain([self.owner]);
         self.former_owners.len() < MAX_FORMER_OWNERS

@@ -28,8 +28,8 @@ pub(super) struct Host {
     pub(super) brokers: Box<dyn Connector>,
     /// Without peers, no standby responds in place of this proxy.
     pub(super) has_peers: bool,
-    /// Where the log ended when this directory first had a journal; `None` if that is now. Nobody has
-    /// responded in place of its proxy for the messages from before.
+    /// Where the log ended when the journal was first enabled; `None` on that first start. No
+    /// standby has confirmed a change to the messages before this position.
     pub(super) first_log_end: Option<u64>,
     /// An earlier process on this directory has recovered the journal, and had complete copies.
     pub(super) has_been_ready: bool,
@@ -42,7 +42,7 @@ pub(super) struct Host {
 pub(super) struct Deferral {
     /// A message is loaded this long before it is due.
     pub(super) lookahead: Duration,
-    /// If its proxy has not returned after this time, all are loaded.
+    /// All messages are loaded if the queue's proxy has not returned after this time.
     pub(super) limit: Duration,
 }
 
@@ -69,7 +69,7 @@ pub(super) trait JournalStore: Send + Sync {
 
     /// The message is queued when this returns. `None` if the store has closed.
     fn submit(&self, hold: Hold) -> BoxFuture<'_, Option<Outcome>>;
-    /// A page of one queue's pending messages. Fails if it lacks one that may be delivered.
+    /// A page of one queue's pending messages. Fails if a deliverable message may be missing.
     fn list(
         &self,
         lane_broker: &str,
@@ -100,7 +100,7 @@ pub(super) trait JournalStore: Send + Sync {
         &'a self,
         completions: &'a [(MessageKey, HistoryRecord)],
     ) -> LookupFuture<'a, Vec<TimerId>>;
-    /// Changes the due time of a pending message, without regard to its queue.
+    /// Changes the due time of a pending message without checking or awaiting its journal queue.
     fn reschedule_unjournaled(
         &self,
         id: TimerId,
@@ -135,7 +135,7 @@ pub(super) type TableFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnOpenError {
     Delete,
-    /// It can be opened again.
+    /// Keep the files for another attempt.
     Keep,
 }
 
@@ -185,7 +185,7 @@ pub(super) trait TableBatch {
     fn commit(self: Box<Self>) -> anyhow::Result<()>;
 }
 
-/// Consecutive message bodies, and the offsets that the queue has.
+/// Consecutive message bodies, and the queue's offset range.
 pub(super) struct Pulled {
     pub(super) bodies: Vec<Bytes>,
     pub(super) min: u64,
@@ -194,7 +194,7 @@ pub(super) struct Pulled {
 
 pub(super) type BrokerFuture<'a, T> = BoxFuture<'a, anyhow::Result<T>>;
 
-/// A connection of its own to one journal queue. Clones share it.
+/// A dedicated connection to one journal queue. Clones share it.
 pub(super) type Connection = Arc<dyn BrokerQueue>;
 
 /// Where to connect to.
@@ -203,7 +203,7 @@ pub(super) struct QueueAddress<'a> {
     pub(super) topic: &'a str,
     /// The queue's own broker name.
     pub(super) broker: &'a str,
-    /// The broker to connect to, if that is another one.
+    /// The broker to connect to, if it differs from `broker`.
     pub(super) other_broker: Option<&'a str>,
 }
 

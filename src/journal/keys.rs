@@ -103,8 +103,8 @@ impl Keyring {
     }
 }
 
-/// A word of a comment would be a key that anyone can guess. A secret may start with `#` too, if it
-/// is alone on its line and has other characters than letters.
+/// Skips comments, whose words would be guessable keys. A word that starts with `#` still counts as
+/// a secret if it is alone on its line and the rest of it is not just letters.
 fn words_before_comment(line: &str) -> impl Iterator<Item = &str> {
     let text = line.trim().trim_start_matches('#');
     let is_secret = !text.contains(char::is_whitespace) && !text.chars().all(char::is_alphabetic);

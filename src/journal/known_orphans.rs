@@ -12,6 +12,6 @@ pub(super) struct QueueName {
 #[derive(Clone, Default)]
 pub(super) struct KnownOrphans {
     pub(super) of_group: BTreeSet<QueueName>,
-    /// Those outside the roster.
+    /// The queues that are not in the roster.
     pub(super) others: BTreeSet<QueueName>,
 }

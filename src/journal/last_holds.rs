@@ -1,4 +1,4 @@
-//! The list that a stopping proxy leaves of a queue whose broker is down. See
+//! A stopping proxy's list of the latest messages in a queue whose broker is down. See
 //! `journal/unreachable_queues.rs` for its use.
 
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::header::EntryHeader;
 
-/// How far a queue's entries have got in the timerlog of their owner.
+/// The position in the owner's timerlog up to which a queue is journaled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OwnerPosition {
     owner: u64,
@@ -33,11 +33,11 @@ impl OwnerPosition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LastHolds {
     pub(super) broker: String,
-    /// The process that has stopped. The list is outdated once a later one has written.
+    /// The process that wrote the list. The list is outdated once a later process appends.
     pub(super) process: u64,
     pub(super) from: OwnerPosition,
     /// The broker was up, so the queue is released too, and a standby usually claims it at once.
     pub(super) was_writable: bool,
-    /// Their ids, and the hashes of their lookup keys.
+    /// The messages' ids, and the hashes of their lookup keys.
     pub(super) names: BTreeSet<u64>,
 }

@@ -1,5 +1,6 @@
 //! Moves a claimed queue's copies into the store. The earliest go first, so deliveries start at
-//! once, however many messages follow. Those that lookups wait for go between two pages.
+//! once, however many messages follow. Copies that a lookup is waiting for are loaded between
+//! pages.
 //!
 //! The load of another proxy's queue is deferred: it stays a few minutes ahead of the clock, until
 //! something needs all messages. So a proxy that returns in time finds almost nothing moved.
@@ -41,7 +42,7 @@ const MAX_SEARCHED_CANCELS: u64 = 100_000;
 /// The copies that this store has cancelled, for example while the journal was not writable.
 type CancelledCopies = HashMap<MessageKey, Vec<CancelRecord>>;
 
-/// For a copy that is not loaded, because the store has cancelled it.
+/// The tombstone of a copy that is skipped because the store has cancelled its message.
 struct Tombstone {
     key: MessageKey,
     record: HistoryRecord,
@@ -58,7 +59,7 @@ pub(super) struct Precedence {
 }
 
 impl Precedence {
-    /// What remains if only strict order matters, and the copies before this time are stored.
+    /// Narrows the limit to the strictly ordered copies. `None` if all of them are loaded.
     fn for_strict_order(self, unloaded_from_ms: EpochMs) -> Option<Self> {
         let (first_due_ms, _) =
             self.strict_ms.filter(|(_, last_ms)| *last_ms >= unloaded_from_ms)?;
@@ -74,15 +75,15 @@ pub(super) struct Loader {
     pub(super) current_name: String,
     /// The former owner may have delivered the messages that were due by then.
     pub(super) delivered_until_ms: EpochMs,
-    /// The queue has the cancels of the messages that were due from then on. `None` if it is new.
+    /// The queue has the cancels of messages due from this time on. `None` for a new queue.
     pub(super) base_ms: Option<EpochMs>,
     /// Set if the store has kept other messages of the queue.
     pub(super) precedence: Mutex<Option<Precedence>>,
 }
 
 impl Loader {
-    /// A queue tells which other names its broker has had. After the loss of a disk, nothing else
-    /// leads to their queues.
+    /// Merges the queue's overrides, and records the former names of its broker. After the loss of
+    /// a disk, this is the only way to find the queues under those names.
     async fn restore_overrides(&self, restored: &Overrides) -> std::io::Result<()> {
         let overrides = &self.context.parts.overrides;
         let cluster = &self.context.parts.cluster;
@@ -126,7 +127,7 @@ impl Loader {
         };
         let flush = async {
             if !self.queue.is_own() {
-                // They stay the only copy on this disk, and have no write-ahead log.
+                // The copies have no write-ahead log, and the store may not get them for a while.
                 self.copies().flush_or_warn().await;
             }
             Ok(())
@@ -288,7 +289,8 @@ impl Loader {
         self.record_tombstones(tombstones).await
     }
 
-    /// A lookup needs it to report a completed message, or a delivered copy of a pending one.
+    /// Loads the history. Lookups need it to report a completed message, or a delivered copy of a
+    /// pending one.
     async fn load_history(&self) -> anyhow::Result<()> {
         let store = self.context.store();
         let (mut page, mut cursor) = self.copies().next_page(vec![TOMBSTONES]).await?;
@@ -317,7 +319,7 @@ impl Loader {
         };
         let keys = self.copies().run(|copies| copies.keys_if_few(MAX_SEARCHED_CANCELS)).await?;
         let mut records = self.context.store().select_cancels(keys, Box::new(is_copied)).await?;
-        // The latest cancel of a message has the most origins, and its result follows it.
+        // Put the latest cancel last: it has the most origins. Unconfirmed records sort first.
         records.sort_unstable_by_key(|record| (record.origins, !record.is_unconfirmed()));
         let mut cancelled = CancelledCopies::new();
         for record in records {
@@ -349,7 +351,7 @@ impl Loader {
         Tombstone { key, record, appended }
     }
 
-    /// Gives the store the result of each cancel, once the queue has it.
+    /// Records each cancel in the store once its tombstone is journaled.
     async fn record_tombstones(&self, tombstones: Vec<Tombstone>) -> anyhow::Result<()> {
         let store = self.context.store();
         let mut cancels = Vec::new();

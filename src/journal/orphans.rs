@@ -17,14 +17,14 @@ use super::tail::Tail;
 use crate::api::journal::JournalQueue;
 use crate::dispatch::overrides::{Listing, drop_command};
 
-/// Longer than the takeover timeout, so that a configured standby comes first.
+/// Longer than the takeover timeout, so that a configured standby claims the queue first.
 const SILENT_LEASES: u32 = 2;
 /// A broker's list of topics can have megabytes.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of queues that one round inspects.
 const MAX_QUEUES: usize = 1_024;
-/// This proxy's own, 16 in `--standby-for`, and as many adopted ones. Each takes disk space.
+/// This proxy's journal, 16 from `--standby-for` and 16 adopted ones. Each takes disk space.
 const MAX_FOLLOWED_NAMES: usize = 33;
 
 impl Journal {
@@ -38,7 +38,7 @@ impl Journal {
                 .map(|it| QueueName { journal: it.journal.into(), broker: it.broker.into() })
                 .collect();
             let silent = self.silent_queues(&listed).await;
-            // A running owner reports a broker that is gone itself.
+            // If only some brokers are gone, the owner may be running and reports them itself.
             let has_no_master = |name: &QueueName| {
                 let mut queues = listed.iter().filter(|it| it.journal == name.journal);
                 queues.all(|it| silent.get(it) == Some(&Tail::NoMaster))
@@ -74,7 +74,7 @@ impl Journal {
     /// Reports the silent journals outside the roster. Never returns.
     pub(super) async fn watch_topics(self: Arc<Self>) {
         loop {
-            // Before that, the roster may be unknown.
+            // The roster may be unknown until this proxy has started and owns a queue.
             while self.is_starting() || !self.queues.all().iter().any(|it| it.role().is_owner()) {
                 sleep(POLL_INTERVAL).await;
             }
@@ -82,7 +82,7 @@ impl Journal {
             let mut candidates = self.queues_outside_roster().await;
             loop {
                 let mut silent = self.silent_queues(&candidates).await;
-                // Entries with another key are another group's, and may say that it has retired.
+                // Skip unreadable entries: they belong to another group, which may have retired.
                 silent.retain(|_, tail| matches!(tail, Tail::Open { lease: Some(_), .. }));
                 candidates = silent.into_keys().filter(|it| self.is_outside_roster(it)).collect();
                 self.orphans.lock().others.clone_from(&candidates);
@@ -118,8 +118,7 @@ impl Journal {
         found
     }
 
-    /// The queues that stay unchanged for longer than an owner is ever silent. One that cannot be
-    /// read is not among them.
+    /// The queues that stay unchanged for [`SILENT_LEASES`] leases. Skips those whose read fails.
     async fn silent_queues(&self, names: &BTreeSet<QueueName>) -> BTreeMap<QueueName, Tail> {
         let mut tails = BTreeMap::new();
         let mut longest_lease = self.context.settings.lease;

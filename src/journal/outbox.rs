@@ -28,7 +28,7 @@ const DELIVERY_LINGER: Duration = Duration::from_millis(10);
 /// The relation between the store's messages and the queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// None of them is in the queue. They need no lease.
+    /// No message is journaled, so delivery needs no lease.
     #[default]
     Local,
     Journaled,
@@ -115,10 +115,11 @@ pub(super) struct Outbox {
     ended_leases: u64,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
-    /// The messages that have completed without a tombstone while the queue is followed. It still
-    /// has them, so they must be loaded again.
+    /// The messages that completed without a tombstone while this proxy followed the queue. They
+    /// are still pending in the queue, so they must be loaded again.
     tracked: Option<Vec<LocalCompletion>>,
-    /// In [`Mode::Local`], deliveries stop at this time, because a standby may have cancelled them.
+    /// In [`Mode::Local`], deliveries stop at this time, because a standby may have cancelled the
+    /// messages.
     unjournaled_until: Duration,
     last_number: u64,
     buffered_bytes: usize,
@@ -126,7 +127,7 @@ pub(super) struct Outbox {
     buffered_from: u64,
     /// After the last record that the store has reported.
     stored_end: u64,
-    /// After the last reschedule among them.
+    /// The position after the last reschedule that the store has reported.
     pub(super) rescheduled_end: u64,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
@@ -201,7 +202,7 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
-        // A backfill passes a replaced record without appending it.
+        // A backfill skips the old record of a rescheduled message, so wait for the new one.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
             self.rescheduled_end = record.lsn.0 + 1;
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {

@@ -3,8 +3,8 @@
 //! The file is written before the first message is appended. It is removed once the directory has
 //! none of the queue's messages. While it exists, they are delivered only with a lease.
 //!
-//! Each process must save the file before it gets a lease. So that it can after a restart on a full
-//! disk, `journal/owned.reserve` sets space aside.
+//! Each process must save the file before it gets a lease. `journal/owned.reserve` reserves space,
+//! so that this also works on a full disk.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -45,7 +45,7 @@ pub(super) enum Urgency {
 pub(super) struct OwnerFiles {
     disk: Disk,
     dir: PathBuf,
-    /// Locked during a required save, so that no refill takes the space that it has released.
+    /// Locked during a required save, so that refilling the reserve cannot take the freed space.
     reserve: Arc<Mutex<SpaceReserve>>,
 }
 
@@ -66,8 +66,8 @@ pub(super) struct OwnerState {
     /// The load was interrupted, and its copies were set aside because the broker is lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_given_up_copies: bool,
-    /// The store has kept its messages with lower ids from an earlier claim. The queue has them,
-    /// whatever the position of their current records.
+    /// Messages with lower ids stayed in the store from an earlier claim. They are journaled,
+    /// regardless of the position of their current records.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) journaled_before: u64,
     /// The queue differs from the store and must be written again.
@@ -88,7 +88,7 @@ pub(super) struct ProcessRecord {
 }
 
 impl ProcessRecord {
-    /// Two such processes cannot run at the same time.
+    /// Two processes with the same lock cannot run at the same time.
     pub(super) fn has_same_lock(&self, other: &Self) -> bool {
         self.lock.is_some() && self.lock == other.lock
     }

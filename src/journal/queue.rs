@@ -44,11 +44,11 @@ pub(super) struct Queue {
     pub(super) report: Mutex<Report>,
     /// Set while this proxy follows or loads the queue.
     pub(super) copies: ArcSwapOption<Copies>,
-    /// Those from before the queue lost entries, while the worker keeps them.
+    /// The copies from before the queue lost entries, while the worker keeps them.
     pub(super) old_copies: Mutex<Weak<Copies>>,
-    /// Those of an earlier process, until the queue can be read.
+    /// The copies of an earlier process, kept here until the queue can be read.
     pub(super) saved_copies: Mutex<Option<SavedCopies>>,
-    /// What the owner before this proxy has listed of the journal's other queues.
+    /// The previous owner's lists of the latest messages in the journal's other queues.
     pub(super) last_holds: Mutex<Vec<Arc<LastHolds>>>,
     /// Operators' requests to the worker.
     pub(super) wants_retire: AtomicBool,
@@ -58,13 +58,13 @@ pub(super) struct Queue {
     pub(super) skips_readiness_wait: AtomicBool,
 }
 
-/// A broker that may have the queue of another broker name.
+/// A broker that may host a queue that was created under another broker name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) broker: String,
-    /// Whether a rename or a move leads here, rather than only a redirect.
+    /// True for a recorded rename or move; false if the broker is only the target of a redirect.
     pub(super) is_recorded: bool,
-    /// The time of the queue's last move. A search is repeated after another one.
+    /// The time of the queue's last move. A new move triggers a new search.
     pub(super) moved_ms: Option<EpochMs>,
 }
 
@@ -81,32 +81,32 @@ pub(super) struct Report {
     pub(super) has_obstacle: bool,
     /// The topic does not exist or was retired, so no other proxy has its messages.
     pub(super) is_unused: bool,
-    /// The name servers show that the broker, which cannot be read, does not have the topic.
+    /// The broker cannot be read, and the name servers show that it does not have the topic.
     pub(super) lacks_topic: bool,
     /// The last connection failed because the broker is down, or after the queue had been read.
     pub(super) is_outage: bool,
     pub(super) has_name_conflict: bool,
-    /// The worker uses a broker with another name than the queue's.
+    /// The worker uses a broker whose name differs from [`Queue::broker`].
     pub(super) is_on_other_broker: bool,
     /// The other brokers on which the queue was not found or has ended, oldest first.
     pub(super) ruled_out: Vec<Location>,
     /// This process has read the queue to its end as a standby, or has found it unused.
     pub(super) has_been_read: bool,
-    /// The kind of the last entry, while that is by an earlier process on this directory.
+    /// The kind of the last entry, if an earlier process on this directory wrote it.
     pub(super) resumes_after: Option<EntryKind>,
     /// This process has owned the queue, so the store has had all of its messages.
     pub(super) has_been_owned: bool,
-    /// The queue had entries from a later state of the directory, which is an older copy.
+    /// The queue had newer entries than the directory, so the directory is an outdated copy.
     pub(super) was_ahead_of_directory: bool,
-    /// Since this process last owned the queue, it has ruled out that the store has a message from
-    /// before this time that a later owner had too.
+    /// No stored message from before this time was also held by a later owner of the queue. Reset
+    /// when this process owns the queue again.
     pub(super) checked_until_ms: Option<EpochMs>,
-    /// The messages were counted while this proxy owned the queue on another broker: none was left.
+    /// The last count found no messages while this proxy owned the queue on another broker.
     pub(super) is_empty: bool,
     pub(super) load_problem: Option<String>,
     /// See [`super::running_loads::RunningLoad::is_deferred`].
     pub(super) is_load_deferred: bool,
-    /// The store lacks messages of its claim, and the queue cannot be read to recover them.
+    /// The load did not finish, and the queue cannot be read to recover the remaining messages.
     pub(super) is_load_interrupted: bool,
     /// Why a forced redirect cannot take the messages to its target's queue.
     pub(super) reassignment_problem: Option<String>,
@@ -125,19 +125,19 @@ pub(super) struct Report {
     pub(super) caught_up_at: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
-    /// The last entry says that its writer has older messages still to append.
+    /// The last entry shows that its writer's backfill is unfinished.
     pub(super) lacks_backfill: bool,
     /// The former owner, if its backfill was unfinished at the takeover and has not ended since.
     pub(super) awaits_backfill_of: Option<String>,
-    /// This process has set copies aside that the broker had lost.
+    /// This process has set copies aside because the broker lost their entries.
     pub(super) has_set_copies_aside: bool,
     /// A standby has seen no entry for the takeover timeout.
     pub(super) is_abandoned: bool,
-    /// When this process requested a handback or appended a claim, until it has journaled its store.
+    /// When this process requested a handback or appended a claim. Cleared after the backfill.
     pub(super) handover_since: Option<Duration>,
     /// When this process last recorded a change for the queue's proxy.
     pub(super) last_change_at: Option<Duration>,
-    /// The former owner had not journaled all messages that have got code 0.
+    /// The former owner had acknowledged messages with code 0 that are not in the queue.
     pub(super) lacks_acknowledged: bool,
     pub(super) skew_ms: Option<i64>,
     pub(super) invalid_entries: u64,
@@ -150,7 +150,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// A deferred load is a steady state, which nobody has to wait for.
+    /// Reports a deferred load as `Owner`, because it is a steady state that nobody must wait for.
     pub(super) fn public_role(&self) -> Role {
         match self.role {
             Role::Loading if self.is_load_deferred => Role::Owner,
@@ -169,7 +169,7 @@ impl Report {
             self.owner = Some(header.writer.clone());
         }
         if header.base.offset > self.last_invalid_offset {
-            // No recovery reads them any more.
+            // The invalid entries precede the base, so no recovery reads them.
             self.invalid_entries = 0;
         }
     }
@@ -184,7 +184,7 @@ impl Queue {
         self.lane_broker == self.broker
     }
 
-    /// Whether a proxy with another name than the queue's has its messages.
+    /// Whether the owner is not the proxy that the journal is named for.
     pub(super) fn has_other_owner(&self) -> bool {
         let report = self.report.lock();
         !report.is_unused && report.owner.as_ref().is_some_and(|owner| *owner != self.journal)
@@ -291,8 +291,8 @@ impl Queues {
         }
     }
 
-    /// Lets the queue's next entry cover the records of the other queues too. So every queue shows
-    /// that a directory is an older copy, whichever broker got the later messages.
+    /// Extends the queue's next coverage over the log records of the other queues. Any queue can
+    /// then detect an outdated copy of the directory, whichever broker got the later messages.
     pub(super) fn extend_coverage(&self, queue: &Queue) {
         let log_end = self.log_end.load(Ordering::Acquire);
         queue.outbox.lock().skip_to(log_end);

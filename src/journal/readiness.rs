@@ -1,5 +1,5 @@
-//! Decides when the proxy is ready. A rolling update on empty disks replaces the next proxy then,
-//! so no peer may have the only copy of a message.
+//! Decides when the proxy is ready. A rolling update on empty disks then replaces the next proxy,
+//! so this one must not be ready while a peer has the only copy of a message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +18,10 @@ use crate::store::LaneKey;
 
 const SURVEY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Why a directory that has never been ready waits for a queue.
+/// Why a queue keeps a proxy on a new directory from becoming ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CopiesWait {
-    /// This ends by itself.
+    /// The queue is being read. No action is needed.
     Reading,
     /// The broker rejects the reads.
     Rejected,
@@ -47,12 +47,12 @@ impl Journal {
         if self.has_started.load(Ordering::Acquire) {
             return false;
         }
-        // Before the queues, because a peer may tell of further ones.
+        // Check this before the queues, because the survey may add queues.
         let awaits_peers = self.awaits_survey();
         let masters = self.context.parts.cluster.masters();
         let is_awaited = |queue: &Queue| queue.is_own() && self.is_recovering(queue);
         let has_master = |queue: &Queue| masters.contains_key(&queue.broker);
-        // In this order: the load of a queue restores the redirects.
+        // Check the former queues last, because loading a queue restores the redirects.
         let is_starting = awaits_peers
             || self
                 .relevant_queues()
@@ -74,7 +74,7 @@ impl Journal {
             && self.peer_responses.lock().is_none()
     }
 
-    /// Returns once the directory has been ready.
+    /// Polls the peers until this proxy is ready for the first time.
     pub(super) async fn survey_peers(self: Arc<Self>) {
         let parts = &self.context.parts;
         while self.is_new() && parts.peers.is_enabled() {
@@ -110,8 +110,8 @@ impl Journal {
         *responses = Some(current);
     }
 
-    /// Set while a peer may have messages that this new directory lacks. A silent peer may only be
-    /// frozen.
+    /// `Some` while a peer may have messages that this new directory lacks. A silent peer counts,
+    /// because it may just be frozen.
     pub(super) fn copies_wait(&self, queue: &Queue) -> Option<CopiesWait> {
         let is_overruled = queue.skips_readiness_wait.load(Ordering::Acquire);
         if !self.is_new() || is_overruled {
@@ -198,7 +198,7 @@ impl Journal {
         is_unknown || self.is_at_peer(queue, |row| has_messages(row) || has_claimed(row))
     }
 
-    /// Whether a peer has told this new directory that it has messages or copies of the queue.
+    /// Whether this directory is new, and a peer reports messages or copies for the queue.
     pub(super) fn is_counted_by_peer(&self, queue: &Queue) -> bool {
         self.is_new() && self.is_at_peer(queue, has_messages)
     }

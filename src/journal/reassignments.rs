@@ -9,7 +9,7 @@ use crate::api::journal::Role;
 use crate::dispatch::overrides::Overrides;
 use crate::shutdown::Stage;
 
-/// A queue that this proxy owns, and its own queue on the target of the redirect.
+/// A move of messages from an owned queue to this proxy's queue on the target of a redirect.
 pub(crate) struct Reassignment {
     source: Arc<Queue>,
     target: Arc<Queue>,
@@ -43,7 +43,7 @@ impl Journal {
     pub(crate) fn check_reassignment(&self, reassignment: &Reassignment) -> Result<(), String> {
         let Reassignment { source, target, former, .. } = reassignment;
         let overrides = self.context.parts.overrides.snapshot();
-        // If another standby has that queue, it does not come here.
+        // Do not wait for the `former` queue if another standby owns it.
         let is_other = |owner: &String| ![&former.journal, &target.journal].contains(&owner);
         let is_elsewhere = former.report.lock().owner.iter().any(is_other);
         let former = Some(former).filter(|queue| !is_elsewhere && !self.is_unused(queue));
@@ -100,12 +100,13 @@ impl Reassignment {
         &self.target.broker
     }
 
-    /// If so, a completion may not have reached the source queue.
+    /// Whether the source queue has changed its mode. A completion may then be missing from it.
     pub(crate) fn has_lost_source(&self) -> bool {
         mode_changes(&self.source) != self.source_mode_changes
     }
 
-    /// If so, a replacement may have been removed, or may never be journaled.
+    /// Whether a queue on the target has changed its mode. A replacement may then have been
+    /// removed, or may never be journaled.
     pub(crate) fn has_lost_target(&self) -> bool {
         mode_changes(&self.target) + mode_changes(&self.former) != self.target_mode_changes
     }

@@ -1,7 +1,7 @@
 //! Records each cancel and reschedule in the queues that this proxy has taken over.
 //!
-//! Their proxy may have unjournaled messages that match. It reads the records when it returns; see
-//! `worker/missed_changes.rs`.
+//! The original owner may have unjournaled messages that match. It reads the records when it
+//! returns; see `worker/missed_changes.rs`.
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};

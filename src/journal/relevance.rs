@@ -19,10 +19,10 @@ struct Brokers {
 }
 
 impl Journal {
-    /// Leaves out the queues without messages that are on a broker that is gone, or in a cluster
-    /// that this proxy cannot use.
+    /// All queues, except for empty ones whose broker is gone or in a cluster that this proxy
+    /// cannot use.
     pub(super) fn relevant_queues(&self) -> Vec<Arc<Queue>> {
-        // A queue that has just been read may have told of others.
+        // Reading a queue may have added others to the roster.
         self.open_queues();
         let mut queues = self.queues.all();
         let masters = self.context.parts.cluster.master_clusters();
@@ -58,7 +58,7 @@ impl Journal {
                 let used = &brokers.used_clusters;
                 used.is_empty() || used.contains(cluster) || !self.is_absent(queue)
             }
-            // A peer on a new directory waits until they are set aside.
+            // A peer on a new directory waits until the copies are set aside.
             (None, Some(Listing::Dropped)) => has_copies,
             (None, Some(Listing::Ended)) => false,
             (None, listing) => {
@@ -73,7 +73,7 @@ impl Journal {
         is_unused || self.is_absent(queue)
     }
 
-    /// Whether the queue may have messages that this proxy neither has nor sees an owner of.
+    /// Whether the queue may have messages that are neither here nor at a known owner.
     pub(super) fn is_unrecovered(&self, queue: &Queue) -> bool {
         let is_following = {
             let report = queue.report.lock();
@@ -83,7 +83,7 @@ impl Journal {
         is_interrupted || (queue.mode() == Mode::Local && !is_following && !self.is_unused(queue))
     }
 
-    /// Whether the roster lists a queue that this proxy has not recovered and cannot look for.
+    /// Whether the queue is in the roster, is not recovered, and has no master to read it from.
     pub(super) fn is_missing(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         overrides.listed_owner(&queue.journal, &queue.broker).is_some()

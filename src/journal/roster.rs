@@ -30,7 +30,8 @@ fn valid_queues(overrides: &Overrides) -> impl Iterator<Item = ListedQueue<'_>> 
         .filter(|it| parse_name(it.journal).is_ok() && LaneKey::split_broker(it.broker).1.is_none())
 }
 
-/// Without a lease, a first listing must not replace one by a later owner that is not known yet.
+/// The timestamp for a listing. A first listing without a lease uses the time of the last entry, so
+/// that it cannot override the listing of a later owner that is not known here yet.
 fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochMs {
     let is_first = overrides.listing(&queue.journal, &queue.broker).is_none();
     let has_lease = queue.outbox.lock().is_writable();
@@ -44,7 +45,7 @@ impl Journal {
         settings.name == name || settings.standby_for.iter().any(|it| it == name)
     }
 
-    /// The journals in the flags, those that their proxies had last, and those that were adopted.
+    /// The configured journals, the journals last owned by a configured proxy, and adopted ones.
     pub(super) fn followed_names(&self, overrides: &Overrides) -> BTreeSet<String> {
         let settings = &self.context.settings;
         let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
@@ -97,7 +98,7 @@ impl Journal {
             }
             let journal = Arc::clone(&self);
             let now_ms = overrides.now_ms();
-            // Decided again under the lock, so that it cannot undo a retire.
+            // Check again under the lock, so that this update cannot undo a retire.
             let list = move |all: &mut Overrides| {
                 let name = &journal.context.settings.name;
                 if joins {
@@ -135,7 +136,7 @@ impl Journal {
                     let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
                     let left_ms = overrides.listing_ms(&queue.journal, &queue.broker);
                     let report = queue.report.lock();
-                    // The worker must first see that the queue has left.
+                    // List it again only after the worker has handled its removal from the roster.
                     let has_messages =
                         report.totals.messages > 0 && report.checked_until_ms >= left_ms;
                     has_lease || (is_claimed && has_messages)
@@ -145,8 +146,8 @@ impl Journal {
         queues
     }
 
-    /// The queues whose broker is gone, and that may leave the roster if a count that starts now
-    /// finds no message. `unloaded` has the lanes whose load an earlier process did not finish.
+    /// The queues whose broker is gone. They may leave the roster if the next count finds them
+    /// empty. `unloaded` has the lanes whose load an earlier process did not finish.
     pub(super) fn abandoned_queues(&self, unloaded: &BTreeSet<String>) -> Vec<Arc<Queue>> {
         let masters = self.context.parts.cluster.masters();
         let overrides = self.context.parts.overrides.snapshot();
@@ -180,7 +181,7 @@ impl Journal {
         queues
     }
 
-    /// Removes a queue from the roster, and tells the owned queues.
+    /// Removes a queue from the roster, and wakes the workers to journal that change.
     pub(super) async fn unlist(
         &self,
         journal: &str,

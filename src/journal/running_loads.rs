@@ -32,7 +32,8 @@ const PAGE_WAIT: RequestTimeout = RequestTimeout::from_secs(2);
 const SPARE_MESSAGES: usize = 512;
 /// A bulk request with 100,000 names may find each message by its id and by its key.
 const MAX_MATCHES: usize = 400_000;
-/// Each takes about 50 bytes. Further lookups wait until the load has caught up with some.
+/// Each copy that is stored early takes about 50 bytes. At the limit, the load rejects further
+/// requests until it has caught up.
 const MAX_STORED_EARLY: usize = 1_000_000;
 pub(super) const MAX_WAITING_LOOKUPS: usize = 1_024;
 
@@ -45,10 +46,10 @@ pub(super) struct LoadRequest {
 /// Which copies are in the store.
 #[derive(Debug, Default)]
 pub(super) struct LoadProgress {
-    /// All up to this one.
+    /// All copies up to and including this one are stored.
     stored_until: Option<CopyPlace>,
     next_due_ms: Option<EpochMs>,
-    /// Later ones, which lookups have asked for.
+    /// Later copies that were stored ahead of their turn, for example for a lookup.
     stored_early: BTreeSet<CopyPlace>,
 }
 
@@ -79,7 +80,7 @@ impl LoadProgress {
     }
 }
 
-/// What requests share with the load of one queue.
+/// The state of one queue's load, shared with requests.
 pub(super) struct RunningLoad {
     pub(super) lane_broker: String,
     pub(super) copies: Arc<Copies>,
@@ -94,19 +95,19 @@ pub(super) struct RunningLoad {
     pub(super) has_applied_cancels: AtomicBool,
     /// The load has reached a copy that is not due soon.
     pub(super) has_paused: AtomicBool,
-    /// No copy is left for later any more.
+    /// Set when the load must store all copies without deferring any.
     wants_all: AtomicBool,
     /// The copies that the store has not got yet.
     unloaded: TopicCounter,
-    /// Their total, which is known from the start.
+    /// The number of unloaded copies. Unlike `unloaded`, it is known from the start.
     remaining: AtomicU64,
     requests: mpsc::Sender<LoadRequest>,
     /// Lists scan the index one at a time, so that they cannot starve the load.
     scans: Arc<Semaphore>,
     is_abandoned: AtomicBool,
-    /// Counts the lookups that have gone on without their matches.
+    /// Counts the lookups that proceeded before their matches were loaded.
     lookup_misses: AtomicU64,
-    /// The same for lists, which must not make a cancel incomplete.
+    /// The same count for lists. It is separate so that a list cannot make a cancel incomplete.
     list_misses: AtomicU64,
 }
 
@@ -146,7 +147,7 @@ impl RunningLoad {
         self.wants_all.load(Ordering::Acquire)
     }
 
-    /// Whether the load only follows the clock and the lookups, and has nothing else to do.
+    /// Whether the load is idle, apart from storing copies that are due soon or are looked up.
     pub(super) fn is_deferred(&self) -> bool {
         self.has_paused.load(Ordering::Acquire)
             && !self.wants_all()
@@ -160,7 +161,7 @@ impl RunningLoad {
         self.remaining.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// The lookup goes on in any case, because the store may have other matches.
+    /// A failure only counts as a miss. The lookup proceeds: the store may have other matches.
     async fn load_matches(&self, names: Arc<LookupNames>) {
         let name_count = names.ids.len().max(names.hashes.len());
         let wait = LOOKUP_WAIT.get() + Duration::from_millis(name_count as u64);
@@ -176,7 +177,7 @@ impl RunningLoad {
         self.request(places).await
     }
 
-    /// Returns the due time from which on further matches may not be in the store.
+    /// Loads the copies for one page. Returns the due time from which matches may be unloaded.
     async fn load_page(self: Arc<Self>, filter: Filter, limit: usize) -> Option<EpochMs> {
         if filter.due_ms.end <= self.progress.lock().unloaded_from_ms() {
             return None;
@@ -226,7 +227,7 @@ impl RunningLoad {
         self.copies.run(scan).await
     }
 
-    /// Counts all copies. The load subtracts those that it stores, also meanwhile.
+    /// Counts all copies. The load concurrently subtracts those that it stores.
     pub(super) async fn count_copies(&self) -> anyhow::Result<()> {
         let count = |copies: &Copies| {
             let mut histogram = DueHistogram::default();
@@ -237,7 +238,8 @@ impl RunningLoad {
         Ok(())
     }
 
-    /// How many requests of this kind have gone on without their matches. `None` if they must wait.
+    /// How many requests of this kind proceeded before their matches were loaded. `None` if the
+    /// load cannot serve such requests yet.
     fn misses(&self, extent: Extent) -> Option<u64> {
         if !self.is_searchable.load(Ordering::Acquire) {
             return None;
@@ -257,7 +259,7 @@ impl RunningLoad {
             return Ok(());
         }
         let (on_drop, dropped) = oneshot::channel();
-        // The progress has the result, also if the load has ended.
+        // Ignore channel errors: `progress` shows the result even if the load has ended.
         drop(self.requests.send(LoadRequest { places: places.clone(), _on_drop: on_drop }).await);
         drop(dropped.await);
         self.remove_stored(&mut places);
@@ -281,7 +283,7 @@ pub(super) struct LoadRegistration {
     load: Arc<RunningLoad>,
 }
 
-/// A load whose copies the requests of one kind will find from now on.
+/// A load that can serve one kind of request, with its miss count before the request.
 pub(super) struct SearchableLoad {
     load: Arc<RunningLoad>,
     extent: Extent,
@@ -386,7 +388,7 @@ impl RunningLoads {
 impl Drop for LoadRegistration {
     fn drop(&mut self) {
         let load = &self.load;
-        // First, because later lookups do not find the load.
+        // Set the flag before unregistering, because later lookups do not see the load.
         load.is_abandoned.store(!load.is_stored.load(Ordering::Acquire), Ordering::Release);
         self.all
             .rcu(|all| all.iter().filter(|it| !Arc::ptr_eq(it, load)).cloned().collect::<Vec<_>>());

@@ -12,7 +12,7 @@ use crate::api::journal::{JournalScope, LoadState, Role, SharedJournal};
 use crate::dispatch::overrides::Membership;
 use crate::peers::{Extent, MissCheck, ScopeSnapshot};
 
-/// What a response covers of one queue.
+/// The state of one queue, which decides whether a response covers it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueState {
     Owned,
@@ -48,7 +48,8 @@ impl Shares {
         };
     }
 
-    /// A lease on one queue shows that the journal's proxy has not returned.
+    /// With a lease on any queue, the unwritable ones count as owned too: the lease shows that the
+    /// journal's proxy has not returned.
     fn add_to(mut self, journal: String, scope: &mut JournalScope) {
         if self.queues.owned.is_empty() {
             if !self.unwritable.is_empty() {
@@ -67,7 +68,7 @@ impl Shares {
     }
 }
 
-/// Tells whether the queue has left this state during a request.
+/// Builds a check for whether the queue has left `state` during a request.
 fn check_of(
     queue: &Arc<Queue>,
     state: QueueState,
@@ -100,7 +101,7 @@ impl Journal {
         let name = self.context.settings.name.clone();
         let mut scope = JournalScope { name, checks_requests: true, ..JournalScope::default() };
         let mut journals = BTreeMap::<String, Shares>::new();
-        // Before the queues, because a load may tell of further ones.
+        // Read the loads before the queues, because a load may add queues.
         let mut searchable = self.queues.loads.searchable(extent);
         let mut checks: Vec<(String, MissCheck)> = Vec::new();
         let queues = self.relevant_queues();
@@ -129,7 +130,7 @@ impl Journal {
             } else if state == QueueState::Unread && extent == Extent::Names {
                 state = self.state_of_unread(&queue);
             } else if state == QueueState::Owned && !queue.is_own() && has_lapsed {
-                // A frozen broker fails the worker's request only much later.
+                // If the broker is frozen, the worker notices only when its request times out.
                 state = QueueState::Stored;
             }
             scope.load = scope.load.max(self.load_state(&queue));
@@ -198,7 +199,8 @@ impl Journal {
         }
     }
 
-    /// Whether this proxy has taken the queue over from one whose disk has further messages.
+    /// Whether this proxy took the queue over before its owner had journaled all acknowledged
+    /// messages.
     fn lacks_acknowledged(&self, queue: &Queue) -> bool {
         let overrides = &self.context.parts.overrides;
         let is_lacking = queue.report.lock().lacks_acknowledged;
@@ -220,7 +222,7 @@ impl Journal {
         }
     }
 
-    /// Names the proxies that have the messages of the other journals, and those that have none.
+    /// Adds the proxies that hold the other journals' messages, and the removed proxies.
     fn add_holders(&self, queues: &[Arc<Queue>], scope: &mut JournalScope) {
         let overrides = self.context.parts.overrides.snapshot();
         scope.removed = overrides.removed_proxies().cloned().collect();
@@ -231,7 +233,7 @@ impl Journal {
             let writer = queue.report.lock().owner.clone();
             let holder = writer.as_deref().or(listed).unwrap_or(&queue.journal);
             if holder == scope.name {
-                // This proxy had them on an earlier disk, or has just released them.
+                // This proxy owned the queue on an earlier disk, or has just released it.
                 scope.changing.insert(queue.journal.clone());
             } else {
                 scope.holders.insert(holder.to_owned());

@@ -27,13 +27,13 @@ use crate::util::slowdown::RequestTimeout;
 
 /// How long a shutdown waits for the queues to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// A handover that takes longer does not delay a shutdown.
+/// How long a shutdown waits for a handover in progress.
 const HANDOVER_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(2);
-/// Requests wait 1.5 s for the release, which follows the list.
+/// The time limit for listing the last holds. The release follows, and requests wait 1.5 s for it.
 const LIST_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_300);
 /// How long a check-back waits for the copies to be current.
 const CATCH_UP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
-/// Leaves a cancel by name time for its other steps.
+/// Short, so that a cancel by name has time left for its other steps.
 const FLOOR_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 /// An import may be many megabytes.
 const IMPORT_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(5);
@@ -48,7 +48,7 @@ pub(crate) struct Journal {
     /// `None` until the peers have been asked.
     pub(super) peer_responses: Mutex<Option<PeerResponses>>,
     pub(super) has_set_aside_files: AtomicBool,
-    /// What this has added to the gauge of pending messages.
+    /// The number of unloaded messages currently included in the gauge of pending messages.
     pub(super) reported_unloaded: AtomicI64,
     pub(super) orphans: Mutex<KnownOrphans>,
 }
@@ -158,8 +158,8 @@ impl Journal {
         join_all(brokers.map(flush)).await.into_iter().collect()
     }
 
-    /// Appends cancels that another proxy has passed on to the queues of these brokers, and waits
-    /// for them. A queue that is not claimed yet gets them from the store with its backfill.
+    /// Appends another proxy's cancels to the queues of these brokers, and waits for the result. A
+    /// queue that is not claimed yet gets them from the store with its backfill.
     pub(crate) async fn add_cancels(
         &self,
         brokers: &[String],
@@ -172,7 +172,7 @@ impl Journal {
             if own.is_empty() {
                 return Ok(());
             }
-            // Records that concern every queue must not make an unavailable one block the others.
+            // For records that go to every queue, one unavailable queue must not fail the request.
             let must_wait = own.iter().any(|it| it.as_cancel().is_some() || it.is_transaction())
                 || (!queue.is_slave_behind() && queue.outbox.lock().is_writable());
             if must_wait {
@@ -259,7 +259,7 @@ impl Journal {
         for queue in self.queues_of(broker) {
             all_copies.extend(self.current_copies(&queue, started).await?);
         }
-        // Only now, because the broker's own queues tell of its former names.
+        // Check these second, because reading the broker's own queues reveals its former names.
         for (queue, _) in self.former_queues().iter().filter(|(_, at)| at == broker) {
             all_copies.extend(self.current_copies(queue, started).await?);
         }
@@ -284,8 +284,8 @@ impl Journal {
         since: Duration,
     ) -> Result<Option<Arc<Copies>>, String> {
         loop {
-            // In this order: the worker drops the copies only when the store has them, or after
-            // it has cleared the time.
+            // The order of these reads matters: the worker drops the copies only when the store has
+            // them, or after it has cleared `caught_up_at`.
             let mode = queue.mode();
             let copies = queue.copies.load_full();
             let is_current = queue.report.lock().caught_up_at >= Some(since);
@@ -337,7 +337,7 @@ impl Journal {
         if timeout(LIST_TIMEOUT.get(), self.publish_last_holds()).await.is_err() {
             tracing::warn!("cannot list the last messages of an unreachable broker in time");
         }
-        // Before the workers drop them.
+        // Collect the copies before the workers drop them.
         let oldest = |it: &Arc<Queue>| it.old_copies.lock().upgrade().or(it.latest_copies());
         let copies = self.queues.all().iter().filter_map(oldest).collect();
         self.context.is_closing.store(true, Ordering::Release);

@@ -87,13 +87,13 @@ impl JournalSetup {
         owner_state::dir_of(data_dir).is_dir()
     }
 
-    /// Records that this proxy has none. Call it while the store has the directory locked.
+    /// Records that this proxy has no journal. Call it while the store has the directory locked.
     pub(crate) fn record_disabled(settings: &Settings) -> anyhow::Result<()> {
         let data_dir = &settings.config.data_dir;
         if !Self::was_enabled(data_dir) {
             return Ok(());
         }
-        // Again under the lock, so that no ownership file is removed.
+        // Check again under the lock, so that no ownership file is removed.
         Self::check_directory(settings)?;
         std::fs::remove_dir_all(owner_state::dir_of(data_dir))
             .context("cannot remove journal/owned in the data directory")

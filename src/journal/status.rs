@@ -45,7 +45,7 @@ impl Journal {
     }
 
     fn describe_queue(&self, queue: &Queue) -> JournalQueue {
-        // First, because they are dropped after their loss is recorded.
+        // Check the old copies first, because they are dropped once their loss is recorded.
         let has_old_copies = queue.old_copies.lock().upgrade().is_some_and(|it| it.len() > 0);
         let report = queue.report.lock().clone();
         let lag = lag_of(queue, &report);

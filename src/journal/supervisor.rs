@@ -34,7 +34,7 @@ pub(super) struct Supervisor {
     /// The saved states of the queues that have no worker yet.
     states: Vec<OwnerState>,
     started: HashSet<String>,
-    /// The version of the overrides whose former broker names have queues.
+    /// The version of the overrides for which the queues of former broker names were last created.
     overrides_version: Option<u64>,
     tasks: JoinSet<()>,
 }
@@ -147,7 +147,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
             let report = queue.report.lock();
             let coverage = if report.has_expired_base { Coverage::default() } else { coverage };
             protected.insert(queue.lane_broker.clone(), coverage);
-            // A count during a load is too low to be compared with it.
+            // During a load, the message count is too low to compare with `replay_bytes`.
             replay_bytes.push(if report.role == Role::Owner { report.replay_bytes } else { 0 });
             if report.is_on_other_broker && report.role == Role::Owner {
                 renamed.insert(&queue.lane_broker);
@@ -156,7 +156,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
         let is_unprotected = move |broker: &str, lsn: Lsn| {
             protected.get(broker).is_none_or(|it| !it.contains(lsn.0))
         };
-        // First, so that a message that is loaded in between is not missed.
+        // Count the copies before the store, so that a message loaded in between is not missed.
         let deferred = journal.queues.loads.deferred_counts();
         let totals = journal.context.store().totals_by_broker(Box::new(is_unprotected)).await;
         if let Ok(mut totals) = totals {
@@ -182,7 +182,7 @@ async fn sample(journal: Arc<Journal>, unloaded: BTreeSet<String>) {
     }
 }
 
-/// The copies of a listed queue that cannot be read stay, because they may be the only ones.
+/// Keeps the copies of an unreadable queue in the roster, because they may be the only ones.
 async fn delete_unused_copies(journal: Arc<Journal>) {
     loop {
         sleep(UNOPENED_COPIES_TTL).await;

@@ -9,7 +9,7 @@ use super::header::EntryKind;
 use super::host::Connection;
 use super::keys::Keyring;
 
-/// The number of messages at the end of a queue in which its last entry is looked for.
+/// How many messages at the end of a queue are searched for its last entry.
 const TAIL_LENGTH: u64 = 8;
 
 /// The end of a queue.
@@ -21,7 +21,7 @@ pub(super) enum Tail {
         end: u64,
     },
     Retired,
-    /// `lease`: that of the last entry, if there is one that this proxy can read.
+    /// `lease` is the lease of the last entry, if this proxy can read that entry.
     Open {
         end: u64,
         lease: Option<Duration>,

@@ -21,13 +21,13 @@ use crate::upstream::nameservers::NameServers;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the broker has registered its topics at a name server, and at none with this one.
-/// So a broken broker does not block a journal that it has never had.
+/// Whether the broker has registered its topics, but no name server lists `topic` on it. This keeps
+/// a broken broker from blocking a journal that it has never had.
 ///
-/// Every master registers a topic with its own name. Being listed is not enough: a slave
-/// registers no topics, so a name server that has restarted without the master knows none.
+/// Every master registers a topic with its own name. Being listed is not enough: a slave registers
+/// no topics, so a name server that has restarted without the master knows none.
 pub(super) async fn lacks_topic(nameservers: &NameServers, broker: &str, topic: &str) -> bool {
-    // Before and after: a master's topics are registered together, and removed together.
+    // Check the registration before and after: a master's topics are added and removed together.
     let before = is_in_routes(nameservers, broker, broker).await;
     let has_topic = is_in_routes(nameservers, broker, topic).await;
     if has_topic.values().any(|has_topic| *has_topic) {

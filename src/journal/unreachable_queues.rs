@@ -1,7 +1,8 @@
 //! Lets a standby respond for a queue that it cannot take over, because the broker is down.
 //!
-//! Its copies have the queue's messages, except for those in the last entries. A proxy that stops
-//! lists these in its other queues. A lookup that matches neither is complete without that proxy.
+//! The standby's copies may lack the queue's latest messages, so a stopping proxy lists those in
+//! its other queues. A lookup that matches neither the copies nor the list does not need that
+//! proxy.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -54,13 +55,13 @@ impl UnreachableQueue {
         is_complete.then_some(Self { queue, copies, last_holds })
     }
 
-    /// Whether a lookup may have gone on without these copies.
+    /// Whether the copies have been replaced or become unusable, so a lookup may have missed them.
     pub(super) fn has_changed(&self) -> bool {
         let current = Self::new(Arc::clone(&self.queue), Arc::clone(&self.last_holds));
         current.is_none_or(|it| !Arc::ptr_eq(&it.copies, &self.copies))
     }
 
-    /// Those of `names` that a message of the queue may have. After a read error, that is all.
+    /// The `names` that may match a message of the queue. Returns all of them after a read error.
     async fn find(&self, names: Arc<LookupNames>) -> Vec<u64> {
         let wanted = Arc::clone(&names);
         let copied = self.copies.run(move |copies| copies.names_in_use(&wanted)).await;
@@ -71,8 +72,8 @@ impl UnreachableQueue {
 }
 
 impl Queues {
-    /// A list is current during the lease on the queue that it was read from. Its proxy resumes no
-    /// queue before it has that one back; see `worker/resume.rs`.
+    /// A list of last holds is valid while this proxy has the lease on the queue that contained it.
+    /// The stopped proxy resumes no queue until it gets that one back; see `worker/resume.rs`.
     pub(super) fn unreachable(&self) -> Vec<UnreachableQueue> {
         let mut unreachable = Vec::<UnreachableQueue>::new();
         for taken_over in self.taken_over() {
@@ -121,7 +122,7 @@ async fn readable_position(queue: &Queue) -> Option<OwnerPosition> {
 fn publish(queue: &Queue, last_holds: &LastHolds) {
     let mut record = Vec::new();
     put_last_holds(&mut record, last_holds);
-    // The release follows it in the queue.
+    // No need to wait: the release is appended after this record.
     drop(queue.append(record));
 }
 
@@ -130,7 +131,7 @@ impl Journal {
     pub(super) async fn publish_last_holds(&self) {
         let process = self.context.process.id;
         for queue in self.queues.taken_over() {
-            // The next owner responds for the same stopped proxy.
+            // Pass the lists on, because the next owner responds for the same stopped proxy.
             for inherited in queue.last_holds.lock().clone() {
                 publish(&queue, &LastHolds { process, ..LastHolds::clone(&inherited) });
             }
@@ -184,7 +185,7 @@ impl Journal {
             ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
             next = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
-        // These have left the store, but are pending in the queue.
+        // Add the messages that have completed in the store, but are still pending in the queue.
         let (ids, cancelled) = {
             let outbox = queue.outbox.lock();
             (outbox.changed_ids(), outbox.cancels.names())

@@ -1,5 +1,5 @@
-//! The cancels in an outbox. If their tombstones are delayed, the store must not wait for them: a
-//! restart would then deliver the messages.
+//! The cancels in an outbox. If a tombstone is delayed, the store records its cancel without
+//! waiting for the journal. Otherwise a restart would deliver the message.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::util::slowdown::RequestTimeout;
 const MAX_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
 
 struct WaitingCancel {
-    /// That of its change in the outbox.
+    /// The number of the cancel's change in the outbox.
     number: u64,
     since: Duration,
     on_delay: Option<Box<dyn FnOnce() + Send>>,
@@ -42,7 +42,7 @@ impl WaitingCancels {
         self.delay_until(Duration::MAX);
     }
 
-    /// Delays those that have waited too long, unless the queue is working off a backlog.
+    /// Marks overdue cancels as delayed, unless the queue has confirmed a cancel recently.
     pub(super) fn delay_overdue(&mut self, now: Duration) {
         if now >= self.progress + MAX_WAIT.get() {
             self.delay_until(now.saturating_sub(MAX_WAIT.get()));

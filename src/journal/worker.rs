@@ -80,7 +80,7 @@ pub(super) struct Worker {
     is_verified: bool,
     /// The id of the last owner that has been asked to hand the queue back.
     asked_owner: Option<u64>,
-    /// Set for an own queue while another proxy may own it.
+    /// Set for one of this proxy's own queues while another proxy may own it.
     missed_changes: Option<MissedChanges>,
     /// Where the log ended at startup.
     recovered_end: u64,
@@ -113,7 +113,7 @@ struct Standby {
 struct Claim {
     state: OwnerState,
     saving: Option<JoinHandle<()>>,
-    /// Whether the saved state names this process, and no save is owed before the next append.
+    /// Whether the saved state includes this process, and the next append needs no save first.
     is_process_saved: bool,
     /// The saved state covers at least the records before this log position.
     saved_end: u64,
@@ -125,7 +125,7 @@ struct Claim {
     successor: Option<successor_check::Successor>,
     /// The first entry of this process's refill.
     refill_base: Option<Base>,
-    /// As of the last valid entry.
+    /// The progress as of the last valid entry.
     rewrite_progress: rewrite::RewriteProgress,
     /// A copy of this directory has journaled its own records from this log position on.
     diverged_at: Option<u64>,
@@ -135,7 +135,7 @@ struct Claim {
     /// [`OwnerState::log_limit`] before a removal announced a refill.
     limit_before_announcement: Option<u64>,
     load: Option<load::Load>,
-    /// Set while the copies are kept for the time after this claim.
+    /// The copies that the worker continues with as a standby if this claim ends.
     next_standby: Option<copy_before_removal::NextStandby>,
     /// Keeps the copies of an interrupted load until they are set aside.
     dropped_copies: Standby,
@@ -267,15 +267,16 @@ impl Worker {
         self.set_problem(failure.map(str::to_owned));
     }
 
-    /// Messages that are in no queue are delivered although theirs cannot be read.
+    /// Lets unjournaled messages be delivered while the queue cannot be read, unless another proxy
+    /// is known to own it.
     fn deliver_unless_replaced(&self) {
         if !self.queue.has_other_owner() {
             self.queue.outbox.lock().deliver_unjournaled_until(Duration::MAX);
         }
     }
 
-    /// Call it after an exchange with an own queue that began at `contact`. The deadline is
-    /// halfway between the end of a lease and the takeover timeout of 1.6 leases.
+    /// Extends the fence deadline after a request to the queue that began at `contact`. The
+    /// deadline is halfway between the end of a lease and the takeover timeout of 1.6 leases.
     fn extend_fence(&self, contact: Duration) {
         if self.queue.is_own() && self.context.host.has_peers {
             self.context.fence.extend(contact + self.context.settings.lease * 13 / 10);
@@ -392,7 +393,7 @@ impl Worker {
         self.report(|it| it.is_load_interrupted = false);
     }
 
-    /// Saves the state with this position, after the completions that it implies.
+    /// Saves the state with `position`. Syncs the store first, so earlier completions are durable.
     fn save_task(
         &self,
         claim: &Claim,

@@ -1,5 +1,5 @@
-//! Lets the copies outlast their process. Each batch of changes includes the checkpoint, so whatever
-//! part of the table survives a crash says from which entry on it must be continued.
+//! Lets a later process reuse the copies. Each batch includes the checkpoint, so after a crash the
+//! table still records the entry at which the replay must resume.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const OVERRIDES: &[u8] = b"o";
 /// A table of another version is read from the queue again, so it needs no migration.
 const VERSION: u32 = 2;
 
-/// The copies have the effects of all entries from a base up to `last`.
+/// The copies reflect all entries from a base up to `last`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(in crate::journal) struct ReplayPosition {
@@ -27,10 +27,10 @@ pub(in crate::journal) struct ReplayPosition {
     pub(in crate::journal) base_offset: Option<u64>,
 }
 
-/// What a batch says about the replay.
+/// The replay state that is saved with a batch.
 pub(in crate::journal) struct ReplayUpdate {
     pub(in crate::journal) position: ReplayPosition,
-    /// Set if they have changed.
+    /// Set if the overrides have changed.
     pub(in crate::journal) overrides: Option<Overrides>,
 }
 
@@ -52,7 +52,7 @@ struct Checkpoint {
 }
 
 impl Copies {
-    /// `None` if the table cannot be continued. May block on the disk.
+    /// `None` if the table has no usable checkpoint. May block on the disk.
     pub(in crate::journal) fn reopen(table: Box<dyn Table>) -> anyhow::Result<Option<SavedCopies>> {
         let Some(encoded) = table.get(CHECKPOINT)? else { return Ok(None) };
         let checkpoint = serde_json::from_slice::<Checkpoint>(&encoded).ok();
@@ -94,7 +94,7 @@ impl Copies {
         self.table.keep()
     }
 
-    /// `messages` is their number after the batch.
+    /// `messages` is the number of pending messages after the batch.
     pub(super) fn put_checkpoint(
         &self,
         batch: &mut dyn TableBatch,

@@ -10,7 +10,7 @@ use crate::store::{Hold, LookupNames};
 pub(super) struct IndexEntry {
     pub(super) due_ms: EpochMs,
     topic: Bytes,
-    /// Of the lookup keys, sorted.
+    /// The sorted hashes of the lookup keys.
     pub(super) hashes: Vec<u64>,
 }
 
@@ -23,7 +23,7 @@ impl IndexEntry {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        // No record is that large, and such an entry would read as corrupt.
+        // No topic is that long. If one were, the entry would be rejected as corrupt.
         let topic_len = u32::try_from(self.topic.len()).unwrap_or(u32::MAX);
         let mut encoded = Vec::with_capacity(12 + self.topic.len() + 8 * self.hashes.len());
         encoded.extend(self.due_ms.to_be_bytes());

@@ -16,12 +16,12 @@ impl Outbox {
         self.unreplicated_from_ms
     }
 
-    /// Whether cancels wait for code 0. An operator who forces a redirect does not expect one.
+    /// Whether cancels are waiting for code 0. They do not wait during a forced redirect.
     pub(in crate::journal) fn awaits_slave(&self) -> bool {
         self.unreplicated_from_ms.is_some() && self.mode == Mode::Journaled
     }
 
-    /// What [`Self::unreplicated_from_ms`] becomes if the changes up to this one get that code.
+    /// The value of [`Self::unreplicated_from_ms`] if the changes up to `last_number` get `code`.
     pub(in crate::journal) fn unreplicated_after(
         &self,
         last_number: u64,
@@ -53,7 +53,7 @@ impl Outbox {
         }
     }
 
-    /// False if a new record would get another code than 0, judging by the last ones.
+    /// Whether a new record is likely to get code 0, judging by the latest appends.
     pub(in crate::journal) fn expects_replication(&self) -> bool {
         let is_catching_up = self.lease.is_some() && self.coverage.end < self.buffered_from;
         match self.mode {
@@ -68,8 +68,8 @@ impl Outbox {
         self.due_limit_ms = Some(until_ms);
     }
 
-    /// Removes the changes up to this one, and gives their completions to the store. `code` is
-    /// that of their entry; see [`Acknowledgment::code`].
+    /// Removes the changes up to `last_number`, and reports their completions to the store. `code`
+    /// is the response code of their entry; see [`Acknowledgment::code`].
     pub(in crate::journal) fn complete_changes(&mut self, last_number: u64, code: Option<i32>) {
         assert!(last_number <= self.last_number, "only changes in the outbox are confirmed");
         self.unreplicated_from_ms = self.unreplicated_after(last_number, code);

@@ -37,7 +37,7 @@ impl Outbox {
         self.update_permit();
     }
 
-    /// Whether a send should wait for the lease. If one waits in vain, later ones do not wait.
+    /// Whether a send should wait for the lease. After one wait times out, later sends do not wait.
     pub(in crate::journal) fn expects_lease(&mut self, deadline: Duration) -> bool {
         let now = since_boot();
         let needs_lease = !matches!(self.mode, Mode::Forced | Mode::Retired);

@@ -1,4 +1,4 @@
-//! Tells a former owner what its store has changed while it follows its queue.
+//! Tracks the store's completions while a former owner follows its queue.
 
 use bytes::Bytes;
 
@@ -11,12 +11,12 @@ use crate::store::{HistoryRecord, MessageKey};
 pub(in crate::journal) type LocalCompletion = (MessageKey, Option<EpochMs>);
 
 impl Outbox {
-    /// Starts with the completions that wait for the queue.
+    /// Starts tracking, beginning with the completions that are still in the outbox.
     pub(in crate::journal) fn start_tracking(&mut self) {
         let waiting =
             self.changes.iter().filter(|it| matches!(it.kind, ChangeKind::Completion { .. }));
         let waiting = waiting.filter(|change| !change.keys.is_empty());
-        // The records of a transaction and a name come first.
+        // The message's tombstone is the last record, after those of its transaction and name.
         let last_records =
             waiting.filter_map(|it| decode_all(Bytes::copy_from_slice(&it.records))?.pop());
         let tombstones: Vec<_> = last_records.collect();
@@ -39,7 +39,7 @@ impl Outbox {
         self.tracked.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Lets changes wait for the claim. Returns the last completions.
+    /// Makes new changes wait for the claim. Returns the remaining tracked completions.
     pub(in crate::journal) fn end_following(&mut self) -> Vec<LocalCompletion> {
         self.set_mode(Mode::Journaled);
         self.tracked.take().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Keeps cancels in effect that were made while the queue was not writable, or had another owner.
+//! Preserves cancels that were made while the queue was not writable or had another owner.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::journal::view::LastEntry;
 use crate::store::LookupError;
 
 impl Worker {
-    /// Lets a restart know of unreplicated cancels before they complete. `position` precedes their
-    /// entry, because a restart does not read the tombstones up to it.
+    /// Records that cancels are unreplicated, before they complete. `position` must precede their
+    /// entry, because a restart reads only the tombstones after it.
     pub(super) async fn save_unreplicated(
         &self,
         claim: &mut Claim,
@@ -30,8 +30,8 @@ impl Worker {
         saved
     }
 
-    /// Call it before the cancels in an earlier process's last entry complete, because its code is
-    /// unknown. `position` precedes it.
+    /// Treats the cancels in an earlier process's last entry as unreplicated, because its response
+    /// code is unknown. Call it before they complete. `position` precedes that entry.
     pub(super) async fn assume_unreplicated(
         &self,
         claim: &mut Claim,
@@ -41,7 +41,7 @@ impl Worker {
         let known_ms = self.queue.outbox.lock().unreplicated_from_ms();
         let from_ms = known_ms.map_or(first_ms, |ms| ms.min(first_ms));
         self.queue.outbox.lock().set_unreplicated_from(Some(from_ms));
-        // After an error, the save precedes the next append.
+        // A failed save is retried before the next append.
         drop(self.save_unreplicated(claim, from_ms, position).await);
     }
 

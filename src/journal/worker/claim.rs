@@ -49,7 +49,7 @@ impl Worker {
         header.is_refilling = false;
         let starts_anew = previous.as_ref().is_none_or(|it| it.kind == EntryKind::Retire);
         if starts_anew {
-            // First, because the new base hides the loss from the next claim.
+            // Record the loss first, because the new base hides it from the next claim.
             let was_reset = previous.is_none() && self.is_listed_on_this_broker();
             if has_gap || was_reset || !(is_complete || self.has_ended()) {
                 self.record_loss().await?;
@@ -139,7 +139,8 @@ impl Worker {
         Ok(claim)
     }
 
-    /// Only a process that is stopping lists its last holds, so they are current if it wrote last.
+    /// Keeps only the lists from the process that wrote the last entry. They are current, because a
+    /// process writes them only when it stops.
     fn keep_last_holds(&self, standby: &mut Standby, previous: Option<&EntryHeader>) {
         let lists = standby.replay.as_mut().map(|it| std::mem::take(&mut it.last_holds));
         let mut lists = Vec::from_iter(lists.unwrap_or_default().into_values());
@@ -147,14 +148,15 @@ impl Worker {
         *self.queue.last_holds.lock() = lists;
     }
 
-    /// Only the proxy that the journal is named for has messages from before it.
+    /// Records whether the previous owner's backfill was unfinished. Only the proxy that the
+    /// journal is named for can have messages that predate the journal.
     fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
         let is_open = |header: &&EntryHeader| {
             header.writer == self.queue.journal && !header.coverage.is_backfilled()
         };
         let open = previous.filter(|_| !self.queue.is_own()).filter(is_open);
         self.report(|it| {
-            // The backfill after a later claim has only messages that got another code.
+            // After the first claim, a backfill has only messages that did not get code 0.
             it.lacks_acknowledged =
                 open.is_some_and(|it| it.former_owners.is_empty() || it.is_refilling);
             if let Some(header) = open {

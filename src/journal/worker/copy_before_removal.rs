@@ -18,7 +18,7 @@ pub(super) struct NextStandby {
 }
 
 impl NextStandby {
-    /// Continues the copies of a claim, which have the effects of the entries up to `last`.
+    /// Continues from the copies of a claim, which reflect the entries up to `last`.
     pub(super) fn continuing(replay: Replay, last: LastEntry) -> Self {
         Self {
             standby: Standby { replay: Some(replay), ..Standby::default() },
@@ -30,7 +30,7 @@ impl NextStandby {
         self.standby
     }
 
-    /// Makes a claim wait for an operator, as after any gap before this offset.
+    /// Records a gap before `offset`, so that the next claim needs a forced takeover.
     pub(super) fn distrust(&mut self, offset: u64) {
         if let Some(replay) = &mut self.standby.replay {
             replay.gap = Some((offset, None));
@@ -39,7 +39,8 @@ impl NextStandby {
 }
 
 impl Worker {
-    /// Returns when the copies are durable, or the worker is done. Continues after an error.
+    /// Returns when the copies are durable, or the worker is done. After an error, the next call
+    /// resumes the copy.
     pub(super) async fn copy_before_removal(
         &mut self,
         claim: &mut Claim,
@@ -47,7 +48,7 @@ impl Worker {
     ) -> anyhow::Result<()> {
         claim.stop_load().await;
         let next = claim.next_standby.get_or_insert_default();
-        // The claim's position must stay, because it is saved with the ownership state.
+        // Use a separate view, because the claim's position is saved with the ownership state.
         std::mem::swap(&mut self.view, &mut next.view);
         let result = self.copy_queue(&mut next.standby, connection).await;
         std::mem::swap(&mut self.view, &mut next.view);
@@ -78,7 +79,7 @@ impl Worker {
             self.view = next.view;
             standby = next.standby;
         }
-        // The broker has returned before they could be set aside.
+        // Keep the dropped copies if the broker returned before they could be set aside.
         standby.old_copies = claim.dropped_copies.old_copies.take().or(standby.old_copies);
         Box::new(standby)
     }

@@ -28,17 +28,18 @@ use crate::journal::view::{QueueView, takeover_timeout};
 use crate::shutdown::Stage;
 use crate::store::TimerId;
 
-/// New messages for the queue are not delivered while the handback is awaited.
+/// The longest wait for a handback, in leases. The queue's new messages are not delivered
+/// meanwhile.
 const HANDBACK_LEASES: u32 = 8;
-/// Nobody delivers between the release and the claim.
+/// Short, because nobody delivers between the release and the claim.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const KEY_INDEX_TIMEOUT: Duration = Duration::from_secs(10);
-/// Records share a lookup and a sync up to this number, or up to this size.
+/// The limits of a batch of records, which share one lookup and one sync.
 const MAX_BATCH_RECORDS: usize = 4_096;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 
 impl Worker {
-    /// Whether the store is known to have the queue as of the view's last entry.
+    /// Whether the store is known to match the queue as of the view's last entry.
     pub(super) fn may_follow(&self, claim: &Claim) -> bool {
         let state = &claim.state;
         let is_whole = |it: &EntryHeader| {
@@ -212,7 +213,7 @@ impl Worker {
         })
     }
 
-    /// Fails unless a standby has written `header`, with all that this directory had journaled.
+    /// Fails unless a standby wrote `header`, and took over everything this directory journaled.
     fn check_successor(&self, own: &EntryHeader, header: &EntryHeader) -> anyhow::Result<()> {
         ensure!(!self.is_writer(header), "another directory has had this name");
         let is_continued = header.generation == own.generation
@@ -256,8 +257,8 @@ impl Worker {
         }
     }
 
-    /// Requests the handback, and returns the last header once the queue may be claimed. That is so
-    /// at once if its sequence number is `abandoned_at`.
+    /// Requests the handback, and returns the last header once the queue may be claimed. Does not
+    /// wait if the last sequence number is `abandoned_at`.
     async fn await_release(
         &mut self,
         changed: &mut ChangedCopies,
@@ -278,7 +279,7 @@ impl Worker {
             }
             ensure!(self.view.silent_for(now) < lease, "{} is silent", changed.owner);
             ensure!(now < deadline, "{} keeps the queue", changed.owner);
-            // The owner would release the queue only after its backfill, whenever that ends.
+            // Ask only after the owner's backfill, because it does not release the queue earlier.
             if now >= next_request && last.coverage.is_backfilled() {
                 self.context.store().rejection().map_or(Ok(()), Err)?;
                 next_request = now + lease;

@@ -145,14 +145,15 @@ impl Worker {
         self.report(|it| it.is_load_deferred = shared.is_deferred());
         let stage = match stage {
             Stage::Running(task) if task.is_finished() => {
-                // The store has their messages, or they may be corrupt.
+                // Drop the copies: they are now in the store, or the load failed and they may be
+                // corrupt.
                 claim.next_standby = None;
                 task.await?.context("cannot load the copies")?;
                 Stage::Stored(self.queue.outbox.lock().stored_end())
             }
             stage => stage,
         };
-        // The coverage tells a former owner of its own queue which messages are journaled.
+        // An own queue waits for the coverage, which later shows which messages are journaled.
         let ignores_coverage = self.queue.mode() == Mode::Forced
             || !(self.queue.is_own() || self.queue.role().is_owner());
         if let Stage::Stored(end) = stage
@@ -161,7 +162,7 @@ impl Worker {
             claim.state.is_loaded = true;
             self.release_copies();
             self.save(claim).await?;
-            // Before the registration ends, so that lookups stay complete.
+            // Update the role before the registration is dropped, so that lookups stay complete.
             self.report(|it| {
                 if it.role == Role::Loading {
                     it.role = Role::Owner;

@@ -1,5 +1,5 @@
-//! Handles a queue that lacks changes from an unfinished load. The store has them, but lacks other
-//! messages, so it cannot refill the queue. An operator must decide.
+//! Handles a queue that has lost changes made during an unfinished load. The store has those
+//! changes but not all messages, so it cannot refill the queue. An operator must decide.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::view::{LastEntry, QueueView, takeover_timeout};
 
-/// Whether a later owner has got fewer records of this directory than it has saved as journaled.
+/// Whether a later owner took over fewer records than this directory has saved as journaled.
 fn lacks_records(claim: &Claim, last: &EntryHeader) -> bool {
     let saved = &claim.state.last.header;
     last.owner != saved.owner
@@ -66,7 +66,7 @@ impl Worker {
             && self.is_from_stopped_writer(claim, &last)
         {
             self.view = QueueView::at(tail.max, Some(last), since_boot());
-            // So that a restart finds the same result.
+            // Save this, so that a restart detects the loss too.
             claim.state.needs_reset = true;
             self.save(claim).await?;
             // The announcement registers this process, although it journals no message.
@@ -77,8 +77,9 @@ impl Worker {
         Ok(true)
     }
 
-    /// The entry that an announcement would follow, if changes are missing. Waits while they may
-    /// still become readable, or their writer may be the running original of this directory.
+    /// If changes are missing, returns the entry that a refill announcement would follow. Waits
+    /// while they may still become readable, or while this directory may be a copy of a running
+    /// one.
     async fn await_evidence(
         &self,
         claim: &Claim,
@@ -91,7 +92,7 @@ impl Worker {
         loop {
             let Some(last) = tail.last.clone() else { return Ok(None) };
             if !self.lacks_changes(claim, &last.header, replication) {
-                // Another proxy may have claimed the queue without them meanwhile.
+                // Another proxy may have claimed the queue without the changes meanwhile.
                 return Ok(Some(last).filter(|it| has_waited && lacks_records(claim, &it.header)));
             }
             let last = self.lost_own_entry(claim, &last.header).unwrap_or(last);
@@ -121,7 +122,8 @@ impl Worker {
     /// This directory's last entry, if the broker has lost its claim too.
     fn lost_own_entry(&self, claim: &Claim, remaining: &EntryHeader) -> Option<LastEntry> {
         let mut own = self.view.last.clone().unwrap_or_else(|| claim.state.last.clone());
-        // The former owner may have resumed, but the clocks are too coarse for a handback.
+        // A newer timestamp means that the former owner may have resumed. Timestamps are too coarse
+        // to order a handback, so a release always counts as earlier.
         let is_earlier =
             remaining.wall_ms < own.header.wall_ms || remaining.kind == EntryKind::Release;
         let is_older = is_earlier && remaining.sequence < own.header.sequence;
@@ -146,7 +148,8 @@ impl Worker {
         !state.is_loaded && (is_behind || needs_refill)
     }
 
-    /// Whether the entry is this directory's, and not that of a running original.
+    /// Whether a process on this directory wrote the entry, and cannot still be running on the
+    /// directory that this one may be copied from.
     fn is_from_stopped_writer(&self, claim: &Claim, last: &LastEntry) -> bool {
         let header = &last.header;
         let own = &self.context.process;

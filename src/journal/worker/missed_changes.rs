@@ -1,6 +1,6 @@
 //! Applies the cancels and reschedules that a standby has confirmed in place of this proxy.
 //!
-//! The standby records each change in the queue. It concerns this proxy only if that has
+//! The standby records each change in the queue. The changes matter only for this proxy's
 //! unjournaled messages, which the standby could not find. Usually there are none, and nothing is
 //! read.
 
@@ -40,7 +40,7 @@ enum Action {
 pub(super) struct MissedChanges {
     /// The changes up to this entry are applied. `None`: they are read from the base.
     position: Option<LastEntry>,
-    /// By each [`KeyRequest::selector_hash`] that selects them.
+    /// The unjournaled messages, indexed by each [`KeyRequest::selector_hash`] that matches them.
     messages: HashMap<u64, Vec<Unjournaled>>,
     /// The log positions of the messages that the next pass adds.
     unlisted: Range<u64>,
@@ -50,7 +50,7 @@ pub(super) struct MissedChanges {
 }
 
 impl MissedChanges {
-    /// For a directory without a claim, whose earlier processes have stored these messages.
+    /// Reads the changes from the base. `unlisted` is the log range of the messages to check.
     pub(super) fn from_base(unlisted: Range<u64>) -> Self {
         Self { position: None, messages: HashMap::new(), unlisted, is_ordered: false }
     }
@@ -63,7 +63,8 @@ impl MissedChanges {
         }
     }
 
-    /// The messages that were accepted until `covers_until_ms` precede the change.
+    /// Adds an action for each matching message that precedes the change. On the first pass, those
+    /// are the messages accepted up to `covers_until_ms`.
     fn select(
         &self,
         change: KeyChange,
@@ -161,7 +162,7 @@ impl Worker {
             let order = PageOrder::Lsn(missed.unlisted.clone());
             let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
             for (_, held) in &page.messages {
-                // A message from another store has been changed there.
+                // Skip messages from another store: the changes were applied there.
                 if held.id.0 >= first_id && !held.hold.has_origin() {
                     missed.add(held);
                 }

@@ -28,7 +28,7 @@ impl Worker {
         self.context.parts.overrides.change(change).await.context("cannot write steering.json")
     }
 
-    /// Shares what the queue says about renames with the other queues. Call it at the queue's end.
+    /// Merges the queue's renames and moves into the overrides. Call it at the queue's end.
     pub(super) async fn adopt_locations(&self, standby: &Standby) -> anyhow::Result<()> {
         let Some(replay) = &standby.replay else { return Ok(()) };
         let locations = replay.overrides.locations();

@@ -50,7 +50,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Only the copies have all messages, and only the queue says which of them are pending.
+    /// Reports an interrupted load, which cannot resume offline: only the queue shows which copies
+    /// are still pending. Sets the copies aside after a forced redirect or a drop.
     async fn handle_interrupted_load(
         &mut self,
         claim: &mut Claim,
@@ -75,7 +76,7 @@ impl Worker {
         self.save(claim).await
     }
 
-    /// Whether another proxy or an operator has been responsible for the queue since.
+    /// Whether the roster shows another owner, or the queue's removal, after the last known entry.
     fn has_passed_on(&self) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let listing = overrides.listing(&self.queue.journal, &self.queue.broker);
@@ -111,8 +112,8 @@ impl Worker {
         }
     }
 
-    /// Sets the messages aside that a later owner may have completed. Unless their delivery
-    /// `is_forced` or the queue has left the roster, they wait for the broker to tell.
+    /// Sets aside the messages that a later owner may have completed. Does so only if `is_forced`
+    /// or the queue has left the roster. Otherwise they wait until the broker returns.
     pub(super) async fn set_outdated_messages_aside(
         &mut self,
         claim: &mut Claim,
@@ -140,7 +141,7 @@ impl Worker {
         if until_ms > last_entry_ms && !is_dropped_in_use {
             let owner = overrides.listed_owner(journal, broker).unwrap_or(journal).to_owned();
             self.set_aside_accepted_before(claim, until_ms, &owner).await?;
-            // Until the next count, the old one would list the queue again.
+            // Clear the stale count, which would add the queue to the roster again.
             self.report(|it| it.totals = BrokerTotals::default());
         }
         self.report(|it| it.checked_until_ms = Some(until_ms));

@@ -14,14 +14,15 @@ use crate::store::Held;
 
 pub(super) struct OldCopies {
     copies: Arc<Copies>,
-    /// That of the last entry that they include.
+    /// The header of the last entry that the copies include.
     header: EntryHeader,
     /// The broker has lost changes that were copied, and the queue ended at this offset.
     truncated_at: Option<u64>,
 }
 
 impl OldCopies {
-    /// Whether a proxy without the owner's directory has taken what was left of the queue.
+    /// Whether the queue may lack these messages, because another directory claimed it after a
+    /// loss.
     fn may_be_missing_from(&self, latest: &EntryHeader) -> bool {
         let has_new_owner = latest.owner != self.header.owner;
         latest.lineage != self.header.lineage
@@ -53,7 +54,7 @@ impl Worker {
             old.truncated_at = truncated_at.or(old.truncated_at);
         } else if truncated_at.is_some() || replay.copies.len() > 0 {
             let copies = Arc::clone(&replay.copies);
-            // The next process continues these, and so finds the same loss.
+            // The next process reopens these copies, and so detects the same loss.
             *self.queue.old_copies.lock() = Arc::downgrade(&copies);
             copies.flush_or_warn().await;
             standby.old_copies = Some(OldCopies { copies, header: header.clone(), truncated_at });
@@ -96,7 +97,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Saves what this proxy has of a queue that an operator has given up.
+    /// Sets aside this proxy's copies of a queue that an operator has given up.
     pub(super) async fn set_dropped_copies_aside(
         &mut self,
         standby: &mut Standby,

@@ -41,7 +41,7 @@ struct Session {
     overrides_version: Option<u64>,
     /// When the position was saved, and [`EntryHeader::changes`] at that time.
     saved: (Duration, u64),
-    /// More than the position has changed since.
+    /// State other than the position has changed since the last save.
     is_state_changed: bool,
 }
 
@@ -80,8 +80,8 @@ impl Worker {
         Ok(session.mode_after_retire.map_or(ClaimStatus::Kept, |_| ClaimStatus::Ended))
     }
 
-    /// A forced redirect applies until the broker accepts an entry. Otherwise one that serves only
-    /// reads would suspend deliveries and cancels during every attempt to write.
+    /// A forced redirect applies until the broker accepts an entry. Otherwise a broker that serves
+    /// only reads would suspend deliveries and cancels during every attempt to write.
     async fn probe_if_forced(
         &mut self,
         claim: &mut Claim,

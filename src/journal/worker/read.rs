@@ -76,7 +76,7 @@ impl Worker {
             && page.entries.len() < READ_AHEAD_ENTRIES
         {
             let offset = self.view.next + page.entries.len() as u64;
-            // The next read meets the same error.
+            // Ignore an error here: the next read reports it.
             let Ok(Some(next)) = self.read_at(connection, offset).await else { break };
             page.entries.extend(next.entries);
             page.bytes += next.bytes;

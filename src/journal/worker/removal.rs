@@ -24,19 +24,20 @@ use crate::store::{
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// New messages for the queue are not delivered during that wait.
+/// The longest wait for a later owner's progress, in leases. The queue's new messages are not
+/// delivered meanwhile.
 const MAX_SUCCESSOR_WAIT_LEASES: u32 = 4;
 
 /// What the queue knows about this directory's messages.
 #[derive(Debug, Clone, Copy)]
 enum Knowledge {
-    /// `is_complete`: it or its running owner still has every pending message.
+    /// `is_complete`: the queue or its running owner still has every pending message.
     /// `diverged_at`: from there on, the coverage may describe a copy of the directory.
     /// `journaled_before`: see [`crate::journal::owner_state::OwnerState::journaled_before`].
     Covers { coverage: Coverage, is_complete: bool, diverged_at: u64, journaled_before: u64 },
     /// It may have had them, but does not remember this directory.
     Forgotten,
-    /// It cannot be read, and a later owner may have had the messages from before this time.
+    /// The queue cannot be read, and a later owner may have had the messages from before this time.
     Unreadable { until_ms: EpochMs },
 }
 
@@ -95,7 +96,7 @@ impl Worker {
             return Ok(ClaimStatus::Kept);
         }
         let mut tail = self.read_tail(connection).await?;
-        // Before the copy too, which may outlast a standby's takeover timeout.
+        // Also check before copying, which may take longer than a standby's takeover timeout.
         let mut lacks_changes = self.report_lost_changes(claim, connection, &mut tail).await?;
         if let Some(last) = tail.last.as_ref().filter(|_| tail.is_complete())
             && last.header.owner == claim.state.owner()
@@ -130,10 +131,10 @@ impl Worker {
         let owner: Arc<str> = latest.writer.as_str().into();
         let unjournaled_from = knowledge.unjournaled_from().min(limit);
         self.begin_missed_changes(claim, connection, unjournaled_from).await?;
-        // Only a loaded directory finds a divergence again.
+        // A restart detects a divergence only if the state is still marked as loaded.
         let is_repeatable = !state.needs_reset && claim.diverged_at.is_none();
         if tail.last.is_some() && is_repeatable && !self.is_done() {
-            // A restart may find no other owner's entry, and must not resume with what is left.
+            // A restart may find no other owner's entry, and must not resume with a partial store.
             self.save_as_unloaded(claim).await?;
         }
         self.queue.outbox.lock().begin_removal(Arc::clone(&owner), TimerId(unjournaled_from));
@@ -181,7 +182,7 @@ impl Worker {
         self.save_task(claim, None, Urgency::Required).await
     }
 
-    /// The claim stays, so that the queue decides about its owner if the broker returns.
+    /// Keeps the claim, so that the queue's entries decide the owner if the broker returns.
     pub(super) async fn set_aside_accepted_before(
         &mut self,
         claim: &mut Claim,

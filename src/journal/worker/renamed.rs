@@ -19,8 +19,9 @@ use crate::journal::host::Connection;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RULED_OUT: usize = 16;
-/// A retire entry makes standbys forget which transactions were held, so it waits until brokers
-/// have stopped checking back, which takes about 15 minutes.
+/// How long a queue stays in use after a move. A retire entry makes standbys forget which
+/// transactions were held, so it must wait until brokers have stopped checking back, which takes
+/// about 15 minutes.
 const MIN_CONTINUATION_MS: i64 = 3_600_000;
 
 impl Worker {
@@ -44,8 +45,8 @@ impl Worker {
         });
     }
 
-    /// Adopts what has been recorded since the connection was opened. Returns false if the queue
-    /// must be looked for on another broker.
+    /// Updates the location from the current overrides. Returns false if the queue must be looked
+    /// for on another broker.
     pub(super) fn follow_location(&mut self) -> bool {
         let Some(used) = &self.location else { return true };
         let latest = self.context.other_location(&self.queue);
@@ -54,8 +55,8 @@ impl Worker {
         true
     }
 
-    /// Returns whether the other broker has the queue. If not, fails unless this proxy knows none
-    /// of its entries.
+    /// Returns whether the other broker has the queue. A missing queue is an error if this proxy
+    /// has seen any of its entries.
     pub(super) async fn find_at_location(
         &mut self,
         phase: &Phase,
@@ -79,7 +80,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// Until this queue was known, the other queues in its topic took its entries for foreign ones.
+    /// Resets the invalid entry counts of the topic's other queues. They counted this queue's
+    /// entries as invalid until it was known.
     fn clear_warnings_of(&self, broker: &str) {
         for queue in self.queues.all().iter().filter(|it| it.journal == self.queue.journal) {
             if self.context.other_location(queue).is_some_and(|it| it.broker == broker) {

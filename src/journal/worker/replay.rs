@@ -38,7 +38,7 @@ pub(super) struct Replay {
     pub(super) gap: Option<(u64, Option<Unreadable>)>,
     /// The owner has not written all its messages again, as of the queue's latest known entry.
     pub(super) is_refilling: bool,
-    /// It has reached the end of the queue before.
+    /// The replay has reached the end of the queue at least once.
     has_caught_up: bool,
 }
 
@@ -51,7 +51,7 @@ impl Replay {
         matches!(self.gap, Some((_, Some(_))))
     }
 
-    /// Takes what the copies do not store. Returns whether there were overrides.
+    /// Applies the overrides and the lists of last holds. Returns whether there were overrides.
     fn keep_other_records(&mut self, records: &[(Record, Bytes)]) -> bool {
         let mut has_overrides = false;
         for (record, _) in records {
@@ -88,7 +88,7 @@ impl Replay {
 }
 
 impl Worker {
-    /// Positions the view where the copies can be continued.
+    /// Positions the view after the entries that the copies reflect, or starts a new replay.
     pub(super) async fn prepare_replay(
         &mut self,
         standby: &mut Standby,
@@ -106,14 +106,15 @@ impl Worker {
         file_stem(&self.queue.journal, &self.queue.broker)
     }
 
-    /// Takes the copies of an earlier process, as if this one had been disconnected since. Returns
-    /// whether continuing them is better than a replay from the base.
+    /// Reopens the copies of an earlier process, and treats the restart like a reconnect. Returns
+    /// whether resuming from them is better than a replay from the base.
     async fn restore_replay(
         &mut self,
         standby: &mut Standby,
         connection: &Connection,
     ) -> anyhow::Result<bool> {
-        // After a crash their last entry may be old, and then a snapshot of the broker has it too.
+        // Do not reuse the copies on another broker. After a crash their last entry may be so old
+        // that a snapshot of the broker has it too.
         if self.location.is_some() {
             self.queue.saved_copies.lock().take();
             return Ok(false);
@@ -168,7 +169,7 @@ impl Worker {
             Some(table) => Copies::reopen(table)?,
             None => None,
         };
-        // An account does not trust the copies of an unencrypted journal.
+        // A proxy with an account does not trust the copies of an unencrypted journal.
         Ok(saved.filter(|saved| {
             let last = &saved.position.last;
             let key_ids = [last.key_id, last.header.base.key_id];

@@ -42,8 +42,8 @@ enum NextStep {
     GiveUp,
 }
 
-/// Whether a standby may own this queue. `waiting` is the kind of the last entry in the queue that
-/// waits for it.
+/// Whether a standby may own `queue`. `waiting` is the kind of the last entry in the caller's
+/// queue.
 fn may_be_with_standby(queue: &Queue, waiting: EntryKind) -> bool {
     let mode = queue.mode();
     let has_other_owner = queue.has_other_owner();
@@ -155,8 +155,8 @@ impl Worker {
         })
     }
 
-    /// Whether the last writer may have run on the original of this directory, with a lease that
-    /// outlasted this process's start. Only a load marks its deliveries as possible.
+    /// Whether this directory may be a copy, and the proxy on the original may have had a lease
+    /// after this process started. Only a load marks the affected messages as possibly sent.
     fn may_have_delivered_since_start(&self, claim: &Claim) -> bool {
         let until_ms = self.view.header().map(EntryHeader::delivered_until_ms);
         // A queue that must be refilled cannot be loaded.
@@ -165,9 +165,9 @@ impl Worker {
             && until_ms > Some(self.context.started_ms)
     }
 
-    /// Whether the first resume after a start must wait for the proxy's other queues. A standby that
-    /// owns one of them may respond for this queue too, from a list that a new message would
-    /// outdate. See `journal/unreachable_queues.rs`.
+    /// Whether the first resume after a start must wait for the proxy's other queues. A standby
+    /// that owns one of them may respond for this queue too, using its list of last holds. A new
+    /// message would make that list stale. See `journal/unreachable_queues.rs`.
     fn awaits_handbacks(&self) -> bool {
         let last = self.view.header().filter(|it| it.process != self.context.process.id);
         let kind = last.map(|it| it.kind).filter(|_| self.queue.is_own());
@@ -190,8 +190,8 @@ impl Worker {
         claim: &mut Claim,
         connection: &Connection,
     ) -> anyhow::Result<bool> {
-        // A queue that is refilled whatever the result must say so before a standby's takeover
-        // timeout ends.
+        // Do not wait if a refill is needed anyway. It must be announced before a standby's
+        // takeover timeout ends.
         let index_lag = if claim.state.needs_reset { Duration::ZERO } else { INDEX_LAG };
         if self.verify_view(connection, index_lag).await? {
             return Ok(true);
@@ -252,7 +252,7 @@ impl Worker {
         entries: Vec<Entry>,
     ) -> anyhow::Result<NextStep> {
         let position = self.view.last.clone().filter(|it| it.header.is_last_part);
-        // A process saves its unreplicated cancels before it appends again.
+        // Only the last entry matters: a process saves unreplicated cancels before its next append.
         let mut last_entry_cancel_ms = None;
         let mut tombstones = Tombstones::new();
         let mut result = Ok(NextStep::Resume);

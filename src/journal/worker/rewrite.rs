@@ -55,7 +55,7 @@ struct Selection {
 
 enum Listed {
     Messages(MessagePage),
-    /// With the due time at which the next page starts.
+    /// A page of cancels, and the due time at which the next page starts.
     Cancels(Vec<CancelRecord>, Option<EpochMs>),
 }
 
@@ -68,14 +68,14 @@ struct Page {
     stored_end: u64,
 }
 
-/// How far the rewrites have got, beyond what the header says. It outlasts a connection.
+/// The rewrite progress that the header does not record. It is kept across reconnects.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RewriteProgress {
     /// The base and the cursor of the current pass.
     pass: Option<(Base, Option<Place>)>,
     /// The due time from which cancels remain to be appended.
     cancels_from_ms: Option<EpochMs>,
-    /// Whether they have been started for the current backfill.
+    /// Whether the current backfill has started to append the cancels.
     has_backfill_cancels: bool,
 }
 
@@ -296,8 +296,8 @@ impl Worker {
         }
     }
 
-    /// Whether a pass can still wait. Once the broker deletes the base, the copies of all older
-    /// messages are gone, not only those of the damaged ones.
+    /// Whether a pass can still be postponed to keep the journal's copies of corrupt messages. Once
+    /// the broker deletes the base, the copies of all older messages are lost.
     fn can_keep_base(&self, connection: &Connection, header: &EntryHeader) -> bool {
         let age = Duration::from_millis(self.context.wall_ms().abs_diff(header.base.wall_ms));
         age < 2 * connection.facts().compaction_period() && !self.report(|it| it.has_expired_base)
@@ -346,7 +346,7 @@ async fn list(
     }
     let page = context.store().list(&selection.lane_broker, selection.order, true).await?;
     if let Some(loss) = page.losses.first() {
-        // Only a compaction drops the copies of what is left out.
+        // Only a compaction drops the journal's copies of the unreadable messages.
         ensure!(
             !keeps_base || purpose != Purpose::Compaction,
             "{loss}. The journal may have the only copies: restart on an empty data directory to \

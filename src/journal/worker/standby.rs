@@ -107,7 +107,7 @@ impl Worker {
         Ok(None)
     }
 
-    /// A successful read does not end the report of a failed append.
+    /// A successful read does not clear the report of a failed append.
     fn report_standby(&self, standby: &Standby, watch: &OwnerWatch, obstacle: Option<String>) {
         match obstacle {
             Some(cause) => self.set_obstacle(cause),
@@ -116,10 +116,10 @@ impl Worker {
         }
     }
 
-    /// An owner that has not written during this connection may be unable to, because the broker is
-    /// busy. It may be about to announce that entries were lost, so its silence counts only from
-    /// the time at which the broker has stored something. A broker that does not replicate is probed
-    /// until the takeover timeout ends. A rejected probe restarts that timeout.
+    /// Whether the broker has accepted writes for long enough that the owner's silence counts. A
+    /// busy broker may keep the owner from announcing lost entries, so the wait starts with the
+    /// first stored probe. A broker that does not replicate is probed until the takeover timeout
+    /// ends. A rejected probe restarts that timeout.
     async fn could_owner_have_written(
         &self,
         standby: &mut Standby,
@@ -213,7 +213,8 @@ impl Worker {
         })
     }
 
-    /// The operator has not seen any obstacle that follows once the owner has removed this one.
+    /// Cancels a forced takeover once a running owner has cleared the obstacle. It must not apply
+    /// to a later obstacle, which the operator has not seen.
     fn expire_forced_takeover(&self, standby: &Standby, watch: &OwnerWatch) {
         if watch.is_alive && self.explain_untrusted_copies(standby).is_none() {
             self.queue.skips_unreadable.store(false, Ordering::Release);
@@ -304,7 +305,8 @@ impl Worker {
         self.queue.is_own() && self.view.header().is_some_and(|it| !self.is_writer(it))
     }
 
-    /// The owner's store may be the only complete copy, which a handback would remove.
+    /// Why this proxy must not request a handback: the owner's store may be the only complete copy,
+    /// and a handback would remove it.
     async fn explain_no_handback(
         &self,
         standby: &Standby,

@@ -1,5 +1,6 @@
-//! A queue that has lost all its entries does not show whether a standby took it over, and has
-//! since delivered or cancelled this directory's messages. Its offsets or the peers' rosters do.
+//! Checks whether a standby took over a queue that has since lost all its entries. That standby may
+//! have delivered or cancelled this directory's messages. The check uses the queue's offsets and
+//! the peers' rosters.
 
 use std::sync::atomic::Ordering;
 
@@ -62,8 +63,8 @@ impl Worker {
         Some(format!("the broker has deleted or lost all entries, and {cause}. {hint}"))
     }
 
-    /// Why this proxy must not start a queue without entries anew. Every former owner would then set
-    /// its messages aside. An unknown queue may be new, so no silent peer blocks it.
+    /// Why this proxy must not claim a queue without entries: its former owners would set their
+    /// messages aside. A queue that is in no roster may be new, so a silent peer does not block it.
     pub(super) async fn explain_listed_owner(&self) -> Option<String> {
         let is_forced = self.queue.skips_unreadable.load(Ordering::Acquire);
         let peers = &self.context.parts.peers;
@@ -88,7 +89,7 @@ impl Worker {
             return Ok(is_in_group.then_some(LaterOwner::Unknown));
         }
         let of_peers = peers.fetch_overrides().await.into_complete()?;
-        // They may say that the queue has left the roster.
+        // The peers' overrides may say that the queue has left the roster.
         let merged = self.context.parts.overrides.merge(&of_peers).await;
         merged.map_err(|err| format!("cannot write steering.json: {err}"))?;
         Ok(self.other_listed_owner(&of_peers).map(LaterOwner::Listed))
