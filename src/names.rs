@@ -37,12 +37,13 @@ pub(crate) struct NameService {
     metrics: NameMetrics,
     table: Arc<NameTable>,
     send_rounds: RoundQueue,
-    /// Separate, because the search of a `keep` waits for commits. Half messages and imports use it too.
+    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
+    /// and imports use it too.
     commit_rounds: RoundQueue,
 }
 
 impl NameService {
-    /// Also returns its task.
+    /// Returns the service and its background task.
     pub(crate) fn new(
         timers: Arc<TimerService>,
         peers: Arc<Peers>,
@@ -75,7 +76,7 @@ impl NameService {
         !self.peers.is_enabled() && self.journal.is_none()
     }
 
-    /// Keeps the names' entries until holds that a slow disk has not confirmed can be found.
+    /// Keeps the names' table entries until the store has synced, so lookups can find their holds.
     fn keep_until_synced(&self, names: Vec<NameUse>) {
         let store = self.timers.store.clone();
         tokio::spawn(async move {

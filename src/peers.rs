@@ -79,7 +79,7 @@ pub(crate) struct Peers {
     failures: Mutex<BTreeMap<String, String>>,
     tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
-    /// Gives the journal scope. The flag says whether this proxy has `--standby-for`.
+    /// The source of the journal scope, and whether this proxy has `--standby-for`.
     journal: OnceLock<(ScopeSource, bool)>,
     /// The journal scopes of the peers in the last round.
     last_scopes: ArcSwap<Vec<JournalScope>>,

@@ -19,14 +19,14 @@ use crate::store::{KeyRequest, Replacement};
 use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
 use crate::util::slowdown::RequestTimeout;
 
-/// Less than a peer waits for the response.
+/// Shorter than the time for which a peer waits for the response.
 pub(super) const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// A name has one message, apart from those of unfinished sends.
 const MAX_KEY_HASHES: usize = 16;
-/// A round is over by then.
+/// How long a transfer still counts as running after its end. Longer than any round.
 const TRANSFER_MARGIN_MS: i64 = 5_000;
 
-/// The word by which lookups find the messages of a name.
+/// The key under which the messages of a name are indexed.
 fn mark_of(of: &TopicAndName) -> String {
     Mark::Name(&of.name).to_string()
 }
@@ -58,12 +58,13 @@ impl NameService {
             }
         };
         let mut results = join_all(steps.iter().map(run)).await;
-        // After the search, because a message leaves its floor before it disappears.
+        // Read the floors after the search, because a message's floor is written before it is
+        // removed.
         self.find_floors(steps, &mut results).await;
         NameResults { results }
     }
 
-    /// Also returns the records.
+    /// Searches this proxy's store for the name. Returns the result and the matching records.
     pub(super) async fn find_here(
         &self,
         of: &TopicAndName,
@@ -73,7 +74,7 @@ impl NameService {
         if search.awaits_commits && !self.timers.commits.wait(&[hash()]).await.is_empty() {
             return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
         }
-        // Before the lookup: once the entry is gone, its withdrawals have ended.
+        // Read the table before the store: if the entry is gone, its withdrawals have finished.
         let running = self.table.find(of);
         let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
@@ -97,13 +98,13 @@ impl NameService {
         if let Some((journal, newest)) =
             self.journal.as_ref().zip(newest).filter(|_| search.wants_floor)
         {
-            // It can make a commit void, so its append gets time to finish.
+            // This message can make a commit void, so wait for it to be journaled.
             drop(Box::pin(journal.confirm(&newest.held.hold.lane, newest.lsn)).await);
         }
         (result, records)
     }
 
-    /// Those of the messages that are pending, or that another request has withdrawn for now.
+    /// The records of the name's messages that are pending or temporarily withdrawn.
     async fn open_records(
         &self,
         of: &TopicAndName,
@@ -207,7 +208,7 @@ impl NameService {
         Ok(records)
     }
 
-    /// For a send that has had the name to itself, so that its search is still valid.
+    /// Withdraws the records from an earlier search. Valid only if no other request used the name.
     pub(super) async fn withdraw_found(
         &self,
         of: &TopicAndName,
@@ -270,7 +271,8 @@ impl NameService {
             result.undecided =
                 self.timers.explain_unreplicated(history_query_of(of), deadline).await;
         }
-        // The others have a history entry, because another request or a delivery came first.
+        // Count only this request's withdrawals. Messages that completed earlier have a history
+        // entry.
         let is_own = |it: &&Timer| {
             matches!(it.state, TimerState::Cancelled | TimerState::MaybeDelivered)
                 && it.history.is_none()

@@ -13,7 +13,7 @@ use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
 use crate::api::{Merged, path};
 use crate::peers::Extent;
 
-/// One slow message must not delay all sends, and a peer must not get a connection for each.
+/// Several rounds keep a slow message from delaying all sends. The limit bounds peer connections.
 const MAX_CONCURRENT_ROUNDS: usize = 8;
 /// A round takes no further send once it has this many steps.
 pub(super) const ROUND_STEPS: usize = 1_024;

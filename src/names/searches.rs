@@ -24,8 +24,9 @@ impl NameService {
     /// For each message of an import: whether a later request has replaced it, or why that is
     /// unknown. `None` if this proxy's store cannot be searched.
     ///
-    /// A file may be of any age, so the floors apply to it. The message of an evacuation is pending,
-    /// and a `keep` may have returned it. It yields only to a later one that is durably pending.
+    /// A file may be of any age, so the floors apply to it. The message of an evacuation is
+    /// pending, and a `keep` may have returned it. Only a later message that is durably pending
+    /// replaces it.
     pub(crate) async fn find_replaced(
         &self,
         messages: &[(TopicAndName, Stamp)],
@@ -39,7 +40,8 @@ impl NameService {
         });
         let mut replaced = Vec::with_capacity(messages.len());
         for page in messages.chunks(ROUND_STEPS) {
-            // The search can miss both messages of a concurrent replace, but the entry sees it.
+            // The search can miss both messages of a concurrent replace. The table entry records
+            // it.
             let names: Vec<_> = page.iter().map(|(of, _)| self.table.enter(of.clone())).collect();
             let steps =
                 names.iter().map(|it| NameStep { of: it.of.clone(), action: action.clone() });

@@ -1,4 +1,4 @@
-//! Applies the members of a send that has names.
+//! Handles a send that contains named messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
-/// A later send is rejected: its producer may have given up, and sent a newer message.
+/// A send that takes longer is rejected: its producer may have given up and sent a newer message.
 pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_000);
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
@@ -34,14 +34,14 @@ pub(crate) enum Member {
     Cancel(String),
 }
 
-/// A request that has its place among the others with its names.
+/// A request that is queued in arrival order with the other requests for its names.
 pub(crate) struct NamedSend {
     broker: String,
     /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
     names: Vec<NameUse>,
-    /// [`NameUse::floor`] for each of them, at the request's arrival.
+    /// The [`NameUse::floor`] of each name when the request arrived.
     floors: Vec<Stamp>,
     arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
@@ -50,15 +50,15 @@ pub(crate) struct NamedSend {
 }
 
 pub(crate) struct Applied {
-    /// One for each member. That of a cancel has the id 0.
+    /// One outcome for each member. A cancel's outcome has the id 0.
     pub(crate) outcomes: Vec<Outcome>,
     /// How many members were passed to the store.
     pub(crate) submitted: usize,
-    /// How many were not, because their name had a message.
+    /// How many `keep` members were not stored, because their name already had a message.
     pub(crate) kept: usize,
-    /// Set if a broker may have a message that a cancel has found.
+    /// Set if a cancel may have come too late to stop a delivery.
     pub(crate) late: Option<String>,
-    /// Set if an older message may still arrive.
+    /// Set if an older message may still be delivered.
     pub(crate) undecided: Option<String>,
 }
 
@@ -77,7 +77,7 @@ struct NamePlan {
     current: Option<Source>,
     cancels_below: Option<Stamp>,
     replaces_below: Option<Stamp>,
-    /// That of the last submitted message, or zero.
+    /// The latest due time of the last submitted message, or zero.
     latest_due_ms: EpochMs,
 }
 
@@ -332,13 +332,14 @@ impl NameService {
         Ok(stamp)
     }
 
-    /// One result for each name. For a proxy on its own, also the records of a single name.
+    /// Returns one result for each name. Without peers or a journal, it may also return the records
+    /// of a single name.
     async fn search(
         &self,
         send: &NamedSend,
         search: NameSearch,
     ) -> Result<(Vec<NameResult>, Option<Vec<Found>>), String> {
-        // A survivor must outlast the withdrawals of the earlier sends.
+        // A `keep` must not return a message that an earlier send is about to withdraw.
         for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
             earlier.finished.wait().await;
         }
@@ -386,7 +387,7 @@ impl NameService {
         }
     }
 
-    /// Whether a new message would be lost with this proxy, although it has a journal.
+    /// Whether the journal is enabled and a new message has not reached it.
     fn lacks_journal(&self, broker: &str, stored: &[Outcome]) -> bool {
         stored.iter().any(|outcome| match (outcome, &self.journal) {
             (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
@@ -394,7 +395,8 @@ impl NameService {
         })
     }
 
-    /// These tombstones follow the unjournaled holds, so no takeover leaves a name without a message.
+    /// Withdraws only the messages in the send's journal queue. Their tombstones follow the
+    /// unjournaled holds there, so a takeover cannot leave a name without a message.
     async fn withdraw_from_own_queue(
         &self,
         send: &NamedSend,

@@ -15,25 +15,25 @@ use crate::sync::Mutex;
 #[derive(Default)]
 pub(super) struct NameTable {
     entries: Mutex<HashMap<TopicAndName, Entry>>,
-    /// See [`NameResult::latest_half`].
+    /// The latest stamp time of a half message of any name; see [`NameResult::latest_half`].
     latest_half: AtomicU64,
 }
 
 #[derive(Default)]
 struct Entry {
     users: usize,
-    /// How many users it has had.
+    /// The number of users since the entry was created.
     total_users: u64,
     /// Later stamps must be higher.
     highest: Stamp,
     /// The highest stamp below which a request has withdrawn messages.
     floor: Stamp,
-    /// See [`NameResult::recent_half`].
+    /// The stamp time of this name's latest half message; see [`NameResult::recent_half`].
     half: u64,
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
-    /// The latest message whose send has asked for a withdrawal, and how many have asked.
+    /// The highest replacement requested so far, and the number of requests.
     requested: (Replacement, u64),
     /// How many of those requests have been served.
     served: u64,
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     pub(super) finished: SetOnce<()>,
 }
 
-/// Keeps the entry of a name.
+/// A guard that keeps a name's entry in the table.
 pub(super) struct NameUse {
     table: Arc<NameTable>,
     pub(super) of: TopicAndName,
@@ -75,7 +75,7 @@ impl NameTable {
         NameUse { table: Arc::clone(self), of }
     }
 
-    /// What the running requests add to a search for the name.
+    /// The floor and the half message times that running requests contribute to a search.
     pub(super) fn find(&self, of: &TopicAndName) -> NameResult {
         let entry = self.entries.lock().get(of).map(|entry| (entry.floor, entry.half));
         let (highest, recent_half) = entry.unwrap_or_default();
@@ -83,8 +83,8 @@ impl NameTable {
         NameResult { highest, recent_half, latest_half, ..NameResult::default() }
     }
 
-    /// Enters all names at once, so that no two sends wait for each other. Also returns the sends
-    /// that this one follows.
+    /// Enters all names under one lock, so that two sends cannot deadlock. Also returns the
+    /// preceding sends of those names.
     pub(super) fn enqueue(
         self: &Arc<Self>,
         names: impl Iterator<Item = TopicAndName>,
@@ -111,8 +111,8 @@ impl NameTable {
 }
 
 impl Stamper<'_> {
-    /// For a `keep`: a stamp that lets an open transaction replace its message. `None` if there is no
-    /// such transaction.
+    /// A stamp just below that of the name's recent half message, so that the commit replaces the
+    /// message of a `keep`. `None` without such a half message, or if it has been superseded.
     pub(super) fn before_half(&self, name: &NameUse, found: &NameResult) -> Option<Stamp> {
         let time = found.recent_half.checked_sub(1)?;
         let highest = self.entries.get(&name.of)?.floor.max(found.highest);
@@ -169,8 +169,8 @@ impl NameUse {
         self.with_entry(|entry| (entry.floor <= stamp).then(submit))
     }
 
-    /// Lets whichever replace runs next withdraw what this message replaces too. Returns the
-    /// number of the request.
+    /// Registers a replace, so that the next replace to run does the withdrawal for both. Returns
+    /// the number of the request.
     pub(super) fn request_replace(&self, by: Replacement) -> u64 {
         self.with_entry(|entry| {
             let (highest, count) = entry.requested;
@@ -179,7 +179,7 @@ impl NameUse {
         })
     }
 
-    /// The latest and the number of the requests so far. `None` if this one has been served.
+    /// The highest replacement and the request count. `None` if request `number` has been served.
     pub(super) fn unserved_replaces(&self, number: u64) -> Option<(Replacement, u64)> {
         self.with_entry(|entry| (entry.served < number).then_some(entry.requested))
     }

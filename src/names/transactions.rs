@@ -1,5 +1,5 @@
-//! Commits a named transaction. Its place among the requests of its name is that of its half
-//! message, because the application cannot see when its commit arrives.
+//! Commits a named transaction. It is ordered among the requests for its name by its half message,
+//! because the application cannot see when its commit arrives.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::api::names::{
 use crate::clock::EpochMs;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
 
-/// Well above the 3 s after its half message in which a commit counts as prompt.
+/// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
 
 const FIND_HIGHEST: NameAction = NameAction::Find(NameSearch {
@@ -39,15 +39,15 @@ pub(crate) enum NamedCommit {
     },
 }
 
-/// The floor of a cancel outlasts the check-backs of every earlier half message. Long outages of a
-/// broker are only provided for while named transactions are in use.
+/// When the floor of a cancel expires. It must outlast the check-backs of all earlier half
+/// messages. It allows for a long broker outage only while named transactions are in use.
 pub(super) fn floor_until_ms(now_ms: EpochMs, found: &NameResult) -> EpochMs {
     let [usual_ms, longest_ms] = CHECK_BACK_WINDOWS_MS;
     (now_ms + usual_ms).max((found.latest_half / 1_000).cast_signed() + longest_ms)
 }
 
 impl NameService {
-    /// For a cancel over HTTP, which every proxy runs: makes the open transactions of these names void.
+    /// Voids the open transactions of these names. Every proxy runs this for a cancel over HTTP.
     pub(crate) async fn cancel_transactions(
         &self,
         topic: &str,
@@ -100,7 +100,7 @@ impl NameService {
         Ok(Some((outcome, held)))
     }
 
-    /// Withdraws the messages that a committed one replaces. Call it once that is journaled.
+    /// Withdraws the messages that a committed one replaces. Call it once the new one is journaled.
     pub(crate) async fn finish_commit(
         &self,
         (of, stamp): (TopicAndName, Stamp),

@@ -1,4 +1,4 @@
-//! Which processes respond at the addresses of `--peers`.
+//! Tracks which processes respond at the addresses of `--peers`.
 //!
 //! A request must reach every proxy, but a load balancer passes it to only one. So an address that
 //! may be load-balanced counts as a peer that has not responded.
@@ -50,7 +50,7 @@ enum Identity {
     LoadBalanced,
 }
 
-/// How a response names a load-balanced address among the peers that have not responded.
+/// The label of a load-balanced address in a response's `unanswered` list.
 pub(super) fn label(address: SocketAddr) -> String {
     format!("{address}{LABEL_SUFFIX}")
 }
@@ -65,7 +65,7 @@ impl PeerAddresses {
         Self { admin, own_process, responders: DashMap::new() }
     }
 
-    /// Records who has responded to a request from `sent_at`.
+    /// Records which process responded to a request that was sent at `sent_at`.
     pub(super) fn record(&self, address: SocketAddr, process: &str, sent_at: Instant) {
         let mut responders = self.responders.entry(address).or_insert_with(|| Responders {
             processes: VecDeque::new(),
@@ -95,18 +95,19 @@ impl PeerAddresses {
         processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
     }
 
-    /// Whether requests are sent to it.
+    /// Whether requests are forwarded to this address.
     pub(super) fn is_peer(&self, address: SocketAddr) -> bool {
         self.identity(address) == Identity::Peer
     }
 
-    /// Whether a new connection could show that it is load-balanced.
+    /// Whether a new connection could show that the address is load-balanced.
     pub(super) fn needs_sample(&self, address: SocketAddr) -> bool {
         self.identity(address) != Identity::Own
     }
 
-    /// The addresses that are load-balanced, or may be. An address that leads back here through
-    /// NAT looks the same. It is trusted only if this proxy has, or has had, other peers.
+    /// The addresses that are load-balanced, or may be. An address that reaches this proxy through
+    /// NAT looks like a load balancer. It is trusted only if this proxy has, or has had, other
+    /// peers.
     pub(super) fn load_balanced(
         &self,
         resolution: &Resolution,

@@ -22,7 +22,7 @@ pub(super) fn add_represented(scope: &mut JournalScope, members: &PeerMembers) {
     }
 }
 
-/// Those that have responded to one request.
+/// The peers without a store id that have responded to one request.
 #[derive(Clone, Default)]
 pub(super) struct LegacyPeers(HashSet<SocketAddr>);
 

@@ -135,7 +135,7 @@ impl FanOut {
     }
 
     /// The peers that did not respond. For messages: only those that may own some, and the journals
-    /// that are changing hands.
+    /// that are changing owners.
     fn missing_responses(&self) -> Vec<String> {
         let mut missing = self.unanswered.clone();
         let is_for_owners = self.extent.is_some() && !self.scopes.is_empty();
@@ -146,7 +146,7 @@ impl FanOut {
         let owners =
             Owners { scopes: &self.scopes, members: &members, is_in_group: peers.is_standby() };
         if !peers.is_enabled() {
-            // Its responses never cover another proxy.
+            // Without peers, a response is not expected to cover other proxies.
             return BTreeSet::from_iter(owners.unrecovered()).into_iter().collect();
         }
         missing = owners.missing(missing);
@@ -158,8 +158,8 @@ impl FanOut {
         missing.into_iter().collect()
     }
 
-    /// The candidates whose response the last round did not need, and that would only delay this
-    /// one. The synchronization finds out when they return.
+    /// The peers to skip: the last round did not need them, and they would only delay this one. The
+    /// background synchronization detects when they return.
     fn peers_to_skip(
         &self,
         peers: &Peers,
@@ -189,8 +189,8 @@ impl FanOut {
         self.follow_transfers(first, request, local).await
     }
 
-    /// The first round of a change whose limit applies to the total of all proxies, if only one has
-    /// pending matches. Then its own check is enough, and nothing needs to be counted first.
+    /// Runs the first round of a change with a group-wide limit, without counting first. This works
+    /// if only one proxy has pending matches, because that proxy can check the limit alone.
     ///
     /// `if_none` is `request` with the condition that nothing pending matches. `prepare` finds the
     /// local matches, and returns whether any may be pending, and the future that changes them.
@@ -345,7 +345,7 @@ impl FanOut {
         responses
     }
 
-    /// `stores` are those of the peers that have responded.
+    /// `stores` has the store ids of the peers that have responded.
     fn add_silent_members(
         &mut self,
         peers: &Peers,

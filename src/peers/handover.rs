@@ -1,7 +1,7 @@
-//! Repeats the requests that meet a queue between two owners.
+//! Retries the requests that arrive while a queue is changing owners.
 //!
 //! A planned stop or a handback leaves a queue without an owner for a fraction of a second. A crash
-//! looks the same at first, so only the requests at the beginning of such a state wait.
+//! looks the same at first, so requests wait only shortly after an owner goes missing.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::sync::Mutex;
 const MAX_WAIT: Duration = Duration::from_millis(1_500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The latest state in which an owner was missing.
+/// The latest period during which an owner was missing.
 #[derive(Default)]
 pub(super) struct Handover(Mutex<Option<Observed>>);
 
@@ -27,7 +27,7 @@ struct Observed {
 }
 
 impl Handover {
-    /// `missing` has the silent peers and the journals that are changing hands.
+    /// `missing` has the silent peers and the journals that are changing owners.
     pub(super) fn observe(&self, missing: Vec<String>, now: Duration) {
         if missing.is_empty() {
             return;

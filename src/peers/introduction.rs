@@ -13,7 +13,7 @@ use crate::api::client::Request;
 use crate::api::peers::{Introduction, PeerState};
 use crate::api::{header, path};
 
-/// The processes without this route, by address. They would log every attempt.
+/// The peer processes that lack the introduction endpoint, by address. They would log each attempt.
 pub(super) type OutdatedPeers = HashMap<String, Option<String>>;
 
 impl Peers {
@@ -38,7 +38,7 @@ impl Peers {
         }
         let states = responses.iter().filter_map(|(_, response)| response.json().ok());
         let serving = states.filter(|state: &PeerState| state.serving);
-        // The next one in a ring, so that no proxy gets the clients of all others.
+        // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving.min_by_key(|state| (state.store < self.store, state.store.clone()));
         self.serving_peer.store(next.map(Arc::new));
     }
@@ -48,7 +48,7 @@ impl Peers {
         self.serving_peer.load_full()
     }
 
-    /// Remembers a proxy that has the group's token, unless `--peers` leads to it.
+    /// Remembers a proxy that has the group's token, unless it is found through `--peers`.
     pub(crate) async fn accept_introduction(
         self: &Arc<Self>,
         introduction: Introduction,

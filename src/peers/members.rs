@@ -28,12 +28,12 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Whether an entry of `unanswered` stands for this member, which has that store id.
+    /// Whether `peer`, an entry of `unanswered`, refers to this member. `store` is its store id.
     pub(super) fn is_called(&self, store: &str, peer: &str) -> bool {
         peer == self.name || self.is_at(store, peer)
     }
 
-    /// Like [`Self::is_called`], but not for a host name, which may stand for further proxies.
+    /// Like [`Self::is_called`], but ignores the host name, which several proxies may share.
     pub(super) fn is_at(&self, store: &str, peer: &str) -> bool {
         peer == self.address.to_string() || peer.contains(store)
     }

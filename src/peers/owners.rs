@@ -10,9 +10,9 @@ use crate::api::journal::JournalScope;
 /// What the responding proxies own.
 pub(crate) struct Owners<'a> {
     pub(crate) scopes: &'a [JournalScope],
-    /// By store.
+    /// The known peers, by store id.
     pub(crate) members: &'a BTreeMap<String, Member>,
-    /// This proxy is a standby, so the journals tell of every proxy that has messages.
+    /// This proxy is a standby, so the journals identify every proxy that has messages.
     pub(crate) is_in_group: bool,
 }
 
@@ -50,7 +50,7 @@ impl Owners<'_> {
         !self.members_called(peer).all(|member| member.journal.iter().any(has_no_messages))
     }
 
-    /// What makes a request incomplete, if these peers have not responded.
+    /// The peers and journals that make a request incomplete, given the `unanswered` peers.
     pub(crate) fn missing(&self, mut unanswered: BTreeSet<String>) -> BTreeSet<String> {
         unanswered.retain(|peer| self.needs(peer));
         unanswered.extend(self.unrecovered());
@@ -69,7 +69,7 @@ impl Owners<'_> {
     /// The names of the owners that have not responded. Their addresses may be unknown.
     fn silent(&self) -> BTreeSet<&String> {
         let mut followed = self.scopes.iter().flat_map(|scope| &scope.followed);
-        // A proxy that does not read a queue learns of its next owner late.
+        // `holders` may be stale: a proxy that does not read a queue learns of a new owner late.
         if followed.all(|journal| self.is_owned(journal) || self.has_responded(journal)) {
             return BTreeSet::new();
         }

@@ -36,7 +36,7 @@ impl<T: Merge> Responses<T> {
         }
     }
 
-    /// Leaves only `silent` peers as missing, and no journals that are changing hands.
+    /// Keeps only the `silent` peers in `unanswered`, and drops journals that are changing owners.
     pub(crate) fn only_missing(mut self, silent: &BTreeSet<String>) -> Self {
         self.unanswered.retain(|name| silent.contains(name));
         self

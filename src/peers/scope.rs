@@ -5,13 +5,13 @@ use crate::api::journal::JournalScope;
 /// Which messages a request concerns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Any. A journal must be loaded whole.
+    /// Any message. A journal must be fully loaded.
     AllMessages,
-    /// Like [`Self::Names`], and its result depends on cancel records.
+    /// Like [`Self::Names`], but the result also depends on cancel records.
     Cancels,
-    /// Those with given ids or keys, which its lookups load first.
+    /// The messages with given ids or keys. Lookups load them on demand.
     Names,
-    /// A page of them, which is loaded first, their counts, or only the overrides.
+    /// One page of messages (loaded on demand), message counts, or only the overrides.
     Overview,
 }
 
@@ -21,10 +21,10 @@ pub(crate) type ScopeSource = Box<dyn Fn(Extent) -> Option<ScopeSnapshot> + Send
 /// Says whether a request may have missed a message since the snapshot was taken.
 pub(crate) type MissCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The scope before a request, which may miss a message that is loaded meanwhile.
+/// The scope at the start of a request. The request may miss a message that is loaded meanwhile.
 pub(crate) struct ScopeSnapshot {
     pub(crate) scope: JournalScope,
-    /// For the journals that are being loaded or may be handed back, and count as owned.
+    /// Checks for the journals that count as owned, but are being loaded or may be handed back.
     pub(crate) checks: Vec<(String, MissCheck)>,
 }
 

@@ -17,7 +17,7 @@ use crate::dispatch::overrides::Overrides;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerSurvey {
-    /// They have the roster.
+    /// The peers' overrides, which include the roster.
     pub(crate) overrides: Vec<Overrides>,
     pub(crate) queues: Vec<JournalQueue>,
     /// The peers that gave no valid response, and may be running.

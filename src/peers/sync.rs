@@ -36,7 +36,8 @@ impl Peers {
         guard: StartupGuard,
     ) {
         let mut guard = Some(guard);
-        // An earlier release stays behind, because it ignores what it does not know.
+        // Avoids repeating a push. An earlier release ignores unknown fields, so it never catches
+        // up.
         let mut last_push = None;
         let mut samples = FIRST_SAMPLES;
         let mut outdated = OutdatedPeers::new();
@@ -110,7 +111,7 @@ impl Peers {
         join_all(sampled.map(sample)).await;
     }
 
-    /// Fails unless every peer has saved them.
+    /// Sends the overrides to the peers. Fails unless every peer has saved them.
     pub(crate) async fn push_overrides(
         self: &Arc<Self>,
         overrides: &Overrides,
@@ -133,7 +134,7 @@ impl Peers {
         Merged { body, unanswered, problems }
     }
 
-    /// One for each peer that gave no valid response in the last round.
+    /// One condition for each peer that gave no valid response in the last round.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let condition = |(peer, cause): (&String, &String)| {
             if let Some(address) = parse_label(peer) {

@@ -26,7 +26,7 @@ use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), POLL_INTERVAL);
-/// For the whole exchange, including name lookups. Stock clients wait as long.
+/// The timeout for the whole request, including DNS lookups. Stock clients use the same value.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 

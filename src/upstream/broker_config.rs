@@ -40,13 +40,13 @@ pub(crate) struct BrokerConfig {
     /// `mappedFileSizeCommitLog`. A broker acknowledges a larger request, but does not store it.
     pub(crate) commit_log_file_size: Option<usize>,
     pub(crate) levels: DelayLevels,
-    /// Whether it now reports other levels, which take effect when it restarts.
+    /// Whether the broker reports new levels that take effect only when it restarts.
     pub(crate) has_pending_levels: bool,
     pub(crate) acl: BrokerAclMode,
     /// Whether it has ACL 2.0 enabled, which keeps the users and their permissions at the broker.
     pub(crate) has_acl_v2: bool,
     pub(crate) account: AccountStatus,
-    /// `None` if the broker has not shown its settings.
+    /// `None` if the broker has not returned its settings.
     pub(crate) store: Option<StoreSettings>,
     pub(crate) kind: BrokerKind,
     /// `brokerName`.
@@ -60,7 +60,7 @@ pub(crate) struct BrokerConfig {
 pub(crate) enum DelayLevels {
     #[default]
     NotReadYet,
-    /// The broker withholds its configuration, or that has no valid table.
+    /// The broker denies access to its configuration, or the configuration has no valid table.
     Unavailable,
     /// Milliseconds, level 1 first. Never empty.
     Table(Vec<i64>),
@@ -167,8 +167,8 @@ impl BrokerConfig {
         }
     }
 
-    /// The broker's name, if it is known and is not the one that the name servers list. Those keep
-    /// the spaces at its end, which parsing removes.
+    /// The broker's name, if it is known and differs from `listed`. Name servers keep trailing
+    /// spaces and the parser removes them, so `listed` is trimmed.
     pub(crate) fn name_other_than(&self, listed: &str) -> Option<&str> {
         self.name.as_deref().filter(|name| *name != listed.trim_ascii())
     }
@@ -207,7 +207,7 @@ impl BrokerConfig {
             (DelayLevels::Table(_), None) if self.has_pending_levels => {
                 Some(PENDING_LEVELS_WARNING.to_owned())
             }
-            // With ACL, levels need an account anyway, and a rejected one has its own warning.
+            // With ACL, levels need an account anyway, and a rejected account has its own warning.
             (DelayLevels::Unavailable, None) if !matches!(self.acl, BrokerAclMode::Enforced(_)) => {
                 Some(UNAVAILABLE_LEVELS_WARNING.to_owned())
             }

@@ -1,7 +1,7 @@
-//! What a proxy knows of the names that its brokers have had.
+//! Looks up the renames and redirects of brokers.
 
 pub(crate) trait BrokerNames: Send + Sync {
-    /// The name under which the store of `former` is known to have returned.
+    /// The current name of the broker that was called `former`, if its rename is known.
     fn current_name(&self, former: &str) -> Option<String>;
 
     /// The names that are redirected to `broker`, because of a rename or by an operator.

@@ -47,7 +47,7 @@ struct StoreRecord {
     seen_with: BTreeSet<String>,
 }
 
-/// A broker without a master, and one that may be its new name.
+/// A possible rename: `old` has no master, and `new` may be the same broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) old: String,
@@ -93,7 +93,8 @@ impl BrokerStores {
         Some(successor.clone())
     }
 
-    /// Two names for one address are a stale registration, not two brokers.
+    /// Records that these brokers ran at the same time. Two names for one address are a stale
+    /// registration, not two brokers.
     pub(crate) fn note_running_together(&mut self, names: &[&String]) {
         let address_of = |name: &String| Some(self.brokers.get(name)?.master.address.clone());
         let running: Vec<_> = names.iter().filter_map(|it| Some((*it, address_of(it)?))).collect();
@@ -126,7 +127,7 @@ impl BrokerStores {
         candidates
     }
 
-    /// The brokers without a master, and their last one.
+    /// The brokers without a master, each with its last known master.
     pub(crate) fn missing<'a>(
         &'a self,
         masters: &'a Masters,
@@ -155,7 +156,7 @@ impl BrokerStores {
         let Some(record) = self.brokers.get_mut(new) else { return };
         record.former_names.extend(gone.former_names);
         record.former_names.push(old.to_owned());
-        // The oldest name stays, because the store is most likely to have saved that one's topic.
+        // Keep the oldest name: the broker's store is most likely to have saved that name's topic.
         let excess = record.former_names.len().saturating_sub(MAX_FORMER_NAMES);
         record.former_names.drain(1..=excess);
     }

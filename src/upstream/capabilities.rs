@@ -23,7 +23,7 @@ const NEWEST: i32 = 515;
 
 /// The releases whose source was checked, with the version code in their response headers.
 const RELEASES: [(i32, &str); 37] = [
-    // It reports the code of its snapshot.
+    // 4.2.0 reports the version code of its snapshot build.
     (V4_2_0, "4.2.0"),
     (V4_3_0, "4.3.0"),
     (275, "4.3.1"),
@@ -108,7 +108,7 @@ pub(crate) enum Capability {
 /// The releases that have a capability.
 struct Support {
     releases: RangeInclusive<i32>,
-    /// Those of them that lack it with DLedger.
+    /// The releases that lack the capability with DLedger.
     except_dledger: Option<RangeInclusive<i32>>,
 }
 

@@ -263,8 +263,9 @@ impl Client {
         self.shared.state.version()
     }
 
-    /// The broker's configuration, read once per connection. It is for settings that need a
-    /// restart, which closes the connection. If the broker withholds it, it has only the version.
+    /// The broker's configuration, read once per connection. Use it for settings that change only
+    /// with a restart, which closes the connection. If the broker denies access, only its version
+    /// is known.
     pub(crate) async fn broker_config(
         &self,
         timeout: Duration,
@@ -273,7 +274,7 @@ impl Client {
             return Ok(Arc::clone(config));
         }
         let Some(config) = self.read_broker_config(timeout).await? else {
-            // It has no capabilities until it is asked again.
+            // Assume no capabilities. This is not cached, so the next call asks again.
             return Ok(Arc::default());
         };
         Ok(Arc::clone(self.shared.broker_config.get_or_init(|| Arc::new(config))))
@@ -289,7 +290,7 @@ impl Client {
         Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
     }
 
-    /// Caches, for this connection, when the broker's store was created at the latest.
+    /// Caches an upper bound on the creation time of the broker's store, for this connection.
     pub(super) fn store_start(&self) -> &OnceCell<Option<EpochMs>> {
         &self.shared.store_start
     }

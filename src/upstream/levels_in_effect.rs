@@ -1,7 +1,7 @@
 //! [`LevelsInEffect`]: the level tables that brokers still use although they report others.
 //!
 //! A broker whose `messageDelayLevel` was changed at run time no longer reveals the table that it
-//! uses, so that is saved for the proxy's next run.
+//! uses, so the table is saved for the proxy's next run.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,7 +43,8 @@ pub(super) struct LevelsInEffect {
 }
 
 impl LevelsInEffect {
-    /// The file is required: the table that a broker reports could make messages early.
+    /// Fails if the file is unreadable: using a broker's reported table could deliver messages
+    /// early.
     pub(super) fn load(disk: &Disk, data_dir: &Path) -> Result<Self, LoadError> {
         let path = data_dir.join("broker-levels.json");
         let file = StateFile::new(disk.clone(), path, Policy::Required);
@@ -65,7 +66,7 @@ impl LevelsInEffect {
         tables.brokers.get(&key_of(broker)).and_then(restore).unwrap_or_default()
     }
 
-    /// Notes a configuration that has the values in effect.
+    /// Records the table that the broker uses. `config` must have the values in effect.
     pub(super) fn record(&self, broker: &BrokerId, config: &BrokerConfig) {
         let DelayLevels::Table(table) = &config.levels else { return };
         let version = config.data_version.as_ref().filter(|_| config.has_pending_levels);

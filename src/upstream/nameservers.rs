@@ -157,7 +157,7 @@ impl NameServers {
             }
             count_kept != count_before || count_kept != servers.len()
         });
-        // Also without a change: a request in flight may have reconnected to a removed server.
+        // Prune even if nothing changed: a request may have reconnected to a removed server.
         self.shared.pool.keep(&addresses.iter().map(String::as_str).collect());
         has_changed
     }

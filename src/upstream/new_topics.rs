@@ -5,7 +5,8 @@
 //! topics whose messages were accepted without proof that they exist. A topic leaves it once a
 //! route lists it or a broker stores one of its messages.
 //!
-//! A message is acknowledged only after its entry is saved. If an entry is lost, it is parked.
+//! A message is acknowledged only after its entry is saved. If an entry is lost, its messages are
+//! parked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,7 +24,7 @@ use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::remoting::route::queue_count;
 
-/// Beyond this, other entries are dropped.
+/// At this limit, each new entry evicts another.
 const MAX_TOPICS: usize = 10_000;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ type BrokerTopic = (String, String);
 #[derive(Debug, Clone)]
 pub(crate) struct NewTopics {
     topics: watch::Sender<BTreeSet<BrokerTopic>>,
-    /// How many entries have been added, and how many of them the file has had.
+    /// Counts the inserts. `saved_inserts` counts those that are on disk.
     inserts: Arc<AtomicU64>,
     saved_inserts: watch::Sender<u64>,
     /// The current name of each renamed broker, by its former name.

@@ -40,7 +40,7 @@ pub(crate) trait Prober: Send + Sync + 'static {
 
     /// How long a successful result is cached.
     const CACHE_TTL: Duration;
-    /// For how much longer it is used while it is refreshed in the background.
+    /// How long an expired result is still used while it is refreshed in the background.
     const STALE_TTL: Duration;
 
     /// Called before a message is accepted without any conclusive probe.

@@ -25,9 +25,9 @@ use crate::remoting::send::{SIGNATURE, SendField, is_send};
 use crate::util::slowdown::RequestTimeout;
 
 const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-/// No broker implements it. ACL 2.0 authenticates a request before it looks for a handler.
+/// A request code that no broker implements. ACL 2.0 authenticates before it looks for a handler.
 const UNASSIGNED_CODE: i32 = 9_999;
-/// How the remarks of `RecallMessageProcessor` begin. One of them has the code of a denial.
+/// The prefix of `RecallMessageProcessor`'s errors. One of them has the same code as an ACL denial.
 const RECALL_REMARK_PREFIX: &str = "recall failed";
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
 /// How long a verified sender is not probed again.
@@ -44,7 +44,7 @@ pub(crate) enum ProbeError {
     },
     /// A wrong signature passes too: the proxy's address is on a white list.
     WhiteListed,
-    /// The broker has no request that shows a sender's permission.
+    /// The broker supports no request that can test a sender's permission.
     Unsupported,
     /// No response, or one that says nothing about the signature.
     Unknown,
@@ -167,7 +167,7 @@ fn verdict(response: &Command, passed: &[i32]) -> Result<(), ProbeError> {
     if passed.contains(&code) { Ok(()) } else { Err(ProbeError::Unknown) }
 }
 
-/// The fields of a recall on the request's topic, under the request's own signature. A recall needs
+/// Rewrites the request as a recall on the same topic, keeping its signature valid. A recall needs
 /// the same permission as a send, but stores nothing if its handle is invalid.
 ///
 /// A signature covers the concatenated values in the order of their names. So the values before the

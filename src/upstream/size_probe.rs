@@ -132,7 +132,7 @@ impl SizeProbe {
 
 fn probe_request(topic: &Bytes, size: ProbedSize) -> Command {
     let padding = "x".repeat(size.properties.min(MAX_PADDING_BYTES));
-    // The names take about as much room as the properties that a delivery adds.
+    // The property names take about as much room as the properties that a delivery adds.
     let properties = format!("WAIT\u{1}false\u{2}RTP_SIZE_PROBE\u{1}{padding}\u{2}");
     rolled_back_send(&String::from_utf8_lossy(topic), &properties, size.body)
 }

@@ -11,7 +11,7 @@ use crate::remoting::route::{AddressMapper, BrokerId};
 pub(crate) struct ClientRouting {
     /// Clients are disconnected, so that they use their next name server address.
     pub(crate) should_leave: bool,
-    /// A peer's addresses, which routes name instead of this proxy's.
+    /// A peer's addresses, to advertise in routes instead of this proxy's.
     pub(crate) addresses: BTreeMap<BrokerId, String>,
 }
 
@@ -20,7 +20,7 @@ pub(super) async fn should_leave(routing: &mut watch::Receiver<ClientRouting>) -
     routing.wait_for(|routing| routing.should_leave).await.is_ok()
 }
 
-/// The addresses that routes name.
+/// The addresses to advertise in routes.
 pub(super) struct AdvertisedPorts<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) routing: &'a watch::Receiver<ClientRouting>,

@@ -203,8 +203,8 @@ impl Responder {
         };
         let Some(body) = body else { return Ok(None) };
         if queues(&body).is_ok_and(|queues| queues.iter().any(QueueData::is_template)) {
-            // A producer asks for this after any failed query. It would then create its topic on
-            // every broker, although the topic may exist on some.
+            // A producer asks for the template topic after any failed query. It would then create
+            // its topic on every broker, although the topic may exist on some.
             let remark =
                 proxy_remark("the name servers are unavailable, so no topic can be created");
             return Ok(Some(command.reply(SYSTEM_ERROR, Some(&remark)).encode()));

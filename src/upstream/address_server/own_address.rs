@@ -16,8 +16,9 @@ pub(crate) struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// Removes this proxy from the list. A list that has it is meant for clients, so its other
-    /// entries with that port are proxies too, and two proxies must not query each other.
+    /// Removes this proxy and other proxies from the list, so that they do not query each other. If
+    /// this proxy is listed, the list is meant for clients, and all entries with its port are
+    /// proxies.
     pub(super) async fn without_proxies(&self, mut addresses: Vec<String>) -> Vec<String> {
         let mut is_listed = false;
         for address in addresses.iter().filter(|address| self.has_own_port(address)) {

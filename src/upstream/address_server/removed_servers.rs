@@ -11,22 +11,22 @@ use crate::remoting::route::BrokerId;
 use crate::upstream::cluster::{cluster_request, parse_brokers};
 use crate::upstream::nameservers::NameServers;
 
-/// A broker's interval for the list and that for its registration, with a margin.
+/// The time a broker needs to fetch the list and register again, plus a margin.
 const MAX_OVERLAP: Duration = Duration::from_secs(180);
 
-/// Each with its address.
+/// Masters and their addresses.
 type Masters = BTreeSet<(BrokerId, String)>;
 
 #[derive(Default)]
 pub(super) struct RemovedServers {
-    /// When the first of them was removed.
+    /// When the first server was removed.
     since: Option<Instant>,
-    /// What they last reported.
+    /// The masters that the removed servers last reported.
     masters: Masters,
 }
 
 impl RemovedServers {
-    /// The servers in use that are not `listed`, if they must stay in use.
+    /// The servers that are no longer `listed`, but must stay in use.
     pub(super) async fn still_needed(
         &mut self,
         nameservers: &NameServers,
@@ -53,7 +53,8 @@ impl RemovedServers {
         let is_expired = now - *self.since.get_or_insert(now) >= MAX_OVERLAP;
         let has_all = |it: &Masters| !it.is_empty() && it.is_superset(&self.masters);
         let is_complete = !new.is_empty() && new.iter().all(has_all);
-        // The cluster binding must see a list that leads to another cluster.
+        // Switch at once if the list is for another cluster, so that the cluster binding detects
+        // it.
         let is_foreign = new.iter().any(|it| !it.is_empty() && it.is_disjoint(&self.masters));
         !(is_expired || is_complete || is_foreign)
     }

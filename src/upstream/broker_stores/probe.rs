@@ -68,7 +68,7 @@ pub(crate) async fn probe_store(
 }
 
 /// Whether the broker may have started on an empty store since `time`, by its own clock: it has
-/// restarted, and its commit log has nothing older. False if it does not say.
+/// restarted, and its commit log has nothing older. False if that is unknown.
 pub(crate) async fn may_have_new_store(client: &Client, time: EpochMs) -> bool {
     let read = || async { read_store_start(client).await.ok_or(()) };
     let start = client.store_start().get_or_try_init(read).await;

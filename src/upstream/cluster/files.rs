@@ -34,8 +34,8 @@ impl ClusterFiles {
         Ok(self.recorded_binding(table)?.unwrap_or_default())
     }
 
-    /// Like [`Self::load_binding`], but a directory without any record is new only if it has no
-    /// messages. It then records that it is not bound yet, before it can accept one.
+    /// Like [`Self::load_binding`], but a directory without a saved binding or table counts as new
+    /// only if its store is empty. It then saves an empty binding before it can accept a message.
     pub(super) async fn load_or_create_binding(
         &self,
         table: &Addresses,
@@ -76,7 +76,7 @@ impl ClusterFiles {
             Some(identity) => save(self.binding.as_ref(), identity).await,
             None => false,
         };
-        // The table stands in for a binding that is not on disk, so it must not name other brokers.
+        // A missing binding is derived from the table, so the table must not list another cluster.
         if is_binding_saved || !binding.is_foreign() {
             save(self.table.as_ref(), BrokerTableFile::from_table(&table)).await;
         }
