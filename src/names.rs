@@ -21,7 +21,7 @@ use futures_util::future::join;
 
 use self::rounds::RoundQueue;
 pub(crate) use self::send::{Applied, Member, NamedSend};
-use self::table::{NameTable, NameUse};
+use self::table::{NameGuard, NameTable};
 pub(crate) use self::transactions::NamedCommit;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
@@ -77,7 +77,7 @@ impl NameService {
     }
 
     /// Keeps the names' table entries until the store has synced, so lookups can find their holds.
-    fn keep_until_synced(&self, names: Vec<NameUse>) {
+    fn keep_until_synced(&self, names: Vec<NameGuard>) {
         let store = self.timers.store.clone();
         tokio::spawn(async move {
             // After a failure, the store accepts no further send.

@@ -132,7 +132,7 @@ impl Copies {
                 Record::Tombstone(key, tombstone) if is_repeated_cancel(tombstone) => {
                     let earlier =
                         if written.contains_key(key) { &records[..position] } else { &[] };
-                    if !self.was_missed(*key, tombstone, earlier)? {
+                    if !self.is_lost_cancel(*key, tombstone, earlier)? {
                         continue;
                     }
                     (*key, None)
@@ -180,7 +180,7 @@ impl Copies {
     /// Whether the broker lost the first tombstone of a repeated cancel, so the copy is still
     /// pending. A copy with an origin does not count: it may have been imported after the cancel.
     /// `earlier` are the preceding records of the current batch.
-    fn was_missed(
+    fn is_lost_cancel(
         &self,
         key: MessageKey,
         cancel: &HistoryRecord,

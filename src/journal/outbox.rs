@@ -231,10 +231,11 @@ impl Outbox {
         }
     }
 
+    /// `extra_cancels` are the cancel records of the message's transaction and name.
     pub(super) fn add_completion(
         &mut self,
         (key, record): (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         then: ReplicatedCallback,
     ) {
         self.track_completion(key, &record);
@@ -244,7 +245,7 @@ impl Outbox {
         }
         let is_delivery = record.completion() == Completion::Delivered;
         let mut encoded = Vec::with_capacity(256);
-        for record in related {
+        for record in extra_cancels {
             put_cancel(&mut encoded, record);
         }
         put_tombstone(&mut encoded, key, &record);
@@ -257,7 +258,7 @@ impl Outbox {
     pub(super) fn add_cancel(
         &mut self,
         tombstone: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
@@ -265,14 +266,14 @@ impl Outbox {
             Mode::Journaled => {
                 self.cancels.push(self.last_number + 1, fallback, since_boot());
                 if !self.is_writable() {
-                    self.cancels.delay_all();
+                    self.cancels.mark_all_delayed();
                 }
             }
             // A handback finds the record of an unconfirmed cancel, and applies it.
             Mode::Removing(_) => (fallback.on_delay)(),
             Mode::Local | Mode::Forced | Mode::Retired => {}
         }
-        self.add_completion(tombstone, related, then);
+        self.add_completion(tombstone, extra_cancels, then);
     }
 
     /// Adds cancels of messages that the queue has never had.
@@ -360,7 +361,7 @@ impl Outbox {
     }
 
     pub(super) fn expire_waiters(&mut self, now: Duration) {
-        self.cancels.delay_overdue(now);
+        self.cancels.mark_overdue_delayed(now);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.deadline <= now) {
             // An older record waits for the backfill, which says nothing about new ones.
             self.is_stalled |= waiter.lsn >= self.coverage.end;
@@ -398,7 +399,7 @@ impl Outbox {
         self.load_limit_ms = None;
         self.mode_changes += 1;
         if self.mode != Mode::Journaled {
-            std::mem::take(&mut self.cancels).delay_all();
+            std::mem::take(&mut self.cancels).mark_all_delayed();
             for change in std::mem::take(&mut self.changes) {
                 if let ChangeKind::Completion { local_id, then, .. } = change.kind
                     && let Some(replicated) = self.completion_without_queue(local_id)

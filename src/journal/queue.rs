@@ -376,11 +376,11 @@ impl Replicator for Queues {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_completion(completion, related, then);
+        queue.outbox.lock().add_completion(completion, extra_cancels, then);
         queue.wakeup.notify_one();
     }
 
@@ -388,12 +388,12 @@ impl Replicator for Queues {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
         let queue = self.of_lane(&lane.broker);
-        queue.outbox.lock().add_cancel(completion, related, fallback, then);
+        queue.outbox.lock().add_cancel(completion, extra_cancels, fallback, then);
         queue.wakeup.notify_one();
     }
 

@@ -135,12 +135,12 @@ impl Journal {
         if is_followed && self.may_lack_entries(queue) {
             Some(CopiesWait::MissingEntries)
         } else if is_unread && !is_reachable {
-            self.may_be_at_peer(queue).then_some(CopiesWait::NoMaster)
+            self.peer_may_have_messages(queue).then_some(CopiesWait::NoMaster)
         } else if is_unread && is_followed {
             Some(if is_rejected { CopiesWait::Rejected } else { CopiesWait::Reading })
         } else if awaits_backfill && is_followed {
             Some(CopiesWait::Backfill)
-        } else if queue.is_own() || self.has_trace_of(&queue.journal) {
+        } else if queue.is_own() || self.is_known_journal(&queue.journal) {
             None
         } else {
             // The broker may have lost its store.
@@ -151,7 +151,7 @@ impl Journal {
     /// A peer sets its copies aside only after it has read this proxy's claim of the emptied queue.
     fn has_lost_copies_at_peer(&self, queue: &Queue) -> bool {
         let has_loss = self.explain_loss(queue).is_some();
-        self.is_at_peer(queue, |row| {
+        self.any_peer_reports(queue, |row| {
             row.set_aside || (has_loss && row.unrecovered && row.copies > 0)
         })
     }
@@ -160,7 +160,7 @@ impl Journal {
         self.peer_responses.lock().as_ref()?.silent.clone()
     }
 
-    fn has_trace_of(&self, journal: &str) -> bool {
+    fn is_known_journal(&self, journal: &str) -> bool {
         let has_entries = |queue: &Arc<Queue>| queue.report.lock().owner.is_some();
         self.context.parts.overrides.snapshot().has_listings(journal)
             || self.queues.of_journal(journal).iter().any(has_entries)
@@ -168,24 +168,24 @@ impl Journal {
 
     fn may_lack_entries(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
-        let is_counted_by_peer = self.is_counted_by_peer(queue);
+        let peer_reports_messages = self.peer_reports_messages(queue);
         let report = queue.report.lock();
         // The broker may have lost its store.
         let is_empty = report.is_unused && report.owner.is_none();
         match overrides.listing(&queue.journal, &queue.broker) {
             Some(Listing::Owned(_)) if is_empty => true,
             // Release 0cd96f6 has no roster.
-            None if is_empty && is_counted_by_peer => true,
+            None if is_empty && peer_reports_messages => true,
             Some(Listing::Ended | Listing::Dropped) if report.is_unused => false,
             _ => report.lacks_copies,
         }
     }
 
-    fn may_be_at_peer(&self, queue: &Queue) -> bool {
+    fn peer_may_have_messages(&self, queue: &Queue) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let Some(owner) = overrides.listed_owner(&queue.journal, &queue.broker) else {
             // Release 0cd96f6 has no roster.
-            return self.is_counted_by_peer(queue);
+            return self.peer_reports_messages(queue);
         };
         // A peer that has just started has not counted its messages yet.
         let has_claimed = |row: &JournalQueue| {
@@ -195,16 +195,16 @@ impl Journal {
             Some(responses) => responses.silent.is_some(),
             None => owner != self.context.settings.name,
         };
-        is_unknown || self.is_at_peer(queue, |row| has_messages(row) || has_claimed(row))
+        is_unknown || self.any_peer_reports(queue, |row| has_messages(row) || has_claimed(row))
     }
 
     /// Whether this directory is new, and a peer reports messages or copies for the queue.
-    pub(super) fn is_counted_by_peer(&self, queue: &Queue) -> bool {
-        self.is_new() && self.is_at_peer(queue, has_messages)
+    pub(super) fn peer_reports_messages(&self, queue: &Queue) -> bool {
+        self.is_new() && self.any_peer_reports(queue, has_messages)
     }
 
     /// Whether a peer's row for the queue meets the condition.
-    fn is_at_peer(&self, queue: &Queue, condition: impl Fn(&JournalQueue) -> bool) -> bool {
+    fn any_peer_reports(&self, queue: &Queue, condition: impl Fn(&JournalQueue) -> bool) -> bool {
         let responses = self.peer_responses.lock();
         let mut rows = responses.iter().flat_map(|it| &it.queues);
         rows.any(|row| row.journal == queue.journal && row.broker == queue.broker && condition(row))

@@ -41,7 +41,7 @@ impl Journal {
         let has_copies = queue.copies.load().as_ref().is_some_and(|copies| copies.len() > 0);
         if has_messages
             || self.context.possible_location(queue).is_some()
-            || self.is_counted_by_peer(queue)
+            || self.peer_reports_messages(queue)
         {
             return true;
         }

@@ -51,8 +51,8 @@ impl Journal {
         let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
         names.insert(settings.name.clone());
         names.extend(self.queues.all().iter().map(|queue| queue.journal.clone()));
-        let had_last = valid_queues(overrides).filter(|it| self.is_configured(it.owner));
-        names.extend(had_last.map(|it| it.journal.to_owned()));
+        let last_owned = valid_queues(overrides).filter(|it| self.is_configured(it.owner));
+        names.extend(last_owned.map(|it| it.journal.to_owned()));
         names
     }
 
@@ -157,7 +157,7 @@ impl Journal {
             let is_gone = !masters.is_empty()
                 && !masters.contains_key(&queue.broker)
                 && self.context.possible_location(queue).is_none();
-            let had_it_last = match overrides.listing(&queue.journal, &queue.broker) {
+            let is_last_owner = match overrides.listing(&queue.journal, &queue.broker) {
                 Some(Listing::Owned(owner)) => owner == self.context.settings.name,
                 Some(Listing::Ended | Listing::Dropped) => false,
                 None => queue.mode() != Mode::Local,
@@ -176,7 +176,7 @@ impl Journal {
                 Mode::Local => report.is_unused,
                 Mode::Removing(_) | Mode::Retired => false,
             };
-            is_gone && had_it_last && has_all_messages && !has_changes && !report.role.is_owner()
+            is_gone && is_last_owner && has_all_messages && !has_changes && !report.role.is_owner()
         });
         queues
     }

@@ -69,7 +69,7 @@ impl Shares {
 }
 
 /// Builds a check for whether the queue has left `state` during a request.
-fn check_of(
+fn miss_check_for(
     queue: &Arc<Queue>,
     state: QueueState,
     (lease_period, mode_changes): (Option<u64>, u64),
@@ -139,7 +139,7 @@ impl Journal {
             {
                 checks.push((journal.clone(), Box::new(move || load.has_missed())));
             }
-            if let Some(check) = check_of(&queue, state, (lease_period, mode_changes)) {
+            if let Some(check) = miss_check_for(&queue, state, (lease_period, mode_changes)) {
                 checks.push((journal.clone(), check));
             }
             journals.entry(journal.clone()).or_default().add(&queue, state);

@@ -117,8 +117,9 @@ impl Journal {
             let gauges = metrics.of(&queue.journal, &queue.broker);
             gauges.owned.set(state.role.is_owner().into());
             // An earlier loss does not keep a standby from taking over.
-            let is_able = state.problems.len() == usize::from(self.explain_loss(&queue).is_some());
-            gauges.standby.set((state.role == Role::Standby && is_able).into());
+            let can_take_over =
+                state.problems.len() == usize::from(self.explain_loss(&queue).is_some());
+            gauges.standby.set((state.role == Role::Standby && can_take_over).into());
             gauges.lag_seconds.set(state.lag_ms.unwrap_or(0) as f64 / 1_000.0);
             gauges.unprotected.set(count(state.unprotected));
             gauges.copies.set(count(state.copies));

@@ -121,9 +121,9 @@ impl Supervisor {
         for queue in self.journal.queues.all() {
             if !self.started.contains(&queue.lane_broker) {
                 self.started.insert(queue.lane_broker.clone());
-                let is_its =
+                let matches_queue =
                     |it: &mut OwnerState| it.journal == queue.journal && it.broker == queue.broker;
-                let state = self.states.extract_if(.., is_its).next();
+                let state = self.states.extract_if(.., matches_queue).next();
                 let queues = Arc::clone(&self.journal.queues);
                 queue.outbox.lock().set_recovered_end(log_end.0);
                 let worker = Worker::new(Arc::clone(context), queues, queue, state.as_ref());

@@ -34,8 +34,9 @@ pub(super) async fn lacks_topic(nameservers: &NameServers, broker: &str, topic: 
         return false;
     }
     let after = is_in_routes(nameservers, broker, broker).await;
-    let is_witness = |server| [&before, &after].iter().all(|it| it.get(server) == Some(&true));
-    has_topic.keys().any(is_witness)
+    let has_registration =
+        |server| [&before, &after].iter().all(|it| it.get(server) == Some(&true));
+    has_topic.keys().any(has_registration)
 }
 
 /// Whether the topic's route has this broker, for each name server that responds.

@@ -38,18 +38,18 @@ impl WaitingCancels {
         Some(all?.concat())
     }
 
-    pub(super) fn delay_all(&mut self) {
-        self.delay_until(Duration::MAX);
+    pub(super) fn mark_all_delayed(&mut self) {
+        self.mark_delayed_until(Duration::MAX);
     }
 
     /// Marks overdue cancels as delayed, unless the queue has confirmed a cancel recently.
-    pub(super) fn delay_overdue(&mut self, now: Duration) {
+    pub(super) fn mark_overdue_delayed(&mut self, now: Duration) {
         if now >= self.progress + MAX_WAIT.get() {
-            self.delay_until(now.saturating_sub(MAX_WAIT.get()));
+            self.mark_delayed_until(now.saturating_sub(MAX_WAIT.get()));
         }
     }
 
-    fn delay_until(&mut self, latest: Duration) {
+    fn mark_delayed_until(&mut self, latest: Duration) {
         let first = self.all.partition_point(|cancel| cancel.on_delay.is_none());
         let overdue = self.all.range_mut(first..).take_while(|cancel| cancel.since <= latest);
         overdue.filter_map(|cancel| cancel.on_delay.take()).for_each(|on_delay| on_delay());

@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
-use super::table::{NameUse, Progress, Stamper};
+use super::table::{NameGuard, Progress, Stamper};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
@@ -40,8 +40,8 @@ pub(crate) struct NamedSend {
     /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
-    names: Vec<NameUse>,
-    /// The [`NameUse::floor`] of each name when the request arrived.
+    names: Vec<NameGuard>,
+    /// The [`NameGuard::floor`] of each name when the request arrived.
     floors: Vec<Stamp>,
     arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
@@ -110,7 +110,7 @@ impl NamedSend {
     /// Fails if a peer has applied a later request of a name while this one waited for admission.
     /// Later requests at this proxy, which has the id `store`, wait for their turn instead.
     fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
-        let is_overtaken = |(name, before): (&NameUse, &Stamp)| {
+        let is_overtaken = |(name, before): (&NameGuard, &Stamp)| {
             let stamp = name.floor();
             let is_later = i64::try_from(stamp.time / 1_000).is_ok_and(|ms| ms > self.arrival_ms);
             stamp != *before && stamp.store != store && is_later
@@ -158,7 +158,8 @@ impl NamedSend {
                 }
                 (Member::Keep(name, mut hold) | Member::Replace(name, mut hold), Some(at)) => {
                     let yields = is_keep && plan.names[at].cancels_below.is_none();
-                    let stamp = match stamper.before_half(&self.names[at], &found[at]) {
+                    let stamp = match stamper.stamp_below_half_message(&self.names[at], &found[at])
+                    {
                         Some(stamp) if yields => stamp,
                         _ => stamper.next(&self.names[at], found[at].latest_time())?,
                     };
@@ -187,7 +188,7 @@ impl NamedSend {
     /// The cancels, and then the replaces.
     fn withdrawals(&self, plan: &Plan, found: &[NameResult]) -> [Vec<NameStep>; 2] {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
-            let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
+            let step = |((name, plan), found): ((&NameGuard, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
                 let mut withdrawal = NameWithdrawal::new(below, cause);
                 withdrawal.key_hashes.clone_from(&found.key_hashes);
@@ -247,7 +248,7 @@ impl NameService {
         NamedSend {
             broker: broker.to_owned(),
             members: Vec::new(),
-            floors: names.iter().map(NameUse::floor).collect(),
+            floors: names.iter().map(NameGuard::floor).collect(),
             arrival_ms: self.timers.now_ms(),
             names,
             earlier,
@@ -303,7 +304,7 @@ impl NameService {
         if stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
             applied.undecided = Some("the new message is not synced yet".to_owned());
             self.keep_until_synced(std::mem::take(&mut send.names));
-        } else if self.lacks_journal(&send.broker, &stored) {
+        } else if self.has_unjournaled_hold(&send.broker, &stored) {
             applied.undecided = Some("the new message is not journaled yet".to_owned());
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
@@ -370,7 +371,8 @@ impl NameService {
             let (found, records) = self.find_here(&only.of, search).await;
             return (vec![found], Some(records));
         }
-        let step = |it: &NameUse| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
+        let step =
+            |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
         let steps = send.names.iter().map(step).collect();
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
         (self.run_everywhere(rounds, steps).await, None)
@@ -388,7 +390,7 @@ impl NameService {
     }
 
     /// Whether the journal is enabled and a new message has not reached it.
-    fn lacks_journal(&self, broker: &str, stored: &[Outcome]) -> bool {
+    fn has_unjournaled_hold(&self, broker: &str, stored: &[Outcome]) -> bool {
         stored.iter().any(|outcome| match (outcome, &self.journal) {
             (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
             _ => false,

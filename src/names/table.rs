@@ -16,7 +16,7 @@ use crate::sync::Mutex;
 pub(super) struct NameTable {
     entries: Mutex<HashMap<TopicAndName, Entry>>,
     /// The latest stamp time of a half message of any name; see [`NameResult::latest_half`].
-    latest_half: AtomicU64,
+    max_half_message_time: AtomicU64,
 }
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ struct Entry {
     /// The highest stamp below which a request has withdrawn messages.
     floor: Stamp,
     /// The stamp time of this name's latest half message; see [`NameResult::recent_half`].
-    half: u64,
+    half_message_time: u64,
     last_send: Option<Arc<Progress>>,
     /// Lets one withdrawal run at a time.
     withdrawal: Option<Arc<Semaphore>>,
@@ -48,7 +48,7 @@ pub(super) struct Progress {
 }
 
 /// A guard that keeps a name's entry in the table.
-pub(super) struct NameUse {
+pub(super) struct NameGuard {
     table: Arc<NameTable>,
     pub(super) of: TopicAndName,
 }
@@ -60,7 +60,7 @@ pub(super) struct Stamper<'a> {
 }
 
 impl NameTable {
-    pub(super) fn enter(self: &Arc<Self>, of: TopicAndName) -> NameUse {
+    pub(super) fn enter(self: &Arc<Self>, of: TopicAndName) -> NameGuard {
         self.enter_locked(&mut self.entries.lock(), of)
     }
 
@@ -68,18 +68,18 @@ impl NameTable {
         self: &Arc<Self>,
         entries: &mut HashMap<TopicAndName, Entry>,
         of: TopicAndName,
-    ) -> NameUse {
+    ) -> NameGuard {
         let entry = entries.entry(of.clone()).or_default();
         entry.users += 1;
         entry.total_users += 1;
-        NameUse { table: Arc::clone(self), of }
+        NameGuard { table: Arc::clone(self), of }
     }
 
     /// The floor and the half message times that running requests contribute to a search.
     pub(super) fn find(&self, of: &TopicAndName) -> NameResult {
-        let entry = self.entries.lock().get(of).map(|entry| (entry.floor, entry.half));
+        let entry = self.entries.lock().get(of).map(|entry| (entry.floor, entry.half_message_time));
         let (highest, recent_half) = entry.unwrap_or_default();
-        let latest_half = self.latest_half.load(Ordering::Acquire);
+        let latest_half = self.max_half_message_time.load(Ordering::Acquire);
         NameResult { highest, recent_half, latest_half, ..NameResult::default() }
     }
 
@@ -89,10 +89,10 @@ impl NameTable {
         self: &Arc<Self>,
         names: impl Iterator<Item = TopicAndName>,
         send: &Arc<Progress>,
-    ) -> (Vec<NameUse>, Vec<Arc<Progress>>) {
+    ) -> (Vec<NameGuard>, Vec<Arc<Progress>>) {
         let mut entries = self.entries.lock();
         let uses: Vec<_> = names.map(|of| self.enter_locked(&mut entries, of)).collect();
-        let follow = |it: &NameUse| entries.get_mut(&it.of)?.last_send.replace(Arc::clone(send));
+        let follow = |it: &NameGuard| entries.get_mut(&it.of)?.last_send.replace(Arc::clone(send));
         let earlier = uses.iter().filter_map(follow).collect();
         (uses, earlier)
     }
@@ -113,14 +113,18 @@ impl NameTable {
 impl Stamper<'_> {
     /// A stamp just below that of the name's recent half message, so that the commit replaces the
     /// message of a `keep`. `None` without such a half message, or if it has been superseded.
-    pub(super) fn before_half(&self, name: &NameUse, found: &NameResult) -> Option<Stamp> {
+    pub(super) fn stamp_below_half_message(
+        &self,
+        name: &NameGuard,
+        found: &NameResult,
+    ) -> Option<Stamp> {
         let time = found.recent_half.checked_sub(1)?;
         let highest = self.entries.get(&name.of)?.floor.max(found.highest);
         (time > highest.time).then_some(Stamp { time, ..self.now })
     }
 
     /// A stamp after `known_time`, and above those of the running requests. `None` if there is none.
-    pub(super) fn next(&mut self, name: &NameUse, known_time: u64) -> Option<Stamp> {
+    pub(super) fn next(&mut self, name: &NameGuard, known_time: u64) -> Option<Stamp> {
         let entry = self.entries.get_mut(&name.of)?;
         let time = entry.highest.time.max(known_time).checked_add(1)?;
         entry.highest = Stamp { time: time.max(self.now.time), ..self.now };
@@ -128,7 +132,7 @@ impl Stamper<'_> {
     }
 }
 
-impl NameUse {
+impl NameGuard {
     fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entries = self.table.entries.lock();
         match entries.get_mut(&self.of) {
@@ -142,9 +146,9 @@ impl NameUse {
         self.with_entry(|entry| entry.total_users == 1)
     }
 
-    pub(super) fn set_half(&self, stamp: Stamp) {
-        self.table.latest_half.fetch_max(stamp.time, Ordering::AcqRel);
-        self.with_entry(|entry| entry.half = stamp.time);
+    pub(super) fn record_half_message(&self, stamp: Stamp) {
+        self.table.max_half_message_time.fetch_max(stamp.time, Ordering::AcqRel);
+        self.with_entry(|entry| entry.half_message_time = stamp.time);
     }
 
     /// Call it before the messages below this stamp are searched and withdrawn.
@@ -197,7 +201,7 @@ impl NameUse {
     }
 }
 
-impl Drop for NameUse {
+impl Drop for NameGuard {
     fn drop(&mut self) {
         let mut entries = self.table.entries.lock();
         let Some(entry) = entries.get_mut(&self.of) else { return };

@@ -69,7 +69,7 @@ impl NameService {
     /// commit needs no response from a peer.
     pub(super) fn expect_commit(&self, of: &TopicAndName, stamp: Stamp) {
         let name = self.table.enter(of.clone());
-        name.set_half(stamp);
+        name.record_half_message(stamp);
         tokio::spawn(sleep(HALF_ENTRY_LIFETIME).map(|()| drop(name)));
     }
 

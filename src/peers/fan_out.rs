@@ -338,7 +338,8 @@ impl FanOut {
                 responses.push((address.to_string(), response));
             }
         }
-        let balanced = peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_any());
+        let balanced =
+            peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_peers());
         self.unanswered.extend(balanced.into_iter().map(label));
         peers.last_scopes.store(Arc::new(self.scopes.clone()));
         self.add_silent_members(&peers, &stores, &responses);

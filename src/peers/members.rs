@@ -29,11 +29,11 @@ pub(crate) struct Member {
 
 impl Member {
     /// Whether `peer`, an entry of `unanswered`, refers to this member. `store` is its store id.
-    pub(super) fn is_called(&self, store: &str, peer: &str) -> bool {
+    pub(super) fn matches_peer(&self, store: &str, peer: &str) -> bool {
         peer == self.name || self.is_at(store, peer)
     }
 
-    /// Like [`Self::is_called`], but ignores the host name, which several proxies may share.
+    /// Like [`Self::matches_peer`], but ignores the host name, which several proxies may share.
     pub(super) fn is_at(&self, store: &str, peer: &str) -> bool {
         peer == self.address.to_string() || peer.contains(store)
     }
@@ -72,7 +72,7 @@ impl PeerMembers {
     /// The name of the member that an entry of `unanswered` stands for.
     pub(super) fn journal_of(&self, peer: &str) -> Option<String> {
         let state = self.lock();
-        let (_, member) = state.peers.iter().find(|(store, it)| it.is_called(store, peer))?;
+        let (_, member) = state.peers.iter().find(|(store, it)| it.matches_peer(store, peer))?;
         member.journal.clone()
     }
 
@@ -81,7 +81,7 @@ impl PeerMembers {
     }
 
     /// Whether any peer is known, or has left or was removed.
-    pub(super) fn has_ever_had_any(&self) -> bool {
+    pub(super) fn has_ever_had_peers(&self) -> bool {
         let state = self.lock();
         !state.peers.is_empty() || !state.removed_stores.is_empty()
     }

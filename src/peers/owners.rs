@@ -25,8 +25,8 @@ impl Owners<'_> {
         self.scopes.iter().any(|scope| scope.name == name)
     }
 
-    fn members_called<'a>(&'a self, peer: &'a str) -> impl Iterator<Item = &'a Member> {
-        self.members.iter().filter(|(store, it)| it.is_called(store, peer)).map(|(_, it)| it)
+    fn matching_members<'a>(&'a self, peer: &'a str) -> impl Iterator<Item = &'a Member> {
+        self.members.iter().filter(|(store, it)| it.matches_peer(store, peer)).map(|(_, it)| it)
     }
 
     /// Whether other proxies own all queues of the proxy with this name.
@@ -37,17 +37,17 @@ impl Owners<'_> {
     /// Whether other proxies respond in place of this peer. It may have stale copies.
     pub(crate) fn is_replaced(&self, peer: &str) -> bool {
         let is_replaced = |it: &Member| it.journal.iter().any(|name| self.is_taken_over(name));
-        self.members_called(peer).next().is_some() && self.members_called(peer).all(is_replaced)
+        self.matching_members(peer).next().is_some() && self.matching_members(peer).all(is_replaced)
     }
 
     /// Whether a request is incomplete without the response of this peer.
     pub(crate) fn needs(&self, peer: &str) -> bool {
-        if self.members_called(peer).next().is_none() {
+        if self.matching_members(peer).next().is_none() {
             return !self.is_in_group || parse_label(peer).is_some();
         }
         let is_removed = |name: &String| self.scopes.iter().any(|it| it.removed.contains(name));
         let has_no_messages = |name: &String| self.is_taken_over(name) || is_removed(name);
-        !self.members_called(peer).all(|member| member.journal.iter().any(has_no_messages))
+        !self.matching_members(peer).all(|member| member.journal.iter().any(has_no_messages))
     }
 
     /// The peers and journals that make a request incomplete, given the `unanswered` peers.

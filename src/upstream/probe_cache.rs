@@ -44,7 +44,7 @@ pub(crate) trait Prober: Send + Sync + 'static {
     const STALE_TTL: Duration;
 
     /// Called before a message is accepted without any conclusive probe.
-    fn on_unverified(&self, _key: &Bytes) {}
+    fn on_accepted_unverified(&self, _key: &Bytes) {}
 
     /// Probes once. Returns `None` if the result is inconclusive, for example from a busy broker.
     fn probe(
@@ -131,7 +131,7 @@ impl<A: Prober> ProbeCache<A> {
                 true
             }
             Entry::Vacant(_) => {
-                self.prober.on_unverified(key);
+                self.prober.on_accepted_unverified(key);
                 false
             }
         };
@@ -157,7 +157,7 @@ impl<A: Prober> ProbeCache<A> {
                 Some(rejected) => return self.publish(key, &rejected, None),
                 None => {
                     if self.has_waiting_messages(key) {
-                        self.prober.on_unverified(key);
+                        self.prober.on_accepted_unverified(key);
                     }
                     self.publish(key, &ProbeVerdict::Accepted, Some(ProbeState::Probing));
                 }

@@ -124,7 +124,7 @@ impl Prober for TopicProber {
     const CACHE_TTL: Duration = Duration::from_secs(5);
     const STALE_TTL: Duration = Duration::from_secs(5);
 
-    fn on_unverified(&self, topic: &Bytes) {
+    fn on_accepted_unverified(&self, topic: &Bytes) {
         self.new_topics.insert(&self.broker, topic);
     }
 
@@ -162,7 +162,7 @@ impl Prober for TopicProber {
         if verdict == Some(ProbeVerdict::Accepted)
             && queue_count(&route.body, &self.broker).is_none()
         {
-            self.on_unverified(topic);
+            self.on_accepted_unverified(topic);
         }
         verdict
     }

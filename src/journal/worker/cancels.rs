@@ -71,7 +71,7 @@ impl Worker {
     }
 
     /// Whether a release must wait beyond its deadline. Later cancels do not delay it further.
-    pub(super) fn owes_cancels(&self, deadline: Duration) -> bool {
+    pub(super) fn must_flush_cancels(&self, deadline: Duration) -> bool {
         let outbox = self.queue.outbox.lock();
         let is_caught_up =
             self.view.header().is_some_and(|it| it.coverage.end >= outbox.buffered_from());

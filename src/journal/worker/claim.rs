@@ -69,7 +69,7 @@ impl Worker {
         self.keep_last_holds(standby, previous.as_ref());
         // Expired entries need only a compaction pass, which keeps the rest protected.
         let mut claim = self.begin_ownership(entry, has_gap).await?;
-        self.record_open_backfill(previous.as_ref());
+        self.record_unfinished_backfill(previous.as_ref());
         let messages = standby.replay.as_ref().map_or(0, |replay| replay.copies.len());
         self.log_claim(messages, previous.as_ref(), is_complete);
         if let Some(replay) = standby.replay.take() {
@@ -150,7 +150,7 @@ impl Worker {
 
     /// Records whether the previous owner's backfill was unfinished. Only the proxy that the
     /// journal is named for can have messages that predate the journal.
-    fn record_open_backfill(&self, previous: Option<&EntryHeader>) {
+    fn record_unfinished_backfill(&self, previous: Option<&EntryHeader>) {
         let is_open = |header: &&EntryHeader| {
             header.writer == self.queue.journal && !header.coverage.is_backfilled()
         };
@@ -170,7 +170,7 @@ impl Worker {
         let journal = &self.queue.journal;
         let broker = &self.queue.broker;
         let overrides = self.context.parts.overrides.snapshot();
-        overrides.listed_owner(journal, broker).is_some() && self.former_holders().is_empty()
+        overrides.listed_owner(journal, broker).is_some() && self.former_brokers().is_empty()
     }
 
     /// Whether the queue was empty or retired when it was last used.

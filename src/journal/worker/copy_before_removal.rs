@@ -31,7 +31,7 @@ impl NextStandby {
     }
 
     /// Records a gap before `offset`, so that the next claim needs a forced takeover.
-    pub(super) fn distrust(&mut self, offset: u64) {
+    pub(super) fn mark_gap_before(&mut self, offset: u64) {
         if let Some(replay) = &mut self.standby.replay {
             replay.gap = Some((offset, None));
         }

@@ -42,7 +42,7 @@ impl Worker {
     /// Whether the store is known to match the queue as of the view's last entry.
     pub(super) fn may_follow(&self, claim: &Claim) -> bool {
         let state = &claim.state;
-        let is_whole = |it: &EntryHeader| {
+        let is_fully_journaled = |it: &EntryHeader| {
             it.coverage.is_backfilled() && !it.is_refilling && it.coverage.end <= state.log_limit()
         };
         self.queue.is_own()
@@ -53,7 +53,7 @@ impl Worker {
             && claim.successor.is_none()
             && claim.diverged_at.is_none()
             && self.view.unreadable.is_none()
-            && self.view.header().is_some_and(is_whole)
+            && self.view.header().is_some_and(is_fully_journaled)
     }
 
     /// Call it at the first entry that this directory has not written, if [`Self::may_follow`].

@@ -54,12 +54,12 @@ impl Worker {
         connection: &Connection,
         tail: &mut QueueTail,
     ) -> anyhow::Result<bool> {
-        let Some(last) = self.await_evidence(claim, connection, tail).await? else {
+        let Some(last) = self.confirm_lost_changes(claim, connection, tail).await? else {
             return Ok(false);
         };
         self.record_loss().await?;
         if let Some(next) = &mut claim.next_standby {
-            next.distrust(tail.max);
+            next.mark_gap_before(tail.max);
         }
         if !last.header.is_refilling
             && tail.unreadable.is_none()
@@ -80,7 +80,7 @@ impl Worker {
     /// If changes are missing, returns the entry that a refill announcement would follow. Waits
     /// while they may still become readable, or while this directory may be a copy of a running
     /// one.
-    async fn await_evidence(
+    async fn confirm_lost_changes(
         &self,
         claim: &Claim,
         connection: &Connection,

@@ -42,7 +42,7 @@ impl Worker {
     }
 
     /// The current names of the other brokers that have had this queue.
-    pub(super) fn former_holders(&self) -> BTreeSet<String> {
+    pub(super) fn former_brokers(&self) -> BTreeSet<String> {
         let Queue { journal, broker, .. } = &*self.queue;
         let parts = &self.context.parts;
         let overrides = parts.overrides.snapshot();

@@ -67,7 +67,7 @@ impl Worker {
         if let Some(next) = claim.next_standby.take() {
             claim.dropped_copies = next.into_standby();
         }
-        if !self.has_passed_on() {
+        if !self.is_superseded_in_roster() {
             self.record_loss().await?;
         }
         self.set_dropped_copies_aside(&mut claim.dropped_copies).await?;
@@ -77,7 +77,7 @@ impl Worker {
     }
 
     /// Whether the roster shows another owner, or the queue's removal, after the last known entry.
-    fn has_passed_on(&self) -> bool {
+    fn is_superseded_in_roster(&self) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
         let listing = overrides.listing(&self.queue.journal, &self.queue.broker);
         let listed_ms = overrides.listing_ms(&self.queue.journal, &self.queue.broker);

@@ -134,7 +134,7 @@ impl Worker {
         let now = since_boot();
         let next_change = self.queue.outbox.lock().next_append();
         if let Some((kind, deadline)) = session.release
-            && ((now >= deadline && !self.owes_cancels(deadline)) || self.is_drained())
+            && ((now >= deadline && !self.must_flush_cancels(deadline)) || self.is_drained())
         {
             return self.release(claim, connection, session, EntryHeader { kind, ..header }).await;
         }
@@ -354,7 +354,7 @@ impl Worker {
         let kind = if self.context.is_finished() {
             EntryKind::Release
         } else if is_loaded
-            && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_end())
+            && (self.queue.wants_retire.load(Ordering::Acquire) || self.should_auto_retire())
         {
             EntryKind::Retire
         } else if self.is_handback_requested(header)

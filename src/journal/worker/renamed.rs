@@ -140,7 +140,7 @@ impl Worker {
 
     /// Whether the queue has a former name, and is no longer needed. A requested compaction would
     /// drop the completed transactions from it anyway.
-    pub(super) fn should_end(&self) -> bool {
+    pub(super) fn should_auto_retire(&self) -> bool {
         if self.location.is_none() || !self.report(|it| it.is_empty) {
             return false;
         }

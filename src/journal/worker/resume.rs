@@ -44,7 +44,7 @@ enum NextStep {
 
 /// Whether a standby may own `queue`. `waiting` is the kind of the last entry in the caller's
 /// queue.
-fn may_be_with_standby(queue: &Queue, waiting: EntryKind) -> bool {
+fn standby_may_own(queue: &Queue, waiting: EntryKind) -> bool {
     let mode = queue.mode();
     let has_other_owner = queue.has_other_owner();
     let report = queue.report.lock();
@@ -175,7 +175,7 @@ impl Worker {
         let Some(kind) = kind.filter(|_| self.context.host.has_peers) else { return false };
         let mut others = self.queues.of_journal(&self.queue.journal);
         others.retain(|queue| !Arc::ptr_eq(queue, &self.queue));
-        others.iter().any(|queue| may_be_with_standby(queue, kind))
+        others.iter().any(|queue| standby_may_own(queue, kind))
     }
 
     fn may_resume(&self, claim: &Claim) -> bool {

@@ -174,7 +174,7 @@ impl Worker {
 
     /// Whether the release comes from the graceful stop of another proxy, whose messages are all in
     /// the queue.
-    fn has_stopped(&self, release: &EntryHeader) -> bool {
+    fn is_graceful_stop(&self, release: &EntryHeader) -> bool {
         !self.is_writer(release)
             && !self.is_handback_requested(release)
             && release.coverage.is_backfilled()
@@ -294,7 +294,7 @@ impl Worker {
                 EntryKind::Retire => is_own,
                 EntryKind::Release if is_own => true,
                 EntryKind::Release if self.was_restarted_during_load(header) => true,
-                EntryKind::Release if self.has_stopped(header) => true,
+                EntryKind::Release if self.is_graceful_stop(header) => true,
                 EntryKind::Data if self.unfinished_claim == Some(header.owner) => true,
                 _ => is_abandoned,
             },
