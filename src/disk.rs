@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 
-use self::access::outlast_shortage;
+use self::access::retry_during_shortage;
 use self::failure::sync_error;
 
 /// Concurrency of one [`Disk::sync_all`] call.
@@ -160,7 +160,7 @@ impl Disk {
     pub fn create(&self, path: &Path) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        outlast_shortage(|| {
+        retry_during_shortage(|| {
             self.fault.before(DiskOp::Create, path)?;
             options.open(path)
         })
@@ -205,7 +205,7 @@ impl Disk {
 
     #[expect(clippy::disallowed_methods, reason = "syncs before and after the rename")]
     fn publish_all(&self, dir: &Path, files: &[(&File, &Path)]) -> io::Result<()> {
-        // Opened first, so that no temporary error follows a rename.
+        // Open the directory first, so that a temporary error cannot occur after a rename.
         let handle = access::open(dir)?;
         let temporaries: Vec<_> = files.iter().map(|(_, path)| temporary(path)).collect();
         let written = files.iter().zip(&temporaries);

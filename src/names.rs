@@ -21,7 +21,7 @@ use futures_util::future::join;
 
 use self::rounds::RoundQueue;
 pub(crate) use self::send::{Applied, Member, NamedSend};
-use self::table::{NameTable, NameUse};
+use self::table::{NameGuard, NameTable};
 pub(crate) use self::transactions::NamedCommit;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
@@ -37,12 +37,13 @@ pub(crate) struct NameService {
     metrics: NameMetrics,
     table: Arc<NameTable>,
     send_rounds: RoundQueue,
-    /// Separate, because the search of a `keep` waits for commits. Half messages and imports use it too.
+    /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
+    /// and imports use it too.
     commit_rounds: RoundQueue,
 }
 
 impl NameService {
-    /// Also returns its task.
+    /// Returns the service and its background task.
     pub(crate) fn new(
         timers: Arc<TimerService>,
         peers: Arc<Peers>,
@@ -75,8 +76,8 @@ impl NameService {
         !self.peers.is_enabled() && self.journal.is_none()
     }
 
-    /// Keeps the names' entries until holds that a slow disk has not confirmed can be found.
-    fn keep_until_synced(&self, names: Vec<NameUse>) {
+    /// Keeps the names' table entries until the store has synced, so lookups can find their holds.
+    fn keep_until_synced(&self, names: Vec<NameGuard>) {
         let store = self.timers.store.clone();
         tokio::spawn(async move {
             // After a failure, the store accepts no further send.

@@ -14,7 +14,7 @@ use crate::shutdown::{Stage, Stop};
 use crate::timers::TimerService;
 use crate::transfer::{EvacuatorHandle, SavedFiles, send_cancels_to_peer};
 
-/// The time for passing the cancel records on, if clients have used up the grace period.
+/// The minimum time for sending cancel records to a peer, even after the grace period.
 const MIN_LEAVE_TIME: Duration = Duration::from_secs(1);
 
 /// Shutdown steps that run after the last client session has closed.
@@ -54,7 +54,7 @@ impl App {
         if let Some(journal) = &self.final_steps.journal {
             journal.stop().await;
         }
-        let has_passed_cancels = open_commits == 0 && self.pass_cancels_if_empty(deadline).await;
+        let has_sent_cancels = open_commits == 0 && self.send_cancels_if_empty(deadline).await;
         let pending = self.readiness.has(Latch::Recovered).then(|| self.store.pending());
         tracing::info!(pending, "stopped; pending messages remain on disk");
         self.store.close().await;
@@ -62,7 +62,7 @@ impl App {
         let has_saved_files = !self.move_saved_files().await;
         let is_intact = self.readiness.has(Latch::Recovered) && self.store.poisoned().is_none();
         let may_leave =
-            is_intact && self.store.is_known_empty() && has_passed_cancels && !has_saved_files;
+            is_intact && self.store.is_known_empty() && has_sent_cancels && !has_saved_files;
         if let Some((peers, _)) = self.final_steps.peers.filter(|_| may_leave) {
             peers.leave().await;
         }
@@ -85,8 +85,9 @@ impl App {
         moved.is_ok()
     }
 
-    /// Returns whether the store is empty, and the peers no longer need its cancel records.
-    async fn pass_cancels_if_empty(&self, deadline: Instant) -> bool {
+    /// If the store is empty, sends its cancel records to a peer. Returns whether it is empty and
+    /// that succeeded.
+    async fn send_cancels_if_empty(&self, deadline: Instant) -> bool {
         let is_recovered = self.readiness.has(Latch::Recovered);
         let peers = self.final_steps.peers.as_ref().filter(|_| is_recovered);
         let Some((peers, timers)) = peers else { return false };

@@ -1,7 +1,8 @@
-//! Opens and reads files, and repeats the attempts that say nothing about the file.
+//! Opens and reads files, and retries after transient errors.
 //!
-//! A thread that would take a failed open for a missing or corrupt file calls
-//! [`wait_during_shortages`]. On other threads, a shortage is an error at once.
+//! A *shortage* is a lack of file descriptors or memory. A thread calls [`wait_during_shortages`]
+//! if it would mistake a failed open for a missing or corrupt file. Other threads get the error
+//! immediately.
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions, ReadDir};
@@ -16,14 +17,14 @@ use super::failure::Failure;
 
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(20);
 /// A shortage is logged when it has lasted for one second.
-const LOGGED_ATTEMPT: u32 = 50;
+const LOG_AFTER_ATTEMPTS: u32 = 50;
 /// Attempts that must fail with an I/O error before it counts as a bad sector.
 const IO_ERROR_ATTEMPTS: u32 = 3;
 
-type StopTest = Box<dyn Fn() -> bool>;
+type StopPredicate = Box<dyn Fn() -> bool>;
 
 thread_local! {
-    static IS_STOPPING: RefCell<Option<StopTest>> = const { RefCell::new(None) };
+    static IS_STOPPING: RefCell<Option<StopPredicate>> = const { RefCell::new(None) };
 }
 
 /// Ends the effect of [`wait_during_shortages`] when it is dropped.
@@ -78,7 +79,7 @@ fn access<T>(path: &Path, mut operation: impl FnMut() -> io::Result<T>) -> io::R
     };
     let mut attempts = 1;
     loop {
-        match outlast_shortage(&mut attempt) {
+        match retry_during_shortage(&mut attempt) {
             Err(err) if is_io_error(&err) && attempts < IO_ERROR_ATTEMPTS => attempts += 1,
             result => return result,
         }
@@ -89,15 +90,17 @@ fn is_io_error(err: &io::Error) -> bool {
     Errno::from_io_error(err) == Some(Errno::IO)
 }
 
-/// Repeats `operation` during a shortage, if this thread waits for those.
-pub(super) fn outlast_shortage<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+/// Retries `operation` during a shortage, if this thread has called [`wait_during_shortages`].
+pub(super) fn retry_during_shortage<T>(
+    mut operation: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     let may_wait = || IS_STOPPING.with_borrow(|test| test.as_ref().is_some_and(|test| !test()));
     let mut attempts = 0_u32;
     loop {
         match operation() {
             Err(err) if Failure::of(&err) == Failure::Shortage && may_wait() => {
                 attempts = attempts.saturating_add(1);
-                if attempts == LOGGED_ATTEMPT {
+                if attempts == LOG_AFTER_ATTEMPTS {
                     tracing::error!(
                         %err,
                         "the store is waiting to open a file, so messages may be late; check \
@@ -107,7 +110,7 @@ pub(super) fn outlast_shortage<T>(mut operation: impl FnMut() -> io::Result<T>) 
                 std::thread::sleep(SHORTAGE_PAUSE);
             }
             result => {
-                if attempts >= LOGGED_ATTEMPT && result.is_ok() {
+                if attempts >= LOG_AFTER_ATTEMPTS && result.is_ok() {
                     tracing::info!("the store can open files again");
                 }
                 return result;

@@ -28,7 +28,7 @@ const DELIVERY_LINGER: Duration = Duration::from_millis(10);
 /// The relation between the store's messages and the queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// None of them is in the queue. They need no lease.
+    /// No message is journaled, so delivery needs no lease.
     #[default]
     Local,
     Journaled,
@@ -115,10 +115,11 @@ pub(super) struct Outbox {
     ended_leases: u64,
     changes: VecDeque<Change>,
     pub(super) cancels: WaitingCancels,
-    /// The messages that have completed without a tombstone while the queue is followed. It still
-    /// has them, so they must be loaded again.
+    /// The messages that completed without a tombstone while this proxy followed the queue. They
+    /// are still pending in the queue, so they must be loaded again.
     tracked: Option<Vec<LocalCompletion>>,
-    /// In [`Mode::Local`], deliveries stop at this time, because a standby may have cancelled them.
+    /// In [`Mode::Local`], deliveries stop at this time, because a standby may have cancelled the
+    /// messages.
     unjournaled_until: Duration,
     last_number: u64,
     buffered_bytes: usize,
@@ -126,7 +127,7 @@ pub(super) struct Outbox {
     buffered_from: u64,
     /// After the last record that the store has reported.
     stored_end: u64,
-    /// After the last reschedule among them.
+    /// The position after the last reschedule that the store has reported.
     pub(super) rescheduled_end: u64,
     /// The due times of unconfirmed reschedules. A successor would not know about such a delivery.
     rescheduled_ms: VecDeque<EpochMs>,
@@ -201,7 +202,7 @@ impl Outbox {
     pub(super) fn add_stored(&mut self, records: &[StoredRecord<'_>]) {
         let Some(last) = records.last() else { return };
         self.stored_end = last.lsn.0 + 1;
-        // A backfill passes a replaced record without appending it.
+        // A backfill skips the old record of a rescheduled message, so wait for the new one.
         for record in records.iter().filter(|it| it.id.0 != it.lsn.0) {
             self.rescheduled_end = record.lsn.0 + 1;
             for waiter in self.waiters.iter_mut().filter(|it| it.first_lsn == record.id.0) {
@@ -230,10 +231,11 @@ impl Outbox {
         }
     }
 
+    /// `extra_cancels` are the cancel records of the message's transaction and name.
     pub(super) fn add_completion(
         &mut self,
         (key, record): (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         then: ReplicatedCallback,
     ) {
         self.track_completion(key, &record);
@@ -243,7 +245,7 @@ impl Outbox {
         }
         let is_delivery = record.completion() == Completion::Delivered;
         let mut encoded = Vec::with_capacity(256);
-        for record in related {
+        for record in extra_cancels {
             put_cancel(&mut encoded, record);
         }
         put_tombstone(&mut encoded, key, &record);
@@ -256,7 +258,7 @@ impl Outbox {
     pub(super) fn add_cancel(
         &mut self,
         tombstone: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     ) {
@@ -264,14 +266,14 @@ impl Outbox {
             Mode::Journaled => {
                 self.cancels.push(self.last_number + 1, fallback, since_boot());
                 if !self.is_writable() {
-                    self.cancels.delay_all();
+                    self.cancels.mark_all_delayed();
                 }
             }
             // A handback finds the record of an unconfirmed cancel, and applies it.
             Mode::Removing(_) => (fallback.on_delay)(),
             Mode::Local | Mode::Forced | Mode::Retired => {}
         }
-        self.add_completion(tombstone, related, then);
+        self.add_completion(tombstone, extra_cancels, then);
     }
 
     /// Adds cancels of messages that the queue has never had.
@@ -359,7 +361,7 @@ impl Outbox {
     }
 
     pub(super) fn expire_waiters(&mut self, now: Duration) {
-        self.cancels.delay_overdue(now);
+        self.cancels.mark_overdue_delayed(now);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.deadline <= now) {
             // An older record waits for the backfill, which says nothing about new ones.
             self.is_stalled |= waiter.lsn >= self.coverage.end;
@@ -397,7 +399,7 @@ impl Outbox {
         self.load_limit_ms = None;
         self.mode_changes += 1;
         if self.mode != Mode::Journaled {
-            std::mem::take(&mut self.cancels).delay_all();
+            std::mem::take(&mut self.cancels).mark_all_delayed();
             for change in std::mem::take(&mut self.changes) {
                 if let ChangeKind::Completion { local_id, then, .. } = change.kind
                     && let Some(replicated) = self.completion_without_queue(local_id)

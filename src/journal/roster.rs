@@ -30,7 +30,8 @@ fn valid_queues(overrides: &Overrides) -> impl Iterator<Item = ListedQueue<'_>> 
         .filter(|it| parse_name(it.journal).is_ok() && LaneKey::split_broker(it.broker).1.is_none())
 }
 
-/// Without a lease, a first listing must not replace one by a later owner that is not known yet.
+/// The timestamp for a listing. A first listing without a lease uses the time of the last entry, so
+/// that it cannot override the listing of a later owner that is not known here yet.
 fn listing_time(queue: &Queue, overrides: &Overrides, now_ms: EpochMs) -> EpochMs {
     let is_first = overrides.listing(&queue.journal, &queue.broker).is_none();
     let has_lease = queue.outbox.lock().is_writable();
@@ -44,14 +45,14 @@ impl Journal {
         settings.name == name || settings.standby_for.iter().any(|it| it == name)
     }
 
-    /// The journals in the flags, those that their proxies had last, and those that were adopted.
+    /// The configured journals, the journals last owned by a configured proxy, and adopted ones.
     pub(super) fn followed_names(&self, overrides: &Overrides) -> BTreeSet<String> {
         let settings = &self.context.settings;
         let mut names: BTreeSet<_> = settings.standby_for.iter().cloned().collect();
         names.insert(settings.name.clone());
         names.extend(self.queues.all().iter().map(|queue| queue.journal.clone()));
-        let had_last = valid_queues(overrides).filter(|it| self.is_configured(it.owner));
-        names.extend(had_last.map(|it| it.journal.to_owned()));
+        let last_owned = valid_queues(overrides).filter(|it| self.is_configured(it.owner));
+        names.extend(last_owned.map(|it| it.journal.to_owned()));
         names
     }
 
@@ -97,7 +98,7 @@ impl Journal {
             }
             let journal = Arc::clone(&self);
             let now_ms = overrides.now_ms();
-            // Decided again under the lock, so that it cannot undo a retire.
+            // Check again under the lock, so that this update cannot undo a retire.
             let list = move |all: &mut Overrides| {
                 let name = &journal.context.settings.name;
                 if joins {
@@ -135,7 +136,7 @@ impl Journal {
                     let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
                     let left_ms = overrides.listing_ms(&queue.journal, &queue.broker);
                     let report = queue.report.lock();
-                    // The worker must first see that the queue has left.
+                    // List it again only after the worker has handled its removal from the roster.
                     let has_messages =
                         report.totals.messages > 0 && report.checked_until_ms >= left_ms;
                     has_lease || (is_claimed && has_messages)
@@ -145,8 +146,8 @@ impl Journal {
         queues
     }
 
-    /// The queues whose broker is gone, and that may leave the roster if a count that starts now
-    /// finds no message. `unloaded` has the lanes whose load an earlier process did not finish.
+    /// The queues whose broker is gone. They may leave the roster if the next count finds them
+    /// empty. `unloaded` has the lanes whose load an earlier process did not finish.
     pub(super) fn abandoned_queues(&self, unloaded: &BTreeSet<String>) -> Vec<Arc<Queue>> {
         let masters = self.context.parts.cluster.masters();
         let overrides = self.context.parts.overrides.snapshot();
@@ -156,7 +157,7 @@ impl Journal {
             let is_gone = !masters.is_empty()
                 && !masters.contains_key(&queue.broker)
                 && self.context.possible_location(queue).is_none();
-            let had_it_last = match overrides.listing(&queue.journal, &queue.broker) {
+            let is_last_owner = match overrides.listing(&queue.journal, &queue.broker) {
                 Some(Listing::Owned(owner)) => owner == self.context.settings.name,
                 Some(Listing::Ended | Listing::Dropped) => false,
                 None => queue.mode() != Mode::Local,
@@ -175,12 +176,12 @@ impl Journal {
                 Mode::Local => report.is_unused,
                 Mode::Removing(_) | Mode::Retired => false,
             };
-            is_gone && had_it_last && has_all_messages && !has_changes && !report.role.is_owner()
+            is_gone && is_last_owner && has_all_messages && !has_changes && !report.role.is_owner()
         });
         queues
     }
 
-    /// Removes a queue from the roster, and tells the owned queues.
+    /// Removes a queue from the roster, and wakes the workers to journal that change.
     pub(super) async fn unlist(
         &self,
         journal: &str,

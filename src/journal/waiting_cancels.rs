@@ -1,5 +1,5 @@
-//! The cancels in an outbox. If their tombstones are delayed, the store must not wait for them: a
-//! restart would then deliver the messages.
+//! The cancels in an outbox. If a tombstone is delayed, the store records its cancel without
+//! waiting for the journal. Otherwise a restart would deliver the message.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::util::slowdown::RequestTimeout;
 const MAX_WAIT: RequestTimeout = RequestTimeout::from_millis(500);
 
 struct WaitingCancel {
-    /// That of its change in the outbox.
+    /// The number of the cancel's change in the outbox.
     number: u64,
     since: Duration,
     on_delay: Option<Box<dyn FnOnce() + Send>>,
@@ -38,18 +38,18 @@ impl WaitingCancels {
         Some(all?.concat())
     }
 
-    pub(super) fn delay_all(&mut self) {
-        self.delay_until(Duration::MAX);
+    pub(super) fn mark_all_delayed(&mut self) {
+        self.mark_delayed_until(Duration::MAX);
     }
 
-    /// Delays those that have waited too long, unless the queue is working off a backlog.
-    pub(super) fn delay_overdue(&mut self, now: Duration) {
+    /// Marks overdue cancels as delayed, unless the queue has confirmed a cancel recently.
+    pub(super) fn mark_overdue_delayed(&mut self, now: Duration) {
         if now >= self.progress + MAX_WAIT.get() {
-            self.delay_until(now.saturating_sub(MAX_WAIT.get()));
+            self.mark_delayed_until(now.saturating_sub(MAX_WAIT.get()));
         }
     }
 
-    fn delay_until(&mut self, latest: Duration) {
+    fn mark_delayed_until(&mut self, latest: Duration) {
         let first = self.all.partition_point(|cancel| cancel.on_delay.is_none());
         let overdue = self.all.range_mut(first..).take_while(|cancel| cancel.since <= latest);
         overdue.filter_map(|cancel| cancel.on_delay.take()).for_each(|on_delay| on_delay());

@@ -1,4 +1,4 @@
-//! Applies the members of a send that has names.
+//! Handles a send that contains named messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
-use super::table::{NameUse, Progress, Stamper};
+use super::table::{NameGuard, Progress, Stamper};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
@@ -19,7 +19,7 @@ use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
 use crate::util::slowdown::RequestTimeout;
 
-/// A later send is rejected: its producer may have given up, and sent a newer message.
+/// A send that takes longer is rejected: its producer may have given up and sent a newer message.
 pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_000);
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
@@ -34,14 +34,14 @@ pub(crate) enum Member {
     Cancel(String),
 }
 
-/// A request that has its place among the others with its names.
+/// A request that is queued in arrival order with the other requests for its names.
 pub(crate) struct NamedSend {
     broker: String,
     /// Empty until the request is admitted.
     members: Vec<Member>,
     /// Sorted by name.
-    names: Vec<NameUse>,
-    /// [`NameUse::floor`] for each of them, at the request's arrival.
+    names: Vec<NameGuard>,
+    /// The [`NameGuard::floor`] of each name when the request arrived.
     floors: Vec<Stamp>,
     arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
@@ -50,15 +50,15 @@ pub(crate) struct NamedSend {
 }
 
 pub(crate) struct Applied {
-    /// One for each member. That of a cancel has the id 0.
+    /// One outcome for each member. A cancel's outcome has the id 0.
     pub(crate) outcomes: Vec<Outcome>,
     /// How many members were passed to the store.
     pub(crate) submitted: usize,
-    /// How many were not, because their name had a message.
+    /// How many `keep` members were not stored, because their name already had a message.
     pub(crate) kept: usize,
-    /// Set if a broker may have a message that a cancel has found.
+    /// Set if a cancel may have come too late to stop a delivery.
     pub(crate) late: Option<String>,
-    /// Set if an older message may still arrive.
+    /// Set if an older message may still be delivered.
     pub(crate) undecided: Option<String>,
 }
 
@@ -77,7 +77,7 @@ struct NamePlan {
     current: Option<Source>,
     cancels_below: Option<Stamp>,
     replaces_below: Option<Stamp>,
-    /// That of the last submitted message, or zero.
+    /// The latest due time of the last submitted message, or zero.
     latest_due_ms: EpochMs,
 }
 
@@ -110,7 +110,7 @@ impl NamedSend {
     /// Fails if a peer has applied a later request of a name while this one waited for admission.
     /// Later requests at this proxy, which has the id `store`, wait for their turn instead.
     fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
-        let is_overtaken = |(name, before): (&NameUse, &Stamp)| {
+        let is_overtaken = |(name, before): (&NameGuard, &Stamp)| {
             let stamp = name.floor();
             let is_later = i64::try_from(stamp.time / 1_000).is_ok_and(|ms| ms > self.arrival_ms);
             stamp != *before && stamp.store != store && is_later
@@ -158,7 +158,8 @@ impl NamedSend {
                 }
                 (Member::Keep(name, mut hold) | Member::Replace(name, mut hold), Some(at)) => {
                     let yields = is_keep && plan.names[at].cancels_below.is_none();
-                    let stamp = match stamper.before_half(&self.names[at], &found[at]) {
+                    let stamp = match stamper.stamp_below_half_message(&self.names[at], &found[at])
+                    {
                         Some(stamp) if yields => stamp,
                         _ => stamper.next(&self.names[at], found[at].latest_time())?,
                     };
@@ -187,7 +188,7 @@ impl NamedSend {
     /// The cancels, and then the replaces.
     fn withdrawals(&self, plan: &Plan, found: &[NameResult]) -> [Vec<NameStep>; 2] {
         [NamePlan::cancel, NamePlan::replace].map(|withdrawal_of| {
-            let step = |((name, plan), found): ((&NameUse, &NamePlan), &NameResult)| {
+            let step = |((name, plan), found): ((&NameGuard, &NamePlan), &NameResult)| {
                 let (below, cause) = withdrawal_of(plan)?;
                 let mut withdrawal = NameWithdrawal::new(below, cause);
                 withdrawal.key_hashes.clone_from(&found.key_hashes);
@@ -247,7 +248,7 @@ impl NameService {
         NamedSend {
             broker: broker.to_owned(),
             members: Vec::new(),
-            floors: names.iter().map(NameUse::floor).collect(),
+            floors: names.iter().map(NameGuard::floor).collect(),
             arrival_ms: self.timers.now_ms(),
             names,
             earlier,
@@ -303,7 +304,7 @@ impl NameService {
         if stored.iter().any(|it| matches!(it, Outcome::Unconfirmed { .. })) {
             applied.undecided = Some("the new message is not synced yet".to_owned());
             self.keep_until_synced(std::mem::take(&mut send.names));
-        } else if self.lacks_journal(&send.broker, &stored) {
+        } else if self.has_unjournaled_hold(&send.broker, &stored) {
             applied.undecided = Some("the new message is not journaled yet".to_owned());
             Box::pin(self.withdraw_from_own_queue(&send, steps, &mut applied)).await;
         } else {
@@ -332,13 +333,14 @@ impl NameService {
         Ok(stamp)
     }
 
-    /// One result for each name. For a proxy on its own, also the records of a single name.
+    /// Returns one result for each name. Without peers or a journal, it may also return the records
+    /// of a single name.
     async fn search(
         &self,
         send: &NamedSend,
         search: NameSearch,
     ) -> Result<(Vec<NameResult>, Option<Vec<Found>>), String> {
-        // A survivor must outlast the withdrawals of the earlier sends.
+        // A `keep` must not return a message that an earlier send is about to withdraw.
         for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
             earlier.finished.wait().await;
         }
@@ -369,7 +371,8 @@ impl NameService {
             let (found, records) = self.find_here(&only.of, search).await;
             return (vec![found], Some(records));
         }
-        let step = |it: &NameUse| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
+        let step =
+            |it: &NameGuard| NameStep { of: it.of.clone(), action: NameAction::Find(search) };
         let steps = send.names.iter().map(step).collect();
         let rounds = if search.wants_floor { &self.commit_rounds } else { &self.send_rounds };
         (self.run_everywhere(rounds, steps).await, None)
@@ -386,15 +389,16 @@ impl NameService {
         }
     }
 
-    /// Whether a new message would be lost with this proxy, although it has a journal.
-    fn lacks_journal(&self, broker: &str, stored: &[Outcome]) -> bool {
+    /// Whether the journal is enabled and a new message has not reached it.
+    fn has_unjournaled_hold(&self, broker: &str, stored: &[Outcome]) -> bool {
         stored.iter().any(|outcome| match (outcome, &self.journal) {
             (Outcome::Unreplicated { id, .. }, Some(it)) => !it.has_record(broker, Lsn(id.0)),
             _ => false,
         })
     }
 
-    /// These tombstones follow the unjournaled holds, so no takeover leaves a name without a message.
+    /// Withdraws only the messages in the send's journal queue. Their tombstones follow the
+    /// unjournaled holds there, so a takeover cannot leave a name without a message.
     async fn withdraw_from_own_queue(
         &self,
         send: &NamedSend,

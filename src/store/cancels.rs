@@ -1,4 +1,5 @@
-//! Searches and adds cancel records. Every way into the store, other than a send, consults them.
+//! Searches and adds cancel records. Every operation that adds a message checks them, except a
+//! send.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -51,16 +52,16 @@ impl CancelMatches {
 #[derive(Debug)]
 pub(crate) struct UniqueKeyCancels {
     pub(crate) records: Vec<CancelRecord>,
-    /// Records before this time that this store has written may have expired, or are damaged.
+    /// This store's own records before this time may be expired or damaged.
     pub(crate) lost_until_ms: EpochMs,
-    /// Records before this time may not have come along with the messages of another store.
+    /// For imported messages, records before this time may be missing.
     pub(crate) imported_from_ms: EpochMs,
 }
 
 impl Store {
-    /// Finds the cancels that may have been reported as final, of messages whose unique key has one
-    /// of these hashes. Also finds the key requests with them. Only those that were made from
-    /// `since_ms` on need to be found. Reads all cancel files.
+    /// Finds cancels and key requests by unique key hash. Returns only cancels that may have been
+    /// reported as final. The caller needs only those made at or after `since_ms`. Reads all cancel
+    /// files.
     pub(crate) async fn find_cancels_by_unique_key(
         &self,
         hashes: HashSet<u64>,
@@ -89,7 +90,7 @@ impl Store {
         };
         let (records, horizon) = self.scan_cancels(Some(searches), ALL_TIMES, is_wanted).await?;
         let mut matches = CancelMatches { horizon, ..CancelMatches::default() };
-        for record in records.into_iter().chain(self.own_unrecorded()?) {
+        for record in records.into_iter().chain(self.own_unrecorded_marker()?) {
             match record.cause {
                 CancelCause::Unrecorded => matches.unrecorded.push(record),
                 _ => matches.by_key.entry(record.key).or_default().push(record),
@@ -114,8 +115,8 @@ impl Store {
         Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
     }
 
-    /// The record for the ids that an earlier release has issued in this store, if there are any.
-    fn own_unrecorded(&self) -> Result<Option<CancelRecord>, LookupError> {
+    /// The gap marker for the ids that an earlier release issued in this store, if there are any.
+    fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
         let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
         let ids = self.shared.finder.files().format.ids_before(end);
         Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
@@ -147,7 +148,7 @@ impl Store {
 
     /// Whether a release without cancel records may have held messages in this store.
     pub(crate) fn has_unrecorded_ids(&self) -> bool {
-        !matches!(self.own_unrecorded(), Ok(None))
+        !matches!(self.own_unrecorded_marker(), Ok(None))
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
@@ -169,30 +170,30 @@ impl Store {
                 marks.iter().map(|mark| CancelRecord::transaction_key(topic, mark)).collect();
             let searches = keys.iter().copied().map(CancelSearch::Key).collect();
             let is_wanted = move |it: &CancelRecord| {
-                it.is_transaction() && (keys.contains(&it.key) || it.is_lost_transactions())
+                it.is_transaction() && (keys.contains(&it.key) || it.is_transaction_gap())
             };
             let until_ms = now_ms.saturating_add(window_ms + CLOCK_MARGIN_MS);
             let (records, horizon) =
                 self.scan_cancels(Some(searches), EpochMs::MIN..until_ms, is_wanted).await?;
-            if !records.iter().all(CancelRecord::is_lost_transactions) {
+            if !records.iter().all(CancelRecord::is_transaction_gap) {
                 return Ok(Some(true));
             }
             let needed_until_ms = written_ms.saturating_add(window_ms);
-            let is_lost_earlier = records.iter().any(|it| it.latest_due_ms >= needed_until_ms);
+            let has_gap_marker = records.iter().any(|it| it.latest_due_ms >= needed_until_ms);
             let cancels = &self.shared.finder.key_index.latest()?.cancels;
             // A clock that was set back may be wrong, so this does not apply to short-lived records.
             let is_unexpired = window_ms == longest_ms && cancels.is_unexpired_since(written_ms);
             let lost_until_ms = if is_unexpired { horizon.damaged_ms } else { horizon.own_ms };
-            if !is_lost_earlier && lost_until_ms <= earliest_ms.saturating_add(window_ms) {
+            if !has_gap_marker && lost_until_ms <= earliest_ms.saturating_add(window_ms) {
                 return Ok(Some(false));
             }
         }
         Ok(None)
     }
 
-    /// Lists the cancels by their latest due time, from `from_ms` on, which should be the current
-    /// time. `broker` selects one broker field. A [`CancelRecord::forgotten`] stands for those that
-    /// are lost, and another record for lost transactions. Also returns where the next page starts.
+    /// Returns a page of cancel records and the start of the next page. Pages are ranges of the
+    /// latest due time; the first `from_ms` should be the current time. `broker` selects one broker
+    /// field. Lost records are reported by gap markers, such as [`CancelRecord::forgotten`].
     pub(crate) async fn list_cancels(
         &self,
         broker: Option<&str>,
@@ -201,11 +202,11 @@ impl Store {
         let next_ms = self.shared.finder.key_index.latest()?.cancels.next_end_ms(from_ms);
         let has_broker = broker.map(CancelRecord::has_broker);
         let select = move |record: &CancelRecord| {
-            record.is_passed_on() && has_broker.as_ref().is_none_or(|test| test(record))
+            record.is_propagated() && has_broker.as_ref().is_none_or(|test| test(record))
         };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
         let (mut records, horizon) = self.scan_cancels(None, due_ms, select).await?;
-        records.extend(self.own_unrecorded()?.filter(|_| next_ms.is_none()));
+        records.extend(self.own_unrecorded_marker()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
         // A higher floor may be kept for a shorter time.
@@ -221,7 +222,8 @@ impl Store {
         Ok((records, next_ms))
     }
 
-    /// The selected records. With `keys`, only those of these messages need to be found.
+    /// Returns the records that match `select`. With `keys`, records of other messages may be
+    /// skipped.
     pub(crate) async fn select_cancels(
         &self,
         keys: Option<Vec<MessageKey>>,
@@ -231,8 +233,8 @@ impl Store {
         Ok(self.scan_cancels(searches, ALL_TIMES, select).await?.0)
     }
 
-    /// The selected records whose latest due time is in this range. `searches` must find all of
-    /// them. Without any, the files of the range are read whole.
+    /// Returns the records that match `select` and have their latest due time in `due_ms`.
+    /// `searches` must cover all of them. If it is `None`, the files in the range are read in full.
     pub(super) async fn scan_cancels(
         &self,
         mut searches: Option<Vec<CancelSearch>>,
@@ -243,13 +245,13 @@ impl Store {
         if let Some(searches) = &mut searches {
             searches.push(CancelSearch::Gaps);
             if self.cancel_bytes() >= MIN_INDEXED_BYTES {
-                // After a start, the index opens sooner than the files are read.
+                // After a restart, waiting for the index is faster than reading the files.
                 let _is_ready = self.shared.finder.key_index.wait_caught_up().await;
             }
         }
         let is_indexed = searches.is_some();
         let scan = move |finder: &Finder| {
-            // In this order, because a record is in the checkpoint before it leaves memory.
+            // Read memory first, because a record enters the checkpoint before it leaves memory.
             let recent = far.cancels.all();
             let checkpoint = finder.key_index.latest()?;
             let mut records = Vec::new();
@@ -304,7 +306,7 @@ impl Store {
         self.has_issued(id) && checkpoint.is_ok_and(|it| id.0 < it.cancels.recorded_from.0)
     }
 
-    /// Returns those of `wanted` that an earlier release has left for its compacted messages.
+    /// Returns the `wanted` tombstones that exist. An earlier release wrote them during compaction.
     pub(crate) async fn find_tombstones(
         &self,
         wanted: Vec<Tombstone>,

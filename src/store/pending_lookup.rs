@@ -1,4 +1,4 @@
-//! Finds the pending messages of a key, however many completed messages have had it.
+//! Finds the pending messages of a key, even if many completed messages have the same key.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
 use super::query::scan::Filter;
 use super::query::{Found, KeyQuery, LookupError, insert_latest};
 
-/// A key with more completed records is examined incrementally, and those are not returned.
+/// The maximum number of completed records to return. Above it, a search returns none of them and
+/// caches its progress.
 fn max_completed(query: &KeyQuery) -> usize {
     if query.is_name() { 0 } else { BATCHED_PAGE_RECORDS }
 }
@@ -22,7 +23,8 @@ fn max_completed(query: &KeyQuery) -> usize {
 /// The latest records of the messages that have a key, in order of acceptance.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Candidates {
-    /// Includes every pending message. A key's only message is here whatever its state.
+    /// The messages that may be pending. If only one message matches a key, it can be here even
+    /// though it has completed.
     pub(crate) open: Vec<Found>,
     /// The other messages, unless there are too many.
     pub(crate) completed: Vec<Found>,
@@ -51,18 +53,18 @@ struct Search<'a> {
 }
 
 impl Store {
-    /// Lookups find a hold only after its commit. This waits up to `patience` for the holds that have
-    /// one of `names`, and returns the names that may still be missing. A name is an id, or the
-    /// [`super::unique_key_hash`] of any key.
+    /// Waits up to `max_wait` for the holds that match `names` to be committed, because lookups
+    /// cannot find them earlier. Returns the names that may still be missing. Here a name is an id,
+    /// or the [`super::unique_key_hash`] of any key.
     pub(crate) async fn wait_for_holds(
         &self,
         mut names: Vec<u64>,
-        patience: Duration,
+        max_wait: Duration,
     ) -> HashSet<u64> {
         names.sort_unstable();
         let mut missing = self.shared.queue.find_names(&names);
         if !missing.is_empty()
-            && matches!(Box::pin(timeout(patience, self.sync())).await, Ok(Ok(())))
+            && matches!(Box::pin(timeout(max_wait, self.sync())).await, Ok(Ok(())))
         {
             missing.clear();
         }
@@ -80,8 +82,8 @@ impl Store {
         self.shared.finder.lookup(query, limit).await
     }
 
-    /// Looks up unique keys that only the history, or another proxy's, knows by their hashes. Fails
-    /// if there are more than `limit` matches.
+    /// Looks up messages by the hashes of their unique keys, which come from a local or remote
+    /// history. Fails if there are more than `limit` matches.
     pub(crate) async fn find_by_unique_key_hashes(
         &self,
         hashes: Vec<u64>,
@@ -93,19 +95,19 @@ impl Store {
         self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
     }
 
-    /// Fails if more than `limit` messages are pending, or if one step takes longer than `patience`.
+    /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
     /// A later call continues where a failed or cancelled one has stopped. The caller must use
     /// [`Self::check_reachable`].
     pub(crate) async fn find_candidates(
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
         self.load_matches(|| query.names()).await;
-        let candidates = self.search_key(query, limit, patience).await?;
+        let candidates = self.search_key(query, limit, max_wait).await?;
         if candidates == Candidates::default() {
-            // The key index does not have their messages, which may still be delivered.
+            // The key index omits set-aside messages, which may still be delivered.
             self.check_none_set_aside(&Filter::default().due_ms)?;
         }
         Ok(candidates)
@@ -117,15 +119,15 @@ impl Store {
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
         self.load_matches(|| query.names()).await;
         self.check_reachable(|| query.names()).await?;
-        Ok(self.search_key(query, limit, patience).await?.open)
+        Ok(self.search_key(query, limit, max_wait).await?.open)
     }
 
-    /// Call it with the records of a search that have completed since.
+    /// Tells later searches for `query` to skip these records, which have completed.
     pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
         if !completed.is_empty() {
             self.shared.finder.progress_of(query).remove_open(query, completed);
@@ -137,7 +139,7 @@ impl Store {
         &self,
         query: &KeyQuery,
         limit: usize,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
         let finder = &self.shared.finder;
         let undone_withdrawals = self.shared.counts.undone_withdrawals();
@@ -150,39 +152,39 @@ impl Store {
             earlier: progress.open.clone(),
             ..PageRequest::first(query, BATCHED_PAGE_RECORDS)
         };
-        let page = within(patience, finder.read_page_of(first)).await?;
+        let page = within(max_wait, finder.read_page_of(first)).await?;
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
-        let needs_no_state = page.found.is_empty() || (is_one_message && !query.is_name());
-        if page.is_last && progress.completed == 0 && needs_no_state {
+        let can_skip_probes = page.found.is_empty() || (is_one_message && !query.is_name());
+        if page.is_last && progress.completed == 0 && can_skip_probes {
             return Ok(Candidates { open: keep_latest(page.found), ..Candidates::default() });
         }
         let search =
             Search { store: self, query, limit, progress, open: Vec::new(), completed: Vec::new() };
-        Box::pin(search.run(page, patience)).await
+        Box::pin(search.run(page, max_wait)).await
     }
 }
 
 impl Search<'_> {
-    async fn run(mut self, mut page: Page, patience: Duration) -> Result<Candidates, LookupError> {
+    async fn run(mut self, mut page: Page, max_wait: Duration) -> Result<Candidates, LookupError> {
         let earlier = page.found.iter().filter(|it| it.lsn < self.progress.next).count();
         // A record that is missing or not pending may have been replaced since the page was read.
         let mut may_have_newer = earlier < self.progress.open.len();
         loop {
             let is_last = page.is_last;
-            may_have_newer |= within(patience, self.examine(page)).await?;
+            may_have_newer |= within(max_wait, self.examine(page)).await?;
             if is_last && !may_have_newer {
                 return Ok(self.finish());
             }
             let size = if is_last { BATCHED_PAGE_RECORDS } else { PAGE_RECORDS };
             let next =
                 PageRequest { from: self.progress.next, ..PageRequest::first(self.query, size) };
-            page = within(patience, self.store.shared.finder.read_page_of(next)).await?;
+            page = within(max_wait, self.store.shared.finder.read_page_of(next)).await?;
             may_have_newer = false;
         }
     }
 
-    /// Asks the owners which of the page's records are pending, and saves the progress. Returns
-    /// whether any is not.
+    /// Asks the store's threads which of the page's records are pending, and saves the progress.
+    /// Returns `true` if any record has completed.
     async fn examine(&mut self, page: Page) -> Result<bool, LookupError> {
         let store = self.store;
         let probes: Vec<_> = page.found.iter().map(|record| store.is_pending(record)).collect();
@@ -235,8 +237,8 @@ fn keep_latest(records: Vec<Found>) -> Vec<Found> {
 }
 
 fn within<T>(
-    patience: Duration,
+    max_wait: Duration,
     step: impl Future<Output = Result<T, LookupError>>,
 ) -> impl Future<Output = Result<T, LookupError>> {
-    timeout(patience, step).map(|done| done.unwrap_or(Err(LookupError::Busy)))
+    timeout(max_wait, step).map(|done| done.unwrap_or(Err(LookupError::Busy)))
 }

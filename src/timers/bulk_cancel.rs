@@ -35,7 +35,7 @@ impl Names<'_> {
             .collect()
     }
 
-    /// Set if every key is the mark of a `SCHEDULE_NAME`.
+    /// Returns one query per key if all keys are `SCHEDULE_NAME` marks.
     fn schedule_names(&self) -> Option<Vec<KeyQuery>> {
         self.keys.iter().map(|key| Some(KeyQuery::name(self.topic?, Mark::name_in(key)?))).collect()
     }
@@ -115,7 +115,7 @@ impl TimerService {
                 results.messages.extend((!is_by_id).then(|| undecided.clone()));
             }
         }
-        Box::pin(self.mark_unproven(&names, &mut results)).await;
+        Box::pin(self.mark_unmatched_undecided(&names, &mut results)).await;
         for at in (0..results.len()).filter(|at| unstored.contains(names.keys[*at], names.ids[*at]))
         {
             let undecided = MessageResult {
@@ -131,7 +131,7 @@ impl TimerService {
         Ok(BulkResults(results))
     }
 
-    /// Returns the names whose messages a lookup may miss.
+    /// Prepares the change, and returns the ids and key hashes that a lookup may miss.
     async fn prepare_bulk_change(&self, names: &Names<'_>) -> Unstored {
         let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
         let mut unstored = self.prepare_change(hashes, &names.ids).await;
@@ -141,8 +141,8 @@ impl TimerService {
         unstored
     }
 
-    /// A name without a match is undecided if a damaged history file may have had one.
-    async fn mark_unproven(&self, names: &Names<'_>, results: &mut [NameResult]) {
+    /// Marks ids and keys without a match as undecided if the history may be missing entries.
+    async fn mark_unmatched_undecided(&self, names: &Names<'_>, results: &mut [NameResult]) {
         let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
         let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
         if unmatched.is_empty() {
@@ -164,7 +164,7 @@ impl TimerService {
         }
     }
 
-    /// Leaves out the replaced messages, of which a name can have thousands.
+    /// Finds only pending messages, because a name can have thousands of replaced ones.
     async fn find_pending(
         &self,
         queries: &[KeyQuery],
@@ -209,7 +209,7 @@ impl TimerService {
         let mut history = if by_hash.is_empty() {
             Vec::new()
         } else {
-            self.whole_history(wanted, MAX_BULK_RECORDS).await?
+            self.query_full_history(wanted, MAX_BULK_RECORDS).await?
         };
         names.scope.filter_history(&mut history, &records);
         let mut timers = Timer::join(records, history);
@@ -221,7 +221,7 @@ impl TimerService {
         }
         let copies = self.delivered_copies(&timers).await?;
         let mut of_copies = vec![BTreeSet::new(); copies.timers.len()];
-        for (positions, own) in matched.iter().zip(&copies.of_each) {
+        for (positions, own) in matched.iter().zip(&copies.indexes_by_send) {
             // The copies of a message that was named by its id are changed in a second round.
             let keys = positions.iter().filter(|at| names.ids[**at].is_none());
             own.iter().flatten().for_each(|copy| of_copies[*copy].extend(keys.clone()));

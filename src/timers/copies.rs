@@ -1,4 +1,4 @@
-//! Finds and changes this proxy's copies of a message, which a producer's retries have left.
+//! Finds and changes the local copies of a message that were left by a producer's retries.
 
 mod content;
 mod everywhere;
@@ -30,7 +30,7 @@ use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_h
 /// Limits the work for a request whose messages share their unique key with many others.
 const MAX_COMPARISONS: usize = 10_000_000;
 
-/// Reads a delay in the same way at every proxy, whatever its flags are now.
+/// A fixed policy, so that all proxies parse a delay alike, regardless of their flags.
 static ANY_DELAY: LazyLock<Policy> =
     LazyLock::new(|| Policy { max_delay_ms: i64::MAX, ..Policy::default() });
 
@@ -117,24 +117,24 @@ impl TimerService {
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
-        let Copies { mut timers, of_each, is_proven } = Copies::among(candidates, sends)?;
+        let Copies { mut timers, indexes_by_send, is_proven } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
         let select = |send: &SendIdentity| {
             Some(KeyRequest::of_hash(Some(send.topic.as_bytes()), send.key_hash?, None))
         };
         let recorded =
             self.record_for_replaced(operation, || sends.iter().filter_map(select).collect());
-        self.apply_to_proven(&mut timers, &is_proven, operation, deadline).await;
+        self.apply_to_proven_copies(&mut timers, &is_proven, operation, deadline).await;
         recorded.await;
         let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
             results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),
         };
-        Ok(BulkResults(sends.iter().zip(of_each).map(result).collect()))
+        Ok(BulkResults(sends.iter().zip(indexes_by_send).map(result).collect()))
     }
 
-    /// Only finds out the state of the other timers.
-    pub(super) async fn apply_to_proven(
+    /// Applies `operation` to the proven copies, and only inspects the other timers.
+    pub(super) async fn apply_to_proven_copies(
         &self,
         timers: &mut [Timer],
         is_proven: &[bool],
@@ -147,8 +147,8 @@ impl TimerService {
         }
     }
 
-    /// For messages that were selected by a key, which finds the records of their copies too: the
-    /// copies that may have been delivered and are only in the history.
+    /// Finds copies of `timers` that may have been delivered and remain only in the history. Use it
+    /// after a lookup by key, which has already found the copies that have records.
     pub(super) async fn delivered_copies(&self, timers: &[Timer]) -> Result<Copies, LookupError> {
         let latest_ms = self.settings.attempts.recent_ms();
         let sends: Vec<_> = timers.iter().map(Timer::send_identity).collect();
@@ -166,8 +166,8 @@ impl TimerService {
         Copies::among(candidates, &sends)
     }
 
-    /// Reads the history only if a copy can have been delivered or transferred, or its cancel may
-    /// not be replicated.
+    /// Finds the messages that share a unique key with `sends`. Reads the history only if a copy
+    /// may have been delivered or transferred, or if a cancel may be unreplicated.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let hashes = sends.iter().filter_map(|it| it.key_hash).collect();
         let records = self.store.find_by_unique_key_hashes(hashes, MAX_BULK_RECORDS).await?;
@@ -188,7 +188,7 @@ impl TimerService {
             return Ok(Vec::new());
         };
         let query = HistoryQuery::new([], sends.iter().filter_map(|it| it.key_hash));
-        self.whole_history(query.due_in(due_ms), MAX_BULK_RECORDS).await
+        self.query_full_history(query.due_in(due_ms), MAX_BULK_RECORDS).await
     }
 }
 
@@ -210,8 +210,9 @@ fn possible_copies<'a>(candidates: &'a mut [Timer], sends: &[SendIdentity]) -> V
 #[derive(Default)]
 pub(super) struct Copies {
     pub(super) timers: Vec<Timer>,
-    /// For each message, the positions of its copies. `None`: too many for retries of one send.
-    pub(super) of_each: Vec<Option<Vec<usize>>>,
+    /// For each message, the indexes of its copies in `timers`. `None` if there are too many to be
+    /// retries of one send.
+    pub(super) indexes_by_send: Vec<Option<Vec<usize>>>,
     /// For each timer, whether it is certainly a copy.
     is_proven: Vec<bool>,
 }
@@ -241,7 +242,7 @@ impl Copies {
             let matches = group(send).iter().filter(|(_, it)| is_copy(it));
             let matches: Vec<_> = matches.take(MAX_UNCONFIRMED + 1).collect();
             if matches.len() > MAX_UNCONFIRMED {
-                copies.of_each.push(None);
+                copies.indexes_by_send.push(None);
                 continue;
             }
             let position = |(at, copy): &(usize, SendIdentity)| {
@@ -254,7 +255,7 @@ impl Copies {
                 position
             };
             let own = matches.into_iter().map(position).collect();
-            copies.of_each.push(Some(own));
+            copies.indexes_by_send.push(Some(own));
         }
         Ok(copies)
     }

@@ -16,15 +16,15 @@ use crate::util::slowdown::RequestTimeout;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
-/// The keys of a half message are forgotten once later ones have this many.
+/// A half message is evicted once the newer ones have this many keys in total.
 const MAX_KEYS: usize = 200_000;
 const COMMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PendingCommits {
     state: Mutex<State>,
-    /// How long after a half message its commit needs no search.
-    prompt_time: Duration,
+    /// A commit within this time of its half message needs no search for an earlier commit.
+    no_search_period: Duration,
 }
 
 /// All keys are hashed. The hashes are saved with open commits, so the function must not change.
@@ -40,10 +40,11 @@ struct State {
 
 struct HalfMessage {
     keys: Arc<[u64]>,
-    /// Tells it from an earlier send of the same message object.
+    /// Distinguishes this send from an earlier send of the same message object.
     born_ms: Option<EpochMs>,
-    /// Until then, a peer that gets a check-back must ask this proxy, which clears the time.
-    unchecked_until: Option<Instant>,
+    /// Until this time, the commit needs no search for an earlier one. A check-back clears the
+    /// field, even at a peer, because the peer must ask this proxy.
+    skip_search_until: Option<Instant>,
 }
 
 impl Default for State {
@@ -71,10 +72,11 @@ pub(crate) struct PendingCommit {
 }
 
 impl PendingCommits {
-    /// Once the `lease` of its journal has expired, peers stop asking this proxy about check-backs.
+    /// `lease` is the journal's lease period. After a lease expires, peers stop asking this proxy
+    /// about check-backs.
     pub(crate) fn new(lease: Option<Duration>) -> Self {
-        let prompt_time = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
-        Self { state: Mutex::default(), prompt_time }
+        let no_search_period = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
+        Self { state: Mutex::default(), no_search_period }
     }
 
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
@@ -87,8 +89,8 @@ impl PendingCommits {
         let keys = key_hashes(unique_key, keys);
         let mut state = self.lock();
         state.key_count += keys.len();
-        let unchecked_until = Some(Instant::now() + self.prompt_time);
-        let half = HalfMessage { keys, born_ms, unchecked_until };
+        let skip_search_until = Some(Instant::now() + self.no_search_period);
+        let half = HalfMessage { keys, born_ms, skip_search_until };
         let replaced = state.half_messages.put(xxh3_64(unique_key), half);
         state.key_count -= replaced.map_or(0, |half| half.keys.len());
         while let Some(oldest) = state.half_messages.peek_lru().map(|(_, half)| half.keys.len())
@@ -122,7 +124,7 @@ impl PendingCommits {
     /// Notes that a check-back has reached this proxy or a peer.
     pub(crate) fn record_check_back(&self, key_hash: u64) {
         if let Some(half) = self.lock().half_messages.peek_mut(&key_hash) {
-            half.unchecked_until = None;
+            half.skip_search_until = None;
         }
     }
 
@@ -130,7 +132,7 @@ impl PendingCommits {
     pub(crate) fn is_before_check_back(&self, key_hash: u64, born_ms: EpochMs) -> bool {
         let state = self.lock();
         let half = state.half_messages.peek(&key_hash).filter(|it| it.born_ms == Some(born_ms));
-        let until = half.and_then(|half| half.unchecked_until);
+        let until = half.and_then(|half| half.skip_search_until);
         until.is_some_and(|until| Instant::now() < until)
     }
 
@@ -157,8 +159,8 @@ impl PendingCommits {
         PendingCommit { all: Arc::clone(self), keys, number }
     }
 
-    /// Waits briefly. Returns the key hashes that still have a pending commit from before the call.
-    /// Later ones could keep a busy key waiting for ever.
+    /// Waits briefly for commits with these key hashes, and returns the hashes still pending.
+    /// Ignores commits that begin after the call, which could block a busy key indefinitely.
     pub(crate) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
         if self.lock().pending.is_empty() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Decides whether an imported message is held, from what this proxy knows about it.
+//! Decides whether to hold an imported message, from what this proxy knows about it.
 
 use super::cancelled::{self, CancelEvidence};
 use super::dedup::{self, DuplicateMatch, Duplicates};
@@ -15,12 +15,12 @@ use crate::timers::{TimerService, TimerState};
 
 /// What this proxy knows about one message.
 pub(super) struct Known {
-    /// `None` if nothing speaks against holding it.
+    /// `None` if the message can be held.
     pub(super) outcome: Option<ImportOutcome>,
     pub(super) matches: Vec<DuplicateMatch>,
 }
 
-/// The first in this order decides.
+/// The precedence of the evidence about a message. The earliest variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Unknown,
@@ -40,7 +40,7 @@ pub(super) async fn find(
 ) -> Result<Vec<Known>, LookupError> {
     let wanted: Vec<_> = messages.iter().map(|it| (&it.topic[..], &it.origins[..])).collect();
     let matches = dedup::find(timers, &wanted).await?;
-    // In this order, because a cancel record is written before its message disappears.
+    // Search cancel records second, because one is written before its message disappears.
     let evidence = cancelled::find(&timers.store, messages, source).await?;
     let known = |((message, found), evidence): ((_, Duplicates), _)| Known {
         outcome: known_outcome(message, &found, evidence, source),
@@ -58,10 +58,14 @@ fn known_outcome(
     let is_undone = |it: &&DuplicateMatch| {
         it.timer.state == TimerState::MaybeDelivered && message.outlives_revocable_cancels(source)
     };
-    let of_matches =
-        found.matches.iter().filter(|it| !is_undone(it)).filter_map(|it| of_match(it, source));
-    let ranked =
-        of_matches.chain(of_evidence(evidence, source)).chain(of_gap(found.gap.as_ref(), source));
+    let of_matches = found
+        .matches
+        .iter()
+        .filter(|it| !is_undone(it))
+        .filter_map(|it| outcome_from_match(it, source));
+    let ranked = of_matches
+        .chain(outcome_from_evidence(evidence, source))
+        .chain(outcome_from_gap(found.gap.as_ref(), source));
     let (rank, outcome) = ranked.min_by_key(|(rank, _)| *rank)?;
     if rank == Rank::Completed && message.is_restored {
         // "Known" would drop a message that an operator has brought back.
@@ -75,7 +79,10 @@ fn known_outcome(
     Some(outcome)
 }
 
-fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_match(
+    duplicate: &DuplicateMatch,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     let timer = &duplicate.timer;
     match &timer.state {
         TimerState::Unknown(_) => Some((Rank::Unknown, ImportOutcome::Undecided)),
@@ -96,7 +103,10 @@ fn of_match(duplicate: &DuplicateMatch, source: ImportSource) -> Option<(Rank, I
     }
 }
 
-fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_evidence(
+    evidence: CancelEvidence,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     match evidence {
         CancelEvidence::Completed => Some((Rank::Completed, ImportOutcome::Known(None))),
         CancelEvidence::Transferred => transferred("another proxy", source),
@@ -111,7 +121,10 @@ fn of_evidence(evidence: CancelEvidence, source: ImportSource) -> Option<(Rank, 
     }
 }
 
-fn of_gap(gap: Option<&HistoryGap>, source: ImportSource) -> Option<(Rank, ImportOutcome)> {
+fn outcome_from_gap(
+    gap: Option<&HistoryGap>,
+    source: ImportSource,
+) -> Option<(Rank, ImportOutcome)> {
     // The source of a handoff knows that the message is pending.
     let gap = gap.filter(|_| source == (ImportSource::File { again: false }))?;
     let cause =
@@ -128,7 +141,7 @@ fn transferred(to: &str, source: ImportSource) -> Option<(Rank, ImportOutcome)> 
     Some((Rank::Transferred, ImportOutcome::Refused(cause)))
 }
 
-/// For a message that has completed here in an unknown way.
+/// The outcome for a message that has completed here in an unknown way.
 fn ended(source: ImportSource) -> Option<(Rank, ImportOutcome)> {
     let outcome = match source {
         _ if source.may_hold_again() => return None,

@@ -7,7 +7,7 @@ use crate::store::{Due, Lsn, SpillRequest, Withdrawal, Withdrawn};
 impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
     pub(super) fn shed(&mut self, shed: SpillRequest) {
-        // A slot file would not remember the attempt.
+        // Do not spill a message with an unconfirmed attempt: slot files do not record attempts.
         let can_spill = |due: &Due| shed.takes(due) && !self.unconfirmed.contains(due.lsn);
         let mut spilled = Vec::new();
         for state in self.lanes.values_mut() {
@@ -31,7 +31,7 @@ impl<S: Source> Dispatcher<S> {
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
             let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(lsn);
             let is_parked = || self.lanes.values().any(|state| state.lane.is_parked(lsn));
-            let is_excluded = withdrawal.is_for_unsent && (may_be_sent || is_parked());
+            let is_excluded = withdrawal.requires_unsent && (may_be_sent || is_parked());
             return withdrawal.reply_to_probe(is_pending && !is_excluded);
         }
         let Some(withdrawal) = self.in_flight.defer(withdrawal) else { return };

@@ -28,7 +28,7 @@ impl Worker {
         self.context.parts.overrides.change(change).await.context("cannot write steering.json")
     }
 
-    /// Shares what the queue says about renames with the other queues. Call it at the queue's end.
+    /// Merges the queue's renames and moves into the overrides. Call it at the queue's end.
     pub(super) async fn adopt_locations(&self, standby: &Standby) -> anyhow::Result<()> {
         let Some(replay) = &standby.replay else { return Ok(()) };
         let locations = replay.overrides.locations();
@@ -42,7 +42,7 @@ impl Worker {
     }
 
     /// The current names of the other brokers that have had this queue.
-    pub(super) fn former_holders(&self) -> BTreeSet<String> {
+    pub(super) fn former_brokers(&self) -> BTreeSet<String> {
         let Queue { journal, broker, .. } = &*self.queue;
         let parts = &self.context.parts;
         let overrides = parts.overrides.snapshot();

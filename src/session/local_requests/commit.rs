@@ -74,7 +74,8 @@ pub(super) struct Commits {
     unconfirmed: DashMap<String, PendingCommit>,
     set_aside: SetAsideCommits,
     in_flight: Semaphore,
-    /// For commits that may be repetitions. Each reads cancel files here and at every peer.
+    /// Limits concurrent searches for an earlier commit. Each search reads cancel files here and at
+    /// every peer.
     searches: Semaphore,
 }
 
@@ -117,19 +118,19 @@ struct Commit {
     key: TransactionKey,
     /// Stays true if the proxy restarts in observe mode, so that the message is not early.
     is_delayed: bool,
-    /// The message is on disk or void, so its half message is rolled back.
-    is_held: bool,
+    /// The half message must be rolled back, because the message is on disk or void.
+    needs_rollback: bool,
     /// Its record, until the journal has replicated it.
     unreplicated: Option<Box<Found>>,
     /// When the first attempt failed.
     open_since: Option<Instant>,
-    /// When it first could not be decided whether the message has been cancelled.
+    /// When the proxy first failed to determine whether the message was cancelled.
     undecided_since_ms: OnceLock<EpochMs>,
     /// The [`TransactionMarks::identity`], once the half message has been fetched.
     identity: Option<u64>,
-    /// Makes cancels wait that name any key of the fetched half message.
+    /// A guard that makes cancels by any key of the fetched half message wait.
     all_keys: Option<PendingCommit>,
-    /// An earlier run received it, and may have completed it just before a crash.
+    /// An earlier run received this commit, and may have completed it just before a crash.
     is_resumed: bool,
     named: NamedCommit,
 }
@@ -141,7 +142,7 @@ impl Commit {
             admission,
             key,
             is_delayed: false,
-            is_held: false,
+            needs_rollback: false,
             unreplicated: None,
             open_since: None,
             undecided_since_ms: OnceLock::new(),
@@ -153,7 +154,7 @@ impl Commit {
     }
 
     fn progress(&self) -> Progress {
-        if self.is_held && self.unreplicated.is_none() {
+        if self.needs_rollback && self.unreplicated.is_none() {
             Progress::Held
         } else if self.is_delayed {
             Progress::Delayed
@@ -163,8 +164,8 @@ impl Commit {
     }
 }
 
-/// A committed message is or was held: here, at another proxy, in a journal or in a file. Or a
-/// later request of its name has made it void.
+/// A committed message that the broker must not deliver. Either it is or was held (here, at another
+/// proxy, in a journal or in a file), or a later request with its name has made it void.
 #[derive(Default)]
 struct Holding {
     /// Its record in this store, if the journal may still have to replicate it.
@@ -223,7 +224,7 @@ impl LocalRequests {
             }
             Err(CommitError::Retry(cause)) => {
                 self.log_incomplete(&commit, &cause);
-                let code = if commit.is_held { SUCCESS } else { SYSTEM_BUSY };
+                let code = if commit.needs_rollback { SUCCESS } else { SYSTEM_BUSY };
                 self.retry_in_background(commit, pending);
                 request.reply(
                     code,
@@ -248,7 +249,7 @@ impl LocalRequests {
     fn log_incomplete(&self, commit: &Commit, cause: &str) {
         if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
             let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
-            let (client, is_held) = (&commit.admission.client, commit.is_held);
+            let (client, is_held) = (&commit.admission.client, commit.needs_rollback);
             tracing::warn!(client, broker, %msg_id, is_held, cause, unlogged, "a commit has not completed");
         }
     }
@@ -270,10 +271,12 @@ impl LocalRequests {
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         commit.is_delayed = is_delayed;
-        if is_delayed && !commit.is_held && ext_number(request, "commitOrRollback") == Some(COMMIT)
+        if is_delayed
+            && !commit.needs_rollback
+            && ext_number(request, "commitOrRollback") == Some(COMMIT)
         {
             self.commits.open.expect_commits();
-            // A check-back under the new name may have come first.
+            // If the broker was renamed, a check-back under its new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;
             let marks = TransactionMarks::of(&half, &admission.broker.name, is_check_back);
             if commit.identity.replace(marks.identity()).is_none() {
@@ -283,11 +286,11 @@ impl LocalRequests {
                     Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
             let holding = self.hold_once(&half, marks, commit).await?;
-            commit.is_held = holding.is_some();
+            commit.needs_rollback = holding.is_some();
             Holding { record: commit.unreplicated, named: commit.named } =
                 holding.unwrap_or_default();
         }
-        if commit.is_held {
+        if commit.needs_rollback {
             self.await_journal(&mut commit.unreplicated).await?;
             if let Some(name) = stamped_name(&half) {
                 let finish = self.parts.names.finish_commit(name, commit.named);
@@ -301,7 +304,8 @@ impl LocalRequests {
         Ok(())
     }
 
-    /// A check-back also ends the retries under a name that the broker may have had before.
+    /// Stops the transaction's retries. A check-back also stops those registered under a former
+    /// name of the broker.
     fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
         self.commits.open.resolve(key, request, identity);
         if !is_check_back(request) {

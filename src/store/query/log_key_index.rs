@@ -55,7 +55,8 @@ impl SealedKeyIndex {
         Self { topics: topics(contents, 0), offsets, buckets, messages }
     }
 
-    /// Returns the first `limit` offsets from `from` on of messages that may have one of `hashes`.
+    /// Returns the offsets of the first `limit` messages at or after `from` that may match
+    /// `hashes`.
     pub(crate) fn find(&self, hashes: &[u64], from: u64, limit: usize) -> Vec<u32> {
         let offsets_of = |hash: u32| {
             let is_before =
@@ -64,7 +65,7 @@ impl SealedKeyIndex {
             let rest = &bucket[bucket.partition_point(is_before)..];
             rest.iter().take_while(move |(known, _)| *known == hash).map(|(_, offset)| *offset)
         };
-        first_of(hashes.iter().map(|hash| offsets_of(short_hash(*hash))), limit)
+        merge_sorted(hashes.iter().map(|hash| offsets_of(short_hash(*hash))), limit)
     }
 
     pub(crate) fn has_message_at(&self, offset: u64) -> bool {
@@ -85,7 +86,7 @@ fn bucket_of(hash: u32, buckets: usize) -> usize {
 }
 
 /// Merges sorted lists of distinct offsets, up to `limit`.
-fn first_of(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: usize) -> Vec<u32> {
+fn merge_sorted(lists: impl Iterator<Item = impl Iterator<Item = u32>>, limit: usize) -> Vec<u32> {
     let mut found: Vec<_> = lists.flat_map(|list| list.take(limit)).collect();
     found.sort_unstable();
     found.dedup();
@@ -101,7 +102,8 @@ fn contains(sorted: &[u32], offset: u64) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct SealedIndexCache {
     indexes: Mutex<HashMap<SegmentSeq, Arc<SealedKeyIndex>>>,
-    /// Concurrent lookups need the same index, and each build may read a whole segment.
+    /// Serializes builds. Concurrent lookups need the same index, and a build may read a whole
+    /// segment.
     building: Mutex<()>,
 }
 
@@ -151,7 +153,7 @@ struct State {
     messages: Vec<u32>,
     lanes: usize,
     topics: Vec<Bytes>,
-    /// Most keys occur once, and a list for each would take several times the memory.
+    /// The first offset of each hash. Most keys occur once, so a `Vec` for each would waste memory.
     first_offsets: HashMap<u32, u32>,
     later_offsets: HashMap<u32, Vec<u32>>,
 }
@@ -184,7 +186,7 @@ impl ActiveKeyIndex {
             Some(first.into_iter().chain(later.iter().copied()))
         });
         let end = state.messages.last().map_or(0, |last| u64::from(*last) + 1);
-        ActiveMatches { seq: state.seq, offsets: first_of(lists, limit), end }
+        ActiveMatches { seq: state.seq, offsets: merge_sorted(lists, limit), end }
     }
 
     /// Returns `None` if segment `seq` is sealed.

@@ -70,8 +70,8 @@ pub(crate) struct Scan {
     before: Lsn,
     limit: usize,
     with_bodies: bool,
-    /// Whether it only uses CPU time that nothing else wants.
-    is_idle_work: bool,
+    /// Whether the scan runs at the lowest CPU priority.
+    is_lowest_priority: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -88,12 +88,13 @@ pub(crate) struct MessagePage {
     pub(crate) messages: Vec<(Lsn, Held)>,
     /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<Place>,
-    /// What may belong to the page, and is left out. A slot file can affect several pages.
+    /// Unreadable data that may belong to this page. A slot file can affect several pages.
     pub(crate) losses: Vec<Loss>,
 }
 
 impl MessagePage {
-    /// For callers that can do without the messages that are never delivered.
+    /// Fails only on unknown completions. Other losses are messages that this process will not
+    /// deliver.
     pub(crate) fn check_completions(self) -> Result<Self, LookupError> {
         check_completions(&self.losses).map(|()| self)
     }
@@ -115,13 +116,13 @@ impl Scan {
             before: Lsn(u64::MAX),
             limit,
             with_bodies: false,
-            is_idle_work: false,
+            is_lowest_priority: false,
         }
     }
 
     /// Like [`Scan::new`], with bodies and at the lowest priority.
     pub(crate) fn for_export(filter: &Filter, after: Option<Place>, limit: usize) -> Self {
-        Self { with_bodies: true, is_idle_work: true, ..Self::new(filter, after, limit) }
+        Self { with_bodies: true, is_lowest_priority: true, ..Self::new(filter, after, limit) }
     }
 
     pub(crate) fn of_broker(broker: String, order: PageOrder) -> Self {
@@ -209,7 +210,7 @@ struct PageEntry {
 }
 
 impl PageCollector<'_> {
-    /// The sort key from which no message fits the page any more.
+    /// The last sort key of the page, once it is full. Later messages do not fit.
     fn last_key(&self) -> Option<Place> {
         self.first.peek().filter(|_| self.first.len() >= self.scan.limit).map(|last| last.sort_key)
     }
@@ -237,7 +238,7 @@ impl PendingVisitor for PageCollector<'_> {
         }
     }
 
-    fn leave_out(&mut self, loss: Loss) -> io::Result<()> {
+    fn on_loss(&mut self, loss: Loss) -> io::Result<()> {
         self.losses.push(loss);
         Ok(())
     }
@@ -261,7 +262,7 @@ impl Finder {
         scan: &Scan,
         set_aside: &[Loss],
     ) -> Result<MessagePage, LookupError> {
-        if scan.is_idle_work {
+        if scan.is_lowest_priority {
             minimize_thread_priority();
         }
         self.scan_with_retry(queue, SnapshotPurpose::Query, &|cut| {

@@ -49,7 +49,7 @@ impl LocalRequests {
     /// returns.
     pub(crate) async fn save_commits(self: Arc<Self>) -> anyhow::Result<()> {
         let Commits { file, set_aside, .. } = &self.commits;
-        tokio::try_join!(file.keep_saved(), set_aside.keep_counted()).map(drop)
+        tokio::try_join!(file.keep_saved(), set_aside.run_gauge_updates()).map(drop)
     }
 
     /// Waits for the retries to stop, and saves the commits that are still open. Returns their
@@ -79,7 +79,7 @@ impl LocalRequests {
             Ok(request) if saved.request_len() <= MAX_RETRIED_BYTES => commit.request = request,
             _ => return self.log_abandoned(&commit.key, "the request is too large to keep"),
         }
-        let pending = (!commit.is_held).then_some(pending);
+        let pending = (!commit.needs_rollback).then_some(pending);
         match self.commits.open.insert(
             &commit.key,
             &commit.request,
@@ -98,7 +98,7 @@ impl LocalRequests {
         let started = Instant::now();
         commit.open_since = Some(started);
         let cause = loop {
-            // Two proxies that have found each other busy must not retry at the same time.
+            // Add jitter, so that two proxies that blocked each other do not retry together.
             let pause = backoff.next().mul_f64(new_rng().random_range(0.8..=1.0));
             tokio::select! {
                 biased;
@@ -110,7 +110,7 @@ impl LocalRequests {
                 let mut attempt = pin!(self.retry_once(&mut commit, &open));
                 tokio::select! {
                     result = &mut attempt => result,
-                    // The broker may be executing the commit, which the next run would repeat.
+                    // Wait for the result, or the next run could repeat an executed commit.
                     () = stopping.reached(Stage::Draining) => {
                         let result = timeout(RESPONSE_TIMEOUT.get(), attempt).await;
                         result.unwrap_or_else(|_| Err(CommitError::retry("shutting down")))
@@ -128,7 +128,7 @@ impl LocalRequests {
                 }
             }
         };
-        if !commit.is_held {
+        if !commit.needs_rollback {
             let broker = &commit.key.0;
             let msg_id = commit.key.1.escape_ascii();
             tracing::error!(

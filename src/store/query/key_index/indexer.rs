@@ -79,7 +79,7 @@ impl KeyIndexer {
             let outcome = self.open_and_index(first, source, &mut log_recovery);
             self.metrics.store_keys_ready.set(0);
             let Err(err) = outcome else {
-                // It has stopped, or the disk has room again.
+                // The indexer was stopped, or an in-memory index can move back to the disk.
                 source = Source::Disk;
                 next = self.key_index.wait_to_rebuild(Duration::ZERO);
                 continue;
@@ -133,8 +133,8 @@ impl KeyIndexer {
         let slots: Vec<_> = first.files.iter().map(|state| (state.slot, 0)).collect();
         live.set(slots.iter().copied());
         let (table, applied) = match source {
-            Source::Memory => (KeyDatabase::in_memory(&live)?, self.nothing_applied()),
-            // An attempt that has returned is no unclean start.
+            Source::Memory => (KeyDatabase::in_memory(&live)?, self.empty_applied_state()),
+            // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
         let table = Arc::new(table);
@@ -191,10 +191,10 @@ impl KeyIndexer {
         }
         invalidate(&self.dir);
         directory::reset(&self.dir)?;
-        Ok((open()?, self.nothing_applied()))
+        Ok((open()?, self.empty_applied_state()))
     }
 
-    fn nothing_applied(&self) -> AppliedState {
+    fn empty_applied_state(&self) -> AppliedState {
         AppliedState { store_id: self.format.store_id, ..AppliedState::default() }
     }
 
