@@ -157,7 +157,7 @@ impl Peers {
     }
 
     /// Whether this proxy or a known peer has the store with this hexadecimal id.
-    pub(crate) fn reaches_store(&self, store: &str) -> bool {
+    pub(crate) fn is_store_in_group(&self, store: &str) -> bool {
         self.store == store || (self.is_enabled() && self.members.all().contains_key(store))
     }
 

@@ -79,9 +79,8 @@ pub(crate) enum TransferError {
     #[error("the export is incomplete, and has only the messages that could be read: {0}")]
     PartialExport(String),
     #[error(
-        "the export cannot continue, because messages may have been rescheduled while this proxy \
-         did not follow it, as after a restart, or a forced redirect has reassigned some; start \
-         it again"
+        "the export cannot continue, because messages may have been rescheduled or redirected \
+         without being tracked, for example across a restart; start it again"
     )]
     ExpiredCursor,
     #[error("the messages that could not be read stay here: {0}")]

@@ -232,8 +232,8 @@ fn authenticate(tokens: &Tokens, headers: &HeaderMap) -> Result<(Arc<str>, Permi
     };
     if !is_granted {
         let why = format!(
-            "the token {principal} allows less here than at the proxy that forwarded the request; \
-             give all peers the same --admin-token-file"
+            "the token {principal} has fewer permissions here than at the proxy that forwarded \
+             the request; give all peers the same --admin-token-file"
         );
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }

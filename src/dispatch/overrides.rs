@@ -103,9 +103,9 @@ impl Overrides {
 /// The consequence of an entry in [`Overrides::name_targets`], and its remedy.
 pub(crate) fn explain_name_target(address: &str) -> String {
     format!(
-        "named messages may have been evacuated to {address}, which is not a peer, so no name is \
-         confirmed here. Evacuate all peers before you send names there. Once neither it nor a later \
-         target has or gets named messages, run `peers --remove {address}`"
+        "named messages may have been evacuated to {address}, which is not a peer, so no named \
+         send is confirmed here. Evacuate all peers before you send names there. When those \
+         messages have completed, and no more are sent there, run `peers --remove {address}`"
     )
 }
 

@@ -149,13 +149,13 @@ impl Journal {
         let totals = self.count_messages().await?;
         if !matches!(queue.role(), Role::Waiting | Role::Forced) {
             Err(format!(
-                "the journal {journal} on {broker} can be read; an empty queue leaves by itself \
-                 once its broker is removed"
+                "the journal {journal} on {broker} can be read; an empty queue is dropped \
+                 automatically once its broker is removed"
             ))
         } else if let Some(BrokerTotals { messages, .. }) = totals.get(&queue.lane_broker) {
             Err(format!(
                 "{messages} messages for {broker} are pending here: deliver them with `redirect \
-                 --force`, and the queue then leaves by itself"
+                 --force`, and the queue is then dropped automatically"
             ))
         } else if let Some(other) = self.context.possible_location(queue) {
             Err(format!("{other} may have the queue of {broker}: {}", queue.unavailable()))

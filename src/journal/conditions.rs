@@ -85,7 +85,8 @@ impl Journal {
 
     pub(super) fn explain_loss(&self, queue: &Queue) -> Option<String> {
         let Queue { journal, broker, .. } = queue;
-        let found = stamp(self.context.parts.overrides.snapshot().open_loss_ms(journal, broker)?);
+        let found =
+            stamp(self.context.parts.overrides.snapshot().unacknowledged_loss_ms(journal, broker)?);
         Some(format!(
             "entries had expired, or were lost or unreadable, at {found}, so messages may be \
              missing; if the former owner's data directory exists, start a proxy on it. \

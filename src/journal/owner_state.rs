@@ -156,7 +156,7 @@ impl OwnerFiles {
                 Urgency::Optional => write()?,
             }
             if let Err(err) = reserve.lock().refill() {
-                tracing::debug!(%err, "cannot set space aside for journal/owned");
+                tracing::debug!(%err, "cannot reserve disk space for journal/owned");
             }
             Ok(())
         })

@@ -203,7 +203,7 @@ impl Journal {
         // No message that arrives after the count reaches the queue.
         queue.report.lock().checked_until_ms = Some(EpochMs::MAX);
         if self.unlist(journal, broker, Listing::Ended).await.is_ok() {
-            tracing::info!(journal, broker, "an empty journal queue has left with its broker");
+            tracing::info!(journal, broker, "dropped the empty journal queue of a removed broker");
         }
     }
 }

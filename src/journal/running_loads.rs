@@ -167,7 +167,7 @@ impl RunningLoad {
         let wait = LOOKUP_WAIT.get() + Duration::from_millis(name_count as u64);
         let result = timeout(wait, self.request_matches(names)).await;
         if let Err(cause) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            tracing::debug!(%cause, "a lookup cannot load its copies");
+            tracing::debug!(%cause, "cannot load the standby copies for a lookup");
             self.lookup_misses.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -194,7 +194,7 @@ impl RunningLoad {
             anyhow::Ok(unloaded_from_ms)
         };
         load.await.unwrap_or_else(|cause| {
-            tracing::debug!(%cause, "a list cannot load its copies");
+            tracing::debug!(%cause, "cannot load the standby copies for a list");
             self.list_misses.fetch_add(1, Ordering::AcqRel);
             None
         })
@@ -263,7 +263,7 @@ impl RunningLoad {
         drop(self.requests.send(LoadRequest { places: places.clone(), _on_drop: on_drop }).await);
         drop(dropped.await);
         self.remove_stored(&mut places);
-        ensure!(places.is_empty(), "the load has not stored them");
+        ensure!(places.is_empty(), "the takeover has not loaded them yet");
         Ok(())
     }
 

@@ -352,7 +352,7 @@ impl Journal {
                 journal = queue.journal,
                 broker = queue.broker,
                 messages = queue.unprotected,
-                "at the last count, messages were only on this disk: keep the data directory"
+                "some messages may be only on this disk: keep the data directory"
             );
         }
     }

@@ -95,7 +95,10 @@ impl Journal {
         }
         if self.has_set_aside_files.load(Ordering::Acquire) {
             let dir = self.context.host.files.set_aside_dir();
-            let detail = format!("{} has files for `import --again`", dir.display());
+            let detail = format!(
+                "{} has set-aside messages; restore them with `import --again`",
+                dir.display()
+            );
             all.push(ConditionCode::JournalSetAside.condition().with_detail(detail));
         }
         all

@@ -172,7 +172,7 @@ impl Journal {
 
     async fn list_last_holds(&self, queue: &Queue) -> anyhow::Result<LastHolds> {
         let position = queue.report.lock().position;
-        let mut from = position.context("the queue has no entry of this proxy")?;
+        let mut from = position.context("this proxy has written no entry to the queue")?;
         from.lsn = from.lsn.saturating_sub(MAX_LAG_BYTES);
         let store = self.context.store();
         store.sync().await?;
@@ -190,7 +190,9 @@ impl Journal {
             let outbox = queue.outbox.lock();
             (outbox.changed_ids(), outbox.cancels.names())
         };
-        names.extend(cancelled.context("the keys of a cancel from before the start are unknown")?);
+        names.extend(cancelled.context(
+            "the keys of a message that was cancelled before this process started are unknown",
+        )?);
         let completed = store.find_by_ids(&ids).await?;
         names.extend(completed.iter().flat_map(|it| LookupNames::of_message(&it.held)));
         let process = self.context.process.id;

@@ -51,7 +51,7 @@ impl NameService {
                 let request =
                     || KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None);
                 let recorded =
-                    self.timers.record_for_replaced(Operation::Cancel, || vec![request()]);
+                    self.timers.record_for_replaced_proxies(Operation::Cancel, || vec![request()]);
                 let result = self.withdraw_here(of, withdrawal, None).await;
                 recorded.await;
                 result
@@ -124,7 +124,7 @@ impl NameService {
         }
         let overrides = self.overrides.snapshot();
         let mut targets = overrides.name_targets.iter();
-        let (_, address) = targets.find(|(store, _)| !self.peers.reaches_store(store))?;
+        let (_, address) = targets.find(|(store, _)| !self.peers.is_store_in_group(store))?;
         Some(explain_name_target(address))
     }
 
@@ -173,7 +173,9 @@ impl NameService {
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
         let number = is_shared.then(|| name.request_replace(replacement_of(withdrawal)));
         let Ok(_permit) = timeout_at(deadline, name.withdrawal_permit()).await else {
-            return NameResult::undecided("an earlier withdrawal of the name has not finished");
+            return NameResult::undecided(
+                "an earlier cancel or replace of this name has not finished",
+            );
         };
         let (by, count) = match number.map(|number| name.unserved_replaces(number)) {
             None => (replacement_of(withdrawal), 0),

@@ -119,8 +119,9 @@ impl NameService {
         let local = async { Ok(self.run_here(&steps.steps).await) };
         let responses = peers.gather(&request, local).await;
         let older = responses.errors.iter().filter(|(_, problem)| problem.is_not_found());
-        let older: Vec<_> =
-            older.map(|(peer, _)| format!("{peer} runs a release without names")).collect();
+        let older: Vec<_> = older
+            .map(|(peer, _)| format!("{peer} runs a release that does not support named messages"))
+            .collect();
         let (mut results, mut missing) = match responses.merge() {
             Ok(Merged { body, unanswered, problems }) => {
                 (body.results, Merged { body: (), unanswered, problems })

@@ -24,7 +24,7 @@ pub(super) const SUBMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_
 /// Clients wait for 3 s.
 const RESPONSE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_600);
 pub(super) const TIMED_OUT: &str = "the disk or a peer has not responded in time";
-const NO_STAMP_LEFT: &str = "a message of the name has the highest possible stamp";
+const NO_STAMP_LEFT: &str = "a message with this name has the highest possible SCHEDULE_STAMP";
 
 /// One message of a request.
 pub(crate) enum Member {
@@ -316,7 +316,7 @@ impl NameService {
     }
 
     /// Issues the stamp of a half message. It exceeds the name's floors, whatever the clocks say.
-    pub(crate) async fn stamp_half(&self, send: NamedSend) -> Result<Stamp, String> {
+    pub(crate) async fn stamp_half_message(&self, send: NamedSend) -> Result<Stamp, String> {
         let store = self.timers.store.store_id();
         send.check_not_overtaken(store)?;
         let search = self.search(&send, NameSearch { wants_floor: true, ..NameSearch::default() });
@@ -384,7 +384,7 @@ impl NameService {
             return Err(TIMED_OUT.to_owned());
         }
         match self.journal.as_ref().is_some_and(|journal| journal.may_be_replaced(broker)) {
-            true => Err("a standby may be responding in place of this proxy".to_owned()),
+            true => Err(format!("this proxy cannot write its journal on {broker}")),
             false => Ok(()),
         }
     }

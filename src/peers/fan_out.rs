@@ -195,7 +195,7 @@ impl FanOut {
     /// `if_none` is `request` with the condition that nothing pending matches. `prepare` finds the
     /// local matches, and returns whether any may be pending, and the future that changes them.
     /// `None`: the caller must count first.
-    pub(crate) async fn change_at_one<T: Merge, F: Future<Output = Result<T, Problem>>>(
+    pub(crate) async fn change_at_one_proxy<T: Merge, F: Future<Output = Result<T, Problem>>>(
         &mut self,
         request: &Request,
         if_none: &Request,

@@ -37,7 +37,7 @@ impl<T: Merge> Responses<T> {
     }
 
     /// Keeps only the `silent` peers in `unanswered`, and drops journals that are changing owners.
-    pub(crate) fn only_missing(mut self, silent: &BTreeSet<String>) -> Self {
+    pub(crate) fn retain_unanswered(mut self, silent: &BTreeSet<String>) -> Self {
         self.unanswered.retain(|name| silent.contains(name));
         self
     }

@@ -110,7 +110,7 @@ impl RequestContext {
         if let (Ok(Some(_)), Intent::Prepare { named, stamp, .. }) = (&result, &mut intent)
             && let Some((requests, send)) = self.shared.requests.as_ref().zip(named.take())
         {
-            match Box::pin(requests.names().stamp_half(*send)).await {
+            match Box::pin(requests.names().stamp_half_message(*send)).await {
                 Ok(issued) => *stamp = Some(issued),
                 Err(cause) => result = Err(Rejection::unavailable(cause + NOTHING_STORED)),
             }

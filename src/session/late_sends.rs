@@ -19,7 +19,7 @@ use crate::timers::NOTHING_STORED;
 /// A change that follows a send sooner than this is concurrent with it. Producers wait much longer
 /// before they retry.
 const MIN_RETRY_TIME: Duration = Duration::from_millis(100);
-const OVERTAKEN: &str = "a cancel or reschedule has named a key of this message since it was sent";
+const OVERTAKEN: &str = "a key of this message was cancelled or rescheduled after it was sent";
 
 /// The estimated time at which the producer made a send.
 #[derive(Debug, Clone, Copy)]

@@ -133,7 +133,7 @@ fn response_to(pending: PendingResponse, applied: &Applied) -> Option<Command> {
         return Some(response);
     }
     if let Some(cause) = undecided {
-        let remark = format!("held, but an older message of the name may still arrive: {cause}");
+        let remark = format!("held, but an older message with this name may still arrive: {cause}");
         header.code = FLUSH_DISK_TIMEOUT;
         header.remark = Some(remark.into());
     } else if let Some(cause) = late {

@@ -199,8 +199,9 @@ impl PeerCheck<'_> {
                 // An application depends on its token, but an operator can use another one.
                 let is_for_application = matches!(permission, Permission::Application(_));
                 let verdict = if is_for_application { Failed } else { Warning };
-                let problem =
-                    format!("it lacks the token {name}, or allows it less; {SAME_TOKENS}");
+                let problem = format!(
+                    "it lacks the token {name}, or gives it fewer permissions; {SAME_TOKENS}"
+                );
                 findings.add_for_peer(verdict, client.address, problem);
             }
         }

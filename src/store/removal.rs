@@ -142,10 +142,10 @@ impl Removal {
             return self.settle(Some(due), Completion::Transferred, &Replicated::Done, done);
         };
         let tombstone = self.history_record(Completion::Transferred);
-        let related = self.related_records();
+        let extra_cancels = self.extra_cancels();
         let then =
             move |replicated| self.settle(Some(due), Completion::Transferred, &replicated, done);
-        replicator.on_completion(&lane, tombstone, &related, Box::new(then));
+        replicator.on_completion(&lane, tombstone, &extra_cancels, Box::new(then));
     }
 
     pub(super) fn cancel(self, due: Due, completion: Completion, done: CancelCallback) {
@@ -234,15 +234,15 @@ impl Removal {
         self.complete_locally(due, record, done);
     }
 
-    fn related_records(&self) -> Vec<CancelRecord> {
+    fn extra_cancels(&self) -> Vec<CancelRecord> {
         self.transaction.iter().chain(self.identity.floor.as_deref()).copied().collect()
     }
 
     fn records(&self, cause: CancelCause) -> Vec<CancelRecord> {
         let now_ms = self.history.now_ms();
-        let related = self.related_records().into_iter();
+        let extra_cancels = self.extra_cancels().into_iter();
         let cancels = self.cancels.iter().map(|it| it.with_cause(cause));
-        related.flat_map(|it| it.with_short_lived_copy(now_ms)).chain(cancels).collect()
+        extra_cancels.flat_map(|it| it.with_short_lived_copy(now_ms)).chain(cancels).collect()
     }
 
     fn history_record(&self, completion: Completion) -> (MessageKey, HistoryRecord) {
@@ -259,7 +259,7 @@ impl WaitingCancel {
         if self.removal.is_covered && self.completion == Completion::Cancelled {
             tombstone.1.shorten();
         }
-        let related = self.removal.related_records();
+        let extra_cancels = self.removal.extra_cancels();
         let names = self.removal.names.take();
         let waiting = Arc::new(Mutex::new(Some(self)));
         let delayed = Arc::clone(&waiting);
@@ -270,7 +270,7 @@ impl WaitingCancel {
             }
         };
         let fallback = CancelFallback { on_delay: Box::new(on_delay), names };
-        replicator.on_cancel(&lane, tombstone, &related, fallback, Box::new(then));
+        replicator.on_cancel(&lane, tombstone, &extra_cancels, fallback, Box::new(then));
     }
 
     fn complete_unconfirmed(&mut self) {

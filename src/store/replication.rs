@@ -74,13 +74,13 @@ pub(crate) trait Replicator: Send + Sync {
     /// Called in log order, before the records are acknowledged or can be delivered.
     fn on_stored(&self, records: &[StoredRecord<'_>]);
 
-    /// The message stays pending on disk until `then` is called. `related` are the records of its
-    /// transaction and its name, which must be in the journal no later than the completion.
+    /// The message stays pending on disk until `then` is called. `extra_cancels` are the records
+    /// of its transaction and its name, which must be in the journal no later than the completion.
     fn on_completion(
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         then: ReplicatedCallback,
     );
 
@@ -90,7 +90,7 @@ pub(crate) trait Replicator: Send + Sync {
         &self,
         lane: &LaneKey,
         completion: (MessageKey, HistoryRecord),
-        related: &[CancelRecord],
+        extra_cancels: &[CancelRecord],
         fallback: CancelFallback,
         then: ReplicatedCallback,
     );

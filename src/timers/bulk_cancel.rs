@@ -95,7 +95,8 @@ impl TimerService {
         let by_id = all.filter(|(timer, own)| own.iter().any(|at| names.is_id_of(*at, timer)));
         let by_id = by_id.map(|(timer, _)| timer).collect();
         with_deadline(deadline, self.read_content_hashes(by_id)).await?;
-        let recorded = self.record_for_replaced(Operation::Cancel, || names.requests(&too_many));
+        let recorded =
+            self.record_for_replaced_proxies(Operation::Cancel, || names.requests(&too_many));
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
         recorded.await;
         let mut results: Vec<_> =

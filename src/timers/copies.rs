@@ -122,8 +122,8 @@ impl TimerService {
         let select = |send: &SendIdentity| {
             Some(KeyRequest::of_hash(Some(send.topic.as_bytes()), send.key_hash?, None))
         };
-        let recorded =
-            self.record_for_replaced(operation, || sends.iter().filter_map(select).collect());
+        let recorded = self
+            .record_for_replaced_proxies(operation, || sends.iter().filter_map(select).collect());
         self.apply_to_proven_copies(&mut timers, &is_proven, operation, deadline).await;
         recorded.await;
         let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {

@@ -77,7 +77,7 @@ impl Timer {
     /// What users need to know beyond the state's name.
     pub(super) fn explanation(&self) -> Option<String> {
         let cause = self.ended_as().map(|ended_as| match ended_as {
-            EndedAs::Replaced => "a later message of its name has replaced it".to_owned(),
+            EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
         });
         let unreplicated = self.unreplicated.as_deref().map(str::to_owned);

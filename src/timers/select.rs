@@ -146,7 +146,7 @@ impl TimerService {
         }
         // A change by id is recorded when it is extended to the message's copies.
         let recorded = (by != MatchedBy::Id)
-            .then(|| self.record_for_replaced(operation, || selector.key_requests()));
+            .then(|| self.record_for_replaced_proxies(operation, || selector.key_requests()));
         self.apply(&mut timers, operation, deadline).await;
         if let Some(recorded) = recorded {
             recorded.await;

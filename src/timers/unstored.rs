@@ -36,7 +36,7 @@ impl TimerService {
     /// Records the change for the proxies that this standby responds for, because they may have
     /// unjournaled messages. The records are queued at once; the future waits briefly for the
     /// brokers.
-    pub(crate) fn record_for_replaced<F: Fn() -> Vec<KeyRequest>>(
+    pub(crate) fn record_for_replaced_proxies<F: Fn() -> Vec<KeyRequest>>(
         &self,
         operation: Operation,
         requests: F,

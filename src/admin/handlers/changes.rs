@@ -160,7 +160,7 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
         return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
     let attempt = |mut call: ApiCall| async move {
-        match Box::pin(change_at_one(api, selector, operation, query, &mut call)).await {
+        match Box::pin(change_at_one_proxy(api, selector, operation, query, &mut call)).await {
             Some(changed) => finish(changed?, &call),
             None => Box::pin(count_and_change(api, selector, operation, query, call)).await,
         }
@@ -202,8 +202,8 @@ async fn count_and_change(
     finish(changed.merge()?, &call)
 }
 
-/// See [`crate::peers::FanOut::change_at_one`].
-async fn change_at_one(
+/// See [`crate::peers::FanOut::change_at_one_proxy`].
+async fn change_at_one_proxy(
     api: &AdminServices,
     selector: &Selector,
     operation: Operation,
@@ -220,7 +220,7 @@ async fn change_at_one(
         Some((is_pending, Box::pin(execute)))
     };
     let if_none = call.request.clone().query(&query.expecting(Some(0)));
-    let first = call.peers.change_at_one(&call.request, &if_none, prepare).await?;
+    let first = call.peers.change_at_one_proxy(&call.request, &if_none, prepare).await?;
     let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
     Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
@@ -352,8 +352,12 @@ pub(crate) async fn recall(
     check_is_from_peer(&call)?;
     let recall: Recall = parse_body(&body, r#"{"topic": "Orders", "key": "7F00000100002A"}"#)?;
     let step = headers.get(header::RECALL_STEP).map(|value| {
-        RecallStep::decode(value.as_bytes())
-            .ok_or_else(|| Problem::of(header::RECALL_STEP, "not a step that this release knows"))
+        RecallStep::decode(value.as_bytes()).ok_or_else(|| {
+            Problem::of(
+                header::RECALL_STEP,
+                "this release does not support the requested name operation",
+            )
+        })
     });
     Ok(Json(api.timers.recall(&recall, step.transpose()?.as_ref()).await?))
 }

@@ -161,7 +161,7 @@ impl ApiCall {
     ) -> Responses<T> {
         let mut peers = self.peers.clone().for_messages(extent_of(&self.uri));
         let responses = peers.gather(&self.request, local).await;
-        responses.only_missing(peers.unanswered())
+        responses.retain_unanswered(peers.unanswered())
     }
 }
 

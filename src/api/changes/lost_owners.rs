@@ -23,7 +23,10 @@ impl Results {
     pub(crate) fn settle_taken_over(&mut self) {
         // A takeover records the new owner's name, whereas an evacuation records an address.
         for it in self.transferred.extract_if(.., |it| parse_name(&it.to).is_ok()) {
-            let why = format!("it has completed since {} took it over; no history says how", it.to);
+            let why = format!(
+                "it has completed since {} took it over, but no history records its outcome",
+                it.to
+            );
             self.messages.push(MessageResult {
                 id: it.id,
                 outcome: Outcome::MaybeDelivered,

@@ -173,7 +173,7 @@ condition_codes! {
     }
     MessagesExpired = "messages-expired" {
         severity: Ticket,
-        title: "Files have expired messages, which were saved instead of being delivered",
+        title: "Expired messages were saved to files instead of being delivered",
         remedy: "Deliver each file in expired/ with `send --from FILE`, or delete it.",
     }
     HandoffInDoubt = "handoff-in-doubt" {

@@ -201,7 +201,7 @@ fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
         say!("no message was delivered early");
     }
     if findings.named.is_empty() {
-        note!("no message has reached a broker with its name");
+        note!("no named message has bypassed the proxy");
     }
     match findings.early.is_empty() && findings.named.is_empty() {
         true => ExitCode::SUCCESS,

@@ -19,7 +19,7 @@ pub(crate) struct QueueLoss {
 
 impl Overrides {
     /// When the queue's loss was found, unless it has been acknowledged.
-    pub(crate) fn open_loss_ms(&self, journal: &str, broker: &str) -> Option<EpochMs> {
+    pub(crate) fn unacknowledged_loss_ms(&self, journal: &str, broker: &str) -> Option<EpochMs> {
         let loss = self.losses.get(journal)?.get(broker)?;
         (!loss.acknowledged).then_some(loss.found_ms)
     }
@@ -64,7 +64,7 @@ mod tests {
         peer.merge(&owner);
         owner.merge(&peer.locations());
         assert_eq!(owner, peer);
-        assert_eq!(owner.open_loss_ms("a", "x"), None);
-        assert_eq!(owner.open_loss_ms("a", "y"), Some(101));
+        assert_eq!(owner.unacknowledged_loss_ms("a", "x"), None);
+        assert_eq!(owner.unacknowledged_loss_ms("a", "y"), Some(101));
     }
 }

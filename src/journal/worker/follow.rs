@@ -215,11 +215,11 @@ impl Worker {
 
     /// Fails unless a standby wrote `header`, and took over everything this directory journaled.
     fn check_successor(&self, own: &EntryHeader, header: &EntryHeader) -> anyhow::Result<()> {
-        ensure!(!self.is_writer(header), "another directory has had this name");
+        ensure!(!self.is_writer(header), "another data directory has used this journal name");
         let is_continued = header.generation == own.generation
             && !header.is_refilling
             && header.coverage_of(own.owner) == Some(own.coverage);
-        ensure!(is_continued, "the queue does not continue this directory's entries");
+        ensure!(is_continued, "the journal queue does not match this directory's last entry");
         ensure!(header.base.sequence <= own.sequence, "the queue has been compacted");
         Ok(())
     }

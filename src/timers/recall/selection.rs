@@ -32,7 +32,7 @@ impl TimerService {
         self.prepare_change_of(recall.key.as_bytes(), None).await?;
         let request =
             || KeyRequest::new(Some(recall.topic.as_bytes()), recall.key.as_bytes(), None);
-        let recorded = self.record_for_replaced(Operation::Cancel, || vec![request()]);
+        let recorded = self.record_for_replaced_proxies(Operation::Cancel, || vec![request()]);
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
         recorded.await;
         Ok(Selection { timers, deadline })

@@ -24,12 +24,12 @@ pub(super) async fn record(
 ) -> anyhow::Result<()> {
     let store = target.store.clone().unwrap_or_else(|| to.name.clone());
     let has_names = page.messages.iter().any(|(_, held)| held.hold.name().is_some());
-    if !has_names || peers.reaches_store(&store) {
+    if !has_names || peers.is_store_in_group(&store) {
         return Ok(());
     }
     // A peer on a new directory is not a member until it responds.
     let responses = peers.fetch_overrides().await;
-    if peers.reaches_store(&store) {
+    if peers.is_store_in_group(&store) {
         return Ok(());
     }
     responses.into_complete().map_err(explain_missing_peer)?;

@@ -68,7 +68,10 @@ pub(super) fn check_combinations(report: &CheckReport, settings: &Settings, sour
 
 fn check_without_tokens(report: &CheckReport, settings: &Settings, sources: &Sources) {
     if sources.is_set("token-file") {
-        report.warn("--token-file", "is for commands; the proxy reads --admin-token-file");
+        report.warn(
+            "--token-file",
+            "applies only to admin commands; the proxy reads --admin-token-file",
+        );
     }
     if settings.config.admin.ip().is_loopback() {
         return;

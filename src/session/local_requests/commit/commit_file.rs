@@ -128,7 +128,7 @@ impl CommitFile {
             writer.is_closed = is_last;
             let result = writer.save(&this.open);
             if !is_last && let Err(err) = writer.reserve.refill() {
-                tracing::debug!(%err, "cannot set space aside for open commits");
+                tracing::debug!(%err, "cannot reserve disk space for open commits");
             }
             result
         })

@@ -53,7 +53,7 @@ fn a_cancel_stops_a_stalled_attempt_that_has_another_unique_key() {
     poll_until(TIMEOUT, || "the producer's timeout".into(), is_old);
     test.apply(A, "replace");
     test.apply(A, "cancel");
-    assert_response(&stalled.send_as_born(A, Kind::Single, &[first]), BUSY, "since it was sent");
+    assert_response(&stalled.send_as_born(A, Kind::Single, &[first]), BUSY, "after it was sent");
     let next = test.apply(A, "replace");
     test.finish(&[&next]);
 }

@@ -53,7 +53,7 @@ fn a_silent_peer_makes_each_mode_unconfirmed_until_it_is_repeated() {
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, "undecided");
     assert_response(&test.send(A, &named(NAME, "keep", HOUR)), BUSY, "cannot tell whether");
     let newest = named(NAME, "replace", HOUR);
-    assert_response(&test.send(A, &newest), UNCONFIRMED, "an older message of the name may");
+    assert_response(&test.send(A, &newest), UNCONFIRMED, "an older message with this name may");
     assert_eq!(test.send(A, &named(NAME, "keep", HOUR)).code, UNCONFIRMED);
 
     test.start(B);
@@ -67,7 +67,7 @@ fn a_peer_without_names_makes_every_result_unconfirmed() {
     test.group.members[B].settings.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     test.start_peers();
     test.accept(B, &named(NAME, "replace", HOUR));
-    let cause = "runs a release without names";
+    let cause = "runs a release that does not support named messages";
     assert_response(&test.send(A, &named(NAME, "replace", HOUR)), UNCONFIRMED, cause);
     assert_response(&test.send(A, &named(NAME, "cancel", 0)), BUSY, cause);
     test.expect_exit(A, &["cancel", "--topic", TOPIC, "--name", NAME], 1);

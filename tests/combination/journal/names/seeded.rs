@@ -198,7 +198,7 @@ impl Workload {
         let start_ms = now_ms();
         let response = self.sender.send_as_born(at, Kind::Single, &messages);
         self.trace(at, &messages, start_ms, &response);
-        if response.remark.contains("since it was sent") {
+        if response.remark.contains("after it was sent") {
             return self.report.count("names: stalled attempt rejected");
         }
         let [message] = messages;
