@@ -125,7 +125,17 @@ fn links_and_paths_exist() {
 #[test]
 fn guides_name_only_existing_flags() {
     // Flags of the project's scripts and of other programs.
-    let others = ["--image", "--binary", "--locked", "--path", "--version", "--allow-downgrades"];
+    let others = [
+        "--image",
+        "--binary",
+        "--locked",
+        "--path",
+        "--version",
+        "--allow-downgrades",
+        "--retry",
+        "--retry-delay",
+        "--retry-connrefused",
+    ];
     let reference = read("docs/reference/cli.md");
     let flags = |text: &str| -> Vec<String> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
