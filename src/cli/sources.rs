@@ -39,7 +39,7 @@ pub(super) fn add_flags(command: Command) -> Command {
         .env("ROCKETMQ_TIMER_PROXY_GROUP")
         .help_heading("High availability")
         .help(
-            "All 2 to 16 proxies that stand by for each other; HOST:PORT gives another admin port. \
+            "All 1 to 16 proxies that stand by for each other; HOST:PORT gives another admin port. \
              Needs --name and --admin-token-file. Sets --journal, --standby-for, --peers, --listen, \
              --advertise, --admin, --lame-duck 40s and --on-store-failure exit, unless they are given",
         );

@@ -132,7 +132,7 @@ fn guides_name_only_existing_flags() {
         "--path",
         "--version",
         "--allow-downgrades",
-        "--retry",
+        "--data-binary", "--retry",
         "--retry-delay",
         "--retry-connrefused",
     ];
