@@ -7,7 +7,7 @@ ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 # What a broker is run with that has a machine to itself: all compilers, and a heap that does not hold it up.
 # shellcheck disable=SC2034 # cluster.sh reads it
 JVM_PACE=(-Xms1g -Xmx2g)
-for part in report cache install jars processes cluster; do
+for part in report cache install jars processes cluster static_build; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
@@ -36,7 +36,7 @@ usage() {
 
 		  --quick         small sizes, 5 minutes, whatever else runs: to see that it works, not for its figures
 		  --only PART     measure only cancel or journal, and write its JSON report to --out, which is then required
-		  --binary FILE   measure this release build instead of building one
+		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
 		  --help          this text
 
@@ -120,7 +120,7 @@ parse_options() {
     OUT='' QUICK='' ONLY='' BINARY=''
     PENDING=(--runs 3 --pending 1000000)
     ORDERS=(--messages 50000 --pending 1000000)
-    NAMES=(--messages 100000)
+    NAMES=(--messages 20000)
     WARM=(--slice 4s --messages 20000)
     HOLD=(--runs 3 --slice 3s)
     STEADY=(--runs 3 --slice 5s)
@@ -211,7 +211,6 @@ prepare() {
     prepare_cache
     install_java
     command -v jq >/dev/null || apt_install jq
-    [[ -n $BINARY ]] || build_proxy
     [[ $ONLY == cancel ]] || fetch_jars "$OLD"
     [[ $ONLY == journal ]] || fetch_jars "$ROCKSDB-broker"
     [[ -n $ONLY ]] || fetch_jars "$NEW-broker"
@@ -219,15 +218,8 @@ prepare() {
     TMPDIR=$CACHE scratch_dir SCRATCH
     mkdir "$SCRATCH"/{old,new,sync,rocksdb,pair}-{namesrv,broker} "$SCRATCH"/{proxy,unbatched,pair-slave}
     PROXY_BINARY=$SCRATCH/rocketmq-timer-proxy
-    if [[ -n $BINARY ]]; then cp "$BINARY" "$PROXY_BINARY"; else take_binary "$PROXY_BINARY"; fi
+    if [[ -n $BINARY ]]; then cp "$BINARY" "$PROXY_BINARY"; else build_static "$PROXY_BINARY"; fi
     BEGAN_MS=$(now_ms)
-}
-
-build_proxy() {
-    install_compilers
-    claim_target
-    quietly "$CACHE/logs/build.log" "Building the proxy (the first time: a few minutes)" \
-        cargo build --release --locked --manifest-path "$ROOT/Cargo.toml" --bin rocketmq-timer-proxy || exit 1
 }
 
 # start_all: sets the *_AT variables, each an address and the process whose CPU time counts.

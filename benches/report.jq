@@ -107,7 +107,7 @@ def journal:
   "## Method", "",
   "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`, which also prints its targets and regression thresholds.", "",
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
-  "- \"proxy\" is version \(.version) with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
+  "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
   "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, names, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
