@@ -10,69 +10,11 @@ for part in report cache install jars processes cluster; do
     # shellcheck source=/dev/null
     source "$ROOT/deploy/lib/$part.sh"
 done
+# shellcheck source=tests/scripts/lib/hosts.sh
+source "$ROOT/tests/scripts/lib/hosts.sh"
 
-readonly NAME=rocketmq-timer-proxy RELEASE=4.9.7
 readonly A=10.0.0.7 B=10.0.0.8 MONITOR=10.0.0.9
 readonly SETTINGS=/etc/default/$NAME TOKENS=/etc/$NAME/tokens
-
-prepare() {
-    local binary=${1:-}
-    ((EUID == 0)) || fail "creating namespaces needs root"
-    trap clean_up EXIT
-    prepare_cache
-    install_java
-    hash ip curl openssl 2>/dev/null || apt_install iproute2 curl openssl
-    fetch_jars "$RELEASE"
-    fetch_prometheus
-    scratch_dir WORK
-    if [[ -z $binary ]]; then
-        install_compilers
-        claim_target
-        (cd "$ROOT" && unclaimed cargo build --locked)
-        binary=$WORK/binary
-        take_binary "$binary" debug
-    fi
-    "$ROOT/deploy/package.sh" --binary "$binary" --out "$WORK/packages"
-    # The upgrade installs the same files under a higher version.
-    mkdir "$WORK/packages/new"
-    dpkg-deb --raw-extract "$WORK"/packages/*.deb "$WORK/next"
-    sed -i '/^Version:/s/$/+next/' "$WORK/next/DEBIAN/control"
-    dpkg-deb -Znone --build "$WORK/next" "$WORK/packages/new" >/dev/null
-    # All processes, mounts and interfaces end with this one.
-    WORK=$WORK unshare --net --pid --fork --kill-child --mount-proc "$0" || {
-        save_logs
-        exit 1
-    }
-}
-
-start_rocketmq() {
-    ip link set lo up
-    ip link add lan type bridge
-    ip address add 10.0.0.1/24 dev lan
-    ip address add 10.0.0.2/24 dev lan
-    ip link set lan up
-    start_name_server "$RELEASE" "$WORK/namesrv" 9876
-    start_broker "$RELEASE" "$WORK/master" 10911 9876 broker-a brokerIP{1,2}=10.0.0.1 brokerRole=SYNC_MASTER
-    start_broker "$RELEASE" "$WORK/slave" 10921 9876 broker-a brokerIP{1,2}=10.0.0.1 brokerRole=SLAVE brokerId=1
-}
-
-# create_host ADDRESS: it sees this machine's programs, but its changes stay in its own directory.
-create_host() {
-    local dir=$WORK/$1 link=host${1##*.} pid
-    mkdir -p "$dir"/{home,{etc,usr}/{upper,work},var/{lib/apt/lists,cache/apt/archives,log/apt,tmp}}
-    cp -a /var/lib/dpkg "$dir/var/lib/"
-    read -r pid < <(unshare --net --mount "$ROOT/tests/walkthrough/boot" "$dir")
-    echo "$pid" >"$dir/pid"
-    ip link add "$link" type veth peer name eth0 netns "$pid"
-    ip link set "$link" master lan up
-    on "$1" "ip link set lo up; ip address add $1/24 dev eth0; ip link set eth0 up"
-}
-
-# on ADDRESS SCRIPT. The time limit only ends a wait that would never succeed.
-on() {
-    timeout 600 nsenter --target "$(<"$WORK/$1/pid")" --net --mount --wd \
-        env -i PATH=/usr/sbin:/usr/bin "HOME=$WORK/$1/home" "WORK=$WORK" bash -ec "$2" </dev/null 2>&1
-}
 
 # blocks_of NUMBER: the code blocks under that heading, each followed by a zero byte.
 blocks_of() {
@@ -92,10 +34,6 @@ run_step() {
         done
     done < <(blocks_of "$1")
     [[ -e $OUTPUT ]] || fail "step $1 has no commands"
-}
-
-expect() {
-    grep -Eq -- "$1" "$OUTPUT" || fail "expected '$1' in: $(<"$OUTPUT")"
 }
 
 # try ADDRESS SCRIPT EXIT_CODE PATTERN: restores the settings afterwards.
@@ -131,10 +69,10 @@ run_page() {
     local host step
     PAGE=$ROOT/docs/guide/production.md
     [[ $(grep -c '^## ' "$PAGE") == 8 ]] || fail "the page no longer has the 8 steps that this test runs"
+    create_network
     start_rocketmq
     for host in $A $B $MONITOR; do
         create_host "$host"
-        cp -al "$WORK"/packages/{*.deb,new} "$WORK/$host/home/"
     done
     on $MONITOR "cp -a '$CACHE'/promtool/{etc,usr} /; cp -a '$CACHE'/promtool/lib /usr/
         id prometheus &>/dev/null || useradd --system prometheus; install -d -o prometheus /var/lib/prometheus"
@@ -149,13 +87,19 @@ run_page() {
     expect '"outcome":"never"'
     expect '"complete":true'
     run_step 6
+    expect "$A:9878.* => 1 "
+    expect "$B:9878.* => 1 "
     say "A monitored pair is running after $SECONDS s"
     on $A "$NAME send --topic Orders --keys kept --delay 1d"
     run_step 7
     expect '^a .* b +owner'
+    expect '^state +delivered'
+    expect TimerProxyDown
+    expect '^a .* a +owner'
     # At least 30 of the producer's 40 sends succeed in a row.
     expect '^ +[34][0-9] ok$'
     run_step 8
+    expect '^b .* b +owner'
     for host in $A $B; do
         try "$host" "dpkg-query --show $NAME" 0 '\+next$'
         # A process of the old package would have "(deleted)" here.
@@ -166,8 +110,10 @@ run_page() {
     say "The walkthrough works"
 }
 
-if [[ $$ == 1 && -d ${WORK:-}/packages ]]; then
+if is_isolated; then
     run_page
 else
-    prepare "$@"
+    prepare_packages "$@"
+    fetch_prometheus
+    run_isolated
 fi
