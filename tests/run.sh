@@ -36,8 +36,8 @@ For each change:
   --rest       16 min  Features and faults in combination, pairs and journals, other clients and brokers,
                        the console, the packages, earlier releases as peers, each kind of damage to each
                        file, and the bench command.
-  lint          2 min  Format, clippy, shellcheck, ESLint, ruff, and the library's compatibility with each
-                       release. "lint --write" also formats the console.
+  lint          2 min  Format, clippy, shellcheck, ESLint, ruff, the manual's links, and the library's
+                       compatibility with each release. "lint --write" also formats the console.
   --all*       24 min  The three above, as in CI.
   --test NAME, --lib   Runs cargo test with these arguments: --test combination journal::
 
@@ -49,6 +49,7 @@ Before a release:
   soak        110 min  The crash, load and random tests pass with many more seeds. Has its own --help.
   fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
   walkthrough*  5 min  The commands of docs/guide/production.md work as written. Takes a binary.
+  examples*    10 min  So do the commands and code blocks of the other pages. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
                        tarball, or builds one.
   openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
@@ -110,7 +111,7 @@ main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
         -h | --help) usage && exit ;;
-        conformance | fuzz | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
+        conformance | examples | fuzz | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
         --all | --rest | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;

@@ -11,21 +11,26 @@ done
 
 # lint_scripts --check|--write: everything that is not part of the Cargo package.
 lint_scripts() {
-    local linters
+    local linters dir
     linters=$(client_dir lint)
     say "Linting the shell scripts and the test programs"
-    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/walkthrough/*
+    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/{manual,walkthrough}/*
     cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/combination/*/*.c
     rustfmt --check --edition 2024 tests/fuzz/main.rs
     cd "$ROOT/tests/clients"
     "$linters/bin/ruff" check --no-cache python
     "$linters/bin/ruff" format --no-cache --check python
     "$linters/node_modules/.bin/eslint" --config "$linters/eslint.config.js" --max-warnings 0 node lint
-    cd "$ROOT/src/admin/console"
-    say "Checking the console"
-    "$linters/node_modules/.bin/tsc" --project .
-    "$linters/node_modules/.bin/eslint" --config "$linters/eslint.console.config.js" --max-warnings 0 .
-    "$linters/node_modules/.bin/prettier" --log-level warn --print-width 120 "$1" .
+    for dir in src/admin/console docs/book; do
+        cd "$ROOT/$dir"
+        say "Checking $dir"
+        "$linters/node_modules/.bin/tsc" --project .
+        "$linters/node_modules/.bin/eslint" --config "$linters/eslint.console.config.js" --max-warnings 0 .
+        "$linters/node_modules/.bin/prettier" --log-level warn --print-width 120 "$1" .
+    done
+    say "Checking the manual"
+    "$ROOT/tests/scripts/examples.sh" --coverage
+    "$ROOT/deploy/book.sh"
 }
 
 lint_package() {

@@ -1,0 +1,64 @@
+# shellcheck shell=bash
+# The client code of the manual. Each example runs inside a program of tests/clients/examples.
+
+test_clients() {
+    local jars
+    jars=$(jars_dir "$RELEASE")
+    shell "$NAME send --topic Orders --delay 0s"
+
+    take README.md 'setNamesrvAddr' >"$WORK/send"
+    run_client Plain.java "$jars" <"$WORK/send"
+    expect_delayed_message
+    # The same send with a name, and then the cancel.
+    take README.md 'SCHEDULE_MODE' >"$WORK/name"
+    { head -n -1 "$WORK/send" && sed '1a producer.send(message);' "$WORK/name"; } | run_client Plain.java "$jars"
+    shell "$NAME find --name payment-timeout:4711"
+    expect '^state +cancelled'
+    take guide/send.md 'putUserProperty' | around_message | run_client Plain.java "$jars"
+    expect_delayed_message
+
+    jars=$(client_dir java5)/jars
+    take reference/compatibility.md 'setDelayTimeSec(' | run_client Plain.java "$jars"
+    expect_delayed_message
+    take reference/compatibility.md 'putUserProperty' | around_message | run_client Plain.java "$jars"
+    expect_delayed_message
+
+    jars=$(client_dir spring)/jars
+    take reference/compatibility.md 'rocketMQTemplate' | run_client Spring.java "$jars"
+    expect_delayed_message
+    take reference/compatibility.md 'MessageBuilder' | sed 's/\(.*\);/rocketMQTemplate.syncSend("Orders", \1);/' |
+        run_client Spring.java "$jars"
+    expect_delayed_message
+
+    take reference/compatibility.md 'ONSFactory' | run_client Ons.java "$(client_dir ons)/jars"
+    expect_delayed_message
+    take reference/compatibility.md 'send_sync' | run_client python.py "$(client_dir python)"
+    expect_delayed_message
+    take reference/compatibility.md 'httpclient' | run_client node.js "$(client_dir node)/node_modules"
+    expect_delayed_message
+}
+
+# Completes Java code that only changes a message.
+around_message() {
+    echo 'producer.setNamesrvAddr("127.0.0.1:9877"); producer.start(); Message message = new Message("Orders", body);'
+    cat
+    echo 'producer.send(message);'
+}
+
+# run_client PROGRAM LIBRARIES: inserts the standard input into the program's template, and runs it.
+run_client() {
+    say "Running an example in $1"
+    sed -e '/EXAMPLE/{r /dev/stdin' -e 'd}' "$ROOT/tests/clients/examples/$1.in" >"$WORK/$HOST/home/$1"
+    case $1 in
+        *.java) shell "javac -proc:none -cp '$2/*' $1; java -Duser.home=. -cp '.:$2/*' ${1%.java}" ;;
+        *.py) shell "PYTHONPATH=$2 python3 $1" ;;
+        *.js) shell "NODE_PATH=$2 node $1" ;;
+    esac
+}
+
+# Exactly one message is pending, and it is due in 30 minutes. Cancels it.
+expect_delayed_message() {
+    shell "$NAME list --topic Orders --from 28m --to 30m --json | jq -r '.messages | select(length == 1)[0].id'"
+    expect '^[0-9A-F]+$'
+    shell "$NAME cancel $(<"$OUTPUT")"
+}
