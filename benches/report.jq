@@ -110,5 +110,6 @@ def journal:
   "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
   "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, names, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- Lateness is measured at 1,000 sends per second, without a journal.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
-# The examples that install the proxy. They leave the service running on 10.0.0.7.
+# The examples that install the proxy.
 
+# Leaves the service running on 10.0.0.7.
 test_installation() {
     run guide/install.md 'apt install'
     take guide/settings.md 'RUST_LOG' >"$WORK/settings"
@@ -11,11 +12,19 @@ test_installation() {
     run guide/upgrade.md 'apt install' "${NAME}_NEW" "new/${NAME}_*"
     expect 'Setting up .*\+next'
     run guide/troubleshooting.md 'status'
-    expect 'pending'
+    expect '^pending: 0'
 
     # Debian has no yum, and its RPM database is empty.
     HOST=10.0.0.8 run guide/install.md 'yum install' 'yum install' 'rpm --install --nodeps --force-debian'
     expect '^Set ROCKETMQ_TIMER_PROXY_NAMESRV'
     run reference/deployment.md 'sha256sum'
     shell "$NAME-*/bin/$NAME --version"
+}
+
+# The guide has these commands in its text.
+test_removal() {
+    shell "apt install -y --allow-downgrades ./${NAME}_*.deb"
+    expect 'downgrading'
+    shell "apt purge -y $NAME; test ! -e /usr/bin/$NAME; test -e /var/lib/$NAME/FORMAT"
+    HOST=10.0.0.8 shell "rpm --erase --force-debian $NAME; test ! -e /usr/bin/$NAME; test -e /var/lib/$NAME/FORMAT"
 }

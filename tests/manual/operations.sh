@@ -31,12 +31,6 @@ test_cancels() {
     shell 'echo order-4711 >names.txt'
     run reference/http-api.md '@names.txt'
     expect_pending 0
-    send_order
-    run guide/cancel.md 'export'
-    run guide/cancel.md 'jq'
-    run guide/cancel.md '@ids.txt'
-    expect '^never '
-    expect_pending 0
 }
 
 expect_pending() {
@@ -83,7 +77,7 @@ test_backup() {
     run guide/backup.md 'export'
     run guide/shutdown.md 'systemctl stop'
     run guide/backup.md 'inspect' DIR "/var/lib/$NAME"
-    expect 'pending'
+    expect '^ +1 .* Orders broker-a'
     run guide/backup.md 'verify' DIR "/var/lib/$NAME"
     serve README.md 'serve'
     run guide/backup.md 'import'

@@ -79,6 +79,12 @@ test_peers() {
     run guide/acl.md 'curl' "\$TOKEN" $token
     expect '"outcome":"never"'
     expect '"complete":true'
+    send_order
+    run guide/cancel.md 'export'
+    run guide/cancel.md 'jq'
+    run guide/cancel.md '@ids.txt' "\$TOKEN" token-of-the-operators
+    expect '^never '
+    expect_pending 0
 
     run reference/http-api.md 'curl -H' "\$TOKEN" $token
     run reference/http-api.md 'generate' openapi-generator-cli "$(jars_dir openapi)/openapi-generator-cli-*"
@@ -90,7 +96,7 @@ test_peers() {
     HOST=10.0.0.8 stop_proxy
     restart_proxy "$NAME serve --admin 0.0.0.0:9878 --admin-token-file tokens $OTHER_FLAGS"
     run guide/multiple-proxies.md '--remove' ADDRESS 10.0.0.8:9878
-    expect_pending 0
+    expect '^removed: 10.0.0.8:9878'
 }
 
 test_journal() {

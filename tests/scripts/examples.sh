@@ -49,6 +49,7 @@ run_examples() {
     test_operations
     test_server_setups
     test_tools
+    test_removal
     assert_all_taken
     say "All examples work"
 }

@@ -132,7 +132,9 @@ fn guides_name_only_existing_flags() {
         "--path",
         "--version",
         "--allow-downgrades",
-        "--data-binary", "--retry",
+        "--data-binary",
+        "--fail-early",
+        "--retry",
         "--retry-delay",
         "--retry-connrefused",
     ];
