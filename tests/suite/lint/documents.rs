@@ -14,8 +14,9 @@ fn readme_figures_match_the_benchmarks() {
         let (section, _) = section.split_once("\n## ").unwrap();
         let numbers = section.split(|c: char| !c.is_ascii_digit() && !".,".contains(c));
         let numbers = numbers.map(|word| word.trim_matches(['.', ',']));
-        let figures: Vec<_> = numbers.filter(|it| it.matches(['.', ',']).count() == 1).collect();
-        assert_eq!(figures.len(), 9, "{readme}: {figures:?}");
+        let is_figure = |word: &&str| !word.is_empty() && word.matches('.').count() < 2;
+        let figures: Vec<_> = numbers.filter(is_figure).collect();
+        assert_eq!(figures.len(), 11, "{readme}: {figures:?}");
         for figure in figures {
             assert!(benchmarks.contains(&format!("| {figure}")), "{readme}: {figure} is outdated");
         }
