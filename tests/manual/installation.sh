@@ -12,7 +12,7 @@ test_installation() {
     run guide/upgrade.md 'apt install' "${NAME}_NEW" "new/${NAME}_*"
     expect 'Setting up .*\+next'
     run guide/troubleshooting.md 'status'
-    expect '^pending: 0'
+    expect '^0 messages are pending'
 
     # Debian has no yum, and its RPM database is empty.
     HOST=10.0.0.8 run guide/install.md 'yum install' 'yum install' 'rpm --install --nodeps --force-debian'
