@@ -111,7 +111,11 @@ fn newer_entry_blocks_a_recovery_until_it_is_forced() {
     test.group.start(A);
     let state = test.group.await_problem(A, A, "newer release (version 2)");
     assert_eq!((&state["role"], &state["messages"]), (&"standby".into(), &0.into()));
-    assert_eq!(test.group.api(A, "POST", "journal/takeover?name=a", "").status, 200);
+    let member = &test.group.members[A];
+    let arguments = ["journal", "--force-takeover", "a", "--admin", &member.endpoint.admin];
+    let output =
+        std::process::Command::new(&member.settings.binary).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(test.group.await_owner(A, A)["incomplete"], true);
     test.finish();
 }
