@@ -152,6 +152,10 @@ impl Session {
         self.halt.cancel();
     }
 
+    pub(super) fn is_halted(&self) -> bool {
+        self.halt.is_cancelled()
+    }
+
     /// Waits until [`Session::halt`] is called.
     pub(super) async fn halted(&self) {
         self.halt.cancelled().await;

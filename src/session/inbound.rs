@@ -37,6 +37,8 @@ use crate::session::local_requests;
 /// The total time limit for receiving a frame that has reserved memory budget. By then its client
 /// has timed out, and other frames may be waiting for the budget.
 const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests that have already arrived are served after a halt, but a client may never pause.
+const MAX_READS_AFTER_HALT: usize = 16;
 
 /// The direction from client to broker.
 pub(super) struct Inbound<'a> {
@@ -95,6 +97,7 @@ impl<'a> Inbound<'a> {
     pub(super) async fn run(mut self) -> Result<(), CloseReason> {
         let mut halted = pin!(self.session.halted());
         let mut is_halting = false;
+        let mut reads_after_halt = 0;
         loop {
             if is_halting && self.is_at_boundary() {
                 return Ok(());
@@ -108,6 +111,8 @@ impl<'a> Inbound<'a> {
                 }
             }
             self.read(is_halting).await?;
+            reads_after_halt += usize::from(self.session.is_halted());
+            is_halting |= reads_after_halt >= MAX_READS_AFTER_HALT;
         }
     }
 

@@ -11,6 +11,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -128,6 +129,7 @@ async fn relay(
     let mut reading = true;
     let mut first_reason = None;
     let reason = loop {
+        // A busy connection uses up the task's budget, which would starve the last three branches.
         tokio::select! {
             biased;
             read = &mut inbound, if reading => {
@@ -146,12 +148,14 @@ async fn relay(
                 session.responses.drain();
             }
             reason = &mut outbound => break reason,
-            reason = &mut interrupted, if first_reason.is_none() => {
+            reason = unconstrained(&mut interrupted), if first_reason.is_none() => {
                 first_reason = Some(reason);
                 session.halt();
             }
-            () = &mut grace_expired => return first_reason.unwrap_or(CloseReason::Broker(None)),
-            () = stopping.reached(Stage::Cut) => return CloseReason::ShutdownTimeout,
+            () = unconstrained(&mut grace_expired) => {
+                return first_reason.unwrap_or(CloseReason::Broker(None));
+            }
+            () = unconstrained(stopping.reached(Stage::Cut)) => return CloseReason::ShutdownTimeout,
         }
     };
     match reason {
