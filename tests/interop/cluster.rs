@@ -84,12 +84,12 @@ impl Cluster {
 
     /// The port of [`Cluster::broker`].
     pub(crate) fn broker_port(&self) -> u16 {
-        self.broker.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
+        port_of(&self.broker).expect("a port")
     }
 
     /// Whether a consumer of the group is registered with the broker.
     pub(crate) fn has_consumer(&self, group: &str) -> bool {
-        consumer_count(&self.broker, group).is_some_and(|count| count > 0)
+        consumer_ports(&self.broker, group).is_some_and(|ports| !ports.is_empty())
     }
 
     /// Creates a scratch directory that is removed with the cluster.
@@ -251,12 +251,18 @@ pub(crate) fn route(namesrv: &str, topic: &str) -> Option<String> {
     request(namesrv, 105, &format!(r#"{{"topic":"{topic}"}}"#))
 }
 
-/// The number of clients in a consumer group that are registered with a broker.
-fn consumer_count(broker: &str, group: &str) -> Option<usize> {
-    const GET_CONSUMER_LIST_BY_GROUP: u16 = 38;
+/// The source port of each connection that a broker has registered for a consumer group.
+fn consumer_ports(broker: &str, group: &str) -> Option<Vec<u16>> {
+    const GET_CONSUMER_CONNECTION_LIST: u16 = 203;
     let fields = json!({ "consumerGroup": group }).to_string();
-    let body = request(broker, GET_CONSUMER_LIST_BY_GROUP, &fields)?;
-    Some(serde_json::from_str::<Value>(&body).ok()?["consumerIdList"].as_array()?.len())
+    let body = request(broker, GET_CONSUMER_CONNECTION_LIST, &fields)?;
+    let body: Value = serde_json::from_str(&body).ok()?;
+    let port = |connection: &Value| port_of(connection["clientAddr"].as_str()?);
+    body["connectionSet"].as_array()?.iter().map(port).collect()
+}
+
+fn port_of(address: &str) -> Option<u16> {
+    address.rsplit(':').next()?.parse().ok()
 }
 
 /// The response body of a request, or `None` on failure.

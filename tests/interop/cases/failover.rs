@@ -1,5 +1,5 @@
 //! A replicated broker loses its master while clients send and consume through the proxy. Nothing
-//! acknowledged is lost or early, and the consumer is registered once and reads all queues.
+//! acknowledged is lost or early, and the consumer reads all queues over one open connection.
 //!
 //! Direct clients run alongside for comparison; `--nocapture` shows the recovery times of both.
 
@@ -14,13 +14,16 @@ use crate::child_guard::{now_ms, poll_until};
 use crate::cluster::replicated::ReplicaGroup;
 use crate::driver::{Client, Driver};
 use crate::process::{ProxyProcess, Settings};
+use crate::sockets::{self, Socket};
 
 const TOPICS: [&str; 2] = ["Proxied", "Direct"];
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+/// A closed connection can keep its share of the queues for 150 s. Its registration expires after
+/// 120 s, the broker scans every 10 s, and the consumer rebalances every 20 s.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The Java client's timeout for a long poll.
 const PULL_TIMEOUT_MS: i64 = 30_000;
-/// A consumer's old connection may still be closing when its new one registers. A broker would
-/// keep a connection that the proxy has left open for two minutes.
+/// A consumer's old connection may still be closing when its new one registers. A leaked
+/// connection would stay registered for two minutes.
 const MAX_OVERLAP_MS: i64 = 25_000;
 
 #[test]
@@ -56,6 +59,7 @@ fn master_is_killed_and_its_slave_promoted() {
 
 struct Scenario<'a> {
     group: &'a mut ReplicaGroup,
+    proxy: &'a ProxyProcess,
     proxied: &'a Traffic<'a>,
     direct: &'a Traffic<'a>,
 }
@@ -83,7 +87,7 @@ fn run(start: fn(&[&str]) -> ReplicaGroup, faults: impl FnOnce(&mut Scenario<'_>
         });
         let works = || (proxied.all_kinds_work(0) && direct.all_kinds_work(0)).then_some(());
         poll_until(RECOVERY_TIMEOUT, || "traffic before any fault".to_owned(), works);
-        faults(&mut Scenario { group: &mut group, proxied, direct });
+        faults(&mut Scenario { group: &mut group, proxy: &proxy, proxied, direct });
     });
 
     let lost = || format!("acknowledged messages to be consumed: {:?}", proxied.missing());
@@ -129,17 +133,32 @@ impl Scenario<'_> {
                 (traffic.all_kinds_work(since_ms), traffic.read_all_queues(since_ms).is_some())
             })
         };
-        let consumers = self.proxied.consumer.group();
         let mut overlap_since = None;
-        let describe = || format!("(all kinds, all queues) of {TOPICS:?}: {:?}", progress());
+        let describe = || {
+            let connections = self.open_consumer_connections();
+            format!("(all kinds, all queues) of {TOPICS:?}: {:?}, on {connections:?}", progress())
+        };
         poll_until(RECOVERY_TIMEOUT, describe, || {
-            let count = self.group.consumer_count(self.group.master()?, &consumers)?;
+            let connections = self.open_consumer_connections().unwrap_or_default();
+            let count = connections.len();
             overlap_since = (count > 1).then(|| overlap_since.unwrap_or_else(now_ms));
             let overlap_ms = overlap_since.map_or(0, |since| now_ms() - since);
-            assert!(overlap_ms < MAX_OVERLAP_MS, "the consumer is registered {count} times");
+            assert!(overlap_ms < MAX_OVERLAP_MS, "the consumer is registered on {connections:?}");
             let [proxied, direct] = progress().map(|progress| progress == (true, true));
             (count == 1 && proxied && (direct || client_interval_ms() < PULL_TIMEOUT_MS))
                 .then_some(())
         });
+    }
+
+    /// The proxy's open connections on which the master has registered the consumer.
+    ///
+    /// A client closes its connection when a heartbeat times out. A slow broker may register that
+    /// heartbeat after the close, and then lists the closed connection for two minutes. That also
+    /// happens without a proxy.
+    fn open_consumer_connections(&self) -> Option<Vec<Socket>> {
+        let registered = self.group.consumer_connections(&self.proxied.consumer.group())?;
+        let mut open = sockets::of_process(self.proxy.pid());
+        open.retain(|socket| registered.contains(&(socket.local, socket.remote)));
+        Some(open)
     }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::broker_config::{BrokerPorts, LONG_TIMEOUTS, QUICK_CHECK_BACKS, identity};
 use super::{
-    BROKER_NAME, StockOptions, consumer_count, exchange_with_body, route, scratch_dir,
+    BROKER_NAME, StockOptions, consumer_ports, exchange_with_body, port_of, route, scratch_dir,
     start_namesrv, start_stock, write_topics,
 };
 use crate::child_guard::{ChildGuard, poll_until, tail};
@@ -159,9 +159,12 @@ impl ReplicaGroup {
         })
     }
 
-    /// The number of clients in a consumer group that are registered with a member.
-    pub(crate) fn consumer_count(&self, member: usize, group: &str) -> Option<usize> {
-        consumer_count(&self.members[member].address, group)
+    /// The client's and the master's port of each connection that the master lists for a consumer
+    /// group. The list can include closed connections.
+    pub(crate) fn consumer_connections(&self, group: &str) -> Option<Vec<(u16, u16)>> {
+        let master = &self.members[self.master()?].address;
+        let master_port = port_of(master)?;
+        Some(consumer_ports(master, group)?.into_iter().map(|port| (port, master_port)).collect())
     }
 
     /// Members by broker id.
