@@ -147,7 +147,7 @@ impl Session {
         self.in_flight.last_deadline(now).map(|deadline| Duration::from_millis(deadline - now))
     }
 
-    /// Stops reading from the client after the current frame.
+    /// Asks the inbound direction to stop reading from the client.
     pub(super) fn halt(&self) {
         self.halt.cancel();
     }

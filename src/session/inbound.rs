@@ -37,7 +37,8 @@ use crate::session::local_requests;
 /// The total time limit for receiving a frame that has reserved memory budget. By then its client
 /// has timed out, and other frames may be waiting for the budget.
 const FRAME_READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Requests that have already arrived are served after a halt, but a client may never pause.
+/// After a halt, a session still serves waiting requests for this many reads. Without a limit, a
+/// client that keeps sending would keep it open.
 const MAX_READS_AFTER_HALT: usize = 16;
 
 /// The direction from client to broker.
@@ -93,26 +94,27 @@ impl<'a> Inbound<'a> {
     }
 
     /// Returns `Err` if either side disconnects or the client sends invalid data. After a halt,
-    /// returns `Ok` at the next frame boundary.
+    /// reads until no data is waiting or [`MAX_READS_AFTER_HALT`] is reached. Then finishes the
+    /// current frame and returns `Ok`.
     pub(super) async fn run(mut self) -> Result<(), CloseReason> {
         let mut halted = pin!(self.session.halted());
-        let mut is_halting = false;
+        let mut is_last_frame = false;
         let mut reads_after_halt = 0;
         loop {
-            if is_halting && self.is_at_boundary() {
+            if is_last_frame && self.is_at_boundary() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
                 () = self.client.readable() => {}
-                () = &mut halted, if !is_halting => {
-                    is_halting = true;
+                () = &mut halted, if !is_last_frame => {
+                    is_last_frame = true;
                     continue;
                 }
             }
-            self.read(is_halting).await?;
+            self.read(is_last_frame).await?;
             reads_after_halt += usize::from(self.session.is_halted());
-            is_halting |= reads_after_halt >= MAX_READS_AFTER_HALT;
+            is_last_frame |= reads_after_halt >= MAX_READS_AFTER_HALT;
         }
     }
 
@@ -120,10 +122,10 @@ impl<'a> Inbound<'a> {
         self.relay_remaining + self.discard_remaining == 0 && self.partial.is_empty()
     }
 
-    async fn read(&mut self, is_halting: bool) -> Result<(), CloseReason> {
+    async fn read(&mut self, is_last_frame: bool) -> Result<(), CloseReason> {
         let mut chunk = Chunk::take();
         let partial_len = self.partial.len();
-        let end = if is_halting {
+        let end = if is_last_frame {
             (partial_len + self.bytes_needed()).min(CHUNK_BYTES)
         } else {
             CHUNK_BYTES
@@ -141,8 +143,8 @@ impl<'a> Inbound<'a> {
         self.process_chunk(&mut chunk, partial_len + n).await
     }
 
-    /// Bytes to the end of the current prefix, header or body. After a halt, this limits each read
-    /// so that it cannot reach into the next frame.
+    /// Bytes to the end of the current prefix, header or body. This limits the reads of a session's
+    /// last frame, so that they cannot reach into the next one.
     fn bytes_needed(&self) -> usize {
         if self.relay_remaining + self.discard_remaining > 0 {
             return self.relay_remaining + self.discard_remaining;

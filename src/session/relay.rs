@@ -129,7 +129,8 @@ async fn relay(
     let mut reading = true;
     let mut first_reason = None;
     let reason = loop {
-        // A busy connection uses up the task's budget, which would starve the last three branches.
+        // A busy connection uses up Tokio's cooperative scheduling budget. Without `unconstrained`,
+        // the last three branches would then never become ready.
         tokio::select! {
             biased;
             read = &mut inbound, if reading => {
