@@ -1,13 +1,10 @@
 //! SIGTERM under load: a graceful shutdown loses nothing, duplicates nothing, acknowledges every
 //! accepted send and finishes in time.
 
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-
-use crate::harness::{Harness, broker_endpoint, poll_until};
+use crate::harness::{Harness, broker_endpoint};
 use crate::load::classify_response;
 use crate::message_generator::TOPICS;
-use crate::support::client::{RawClient, send_v2};
+use crate::support::client::RawClient;
 use crate::support::seed::seed;
 
 const SHUTDOWNS: usize = 5;
@@ -33,24 +30,6 @@ async fn graceful_shutdown_causes_no_loss_or_duplicates() {
     assert_eq!(verdict.rejected, 0, "{verdict}");
     assert_eq!(verdict.unacknowledged_delivered, 0, "delivered but not acknowledged: {verdict}");
     harness.assert_no_errors_logged();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_that_never_pause_do_not_delay_the_shutdown() {
-    let mut harness = Harness::start(seed(), &[]).await;
-    let address = broker_endpoint(&harness.proxy.namesrv).await;
-    for _ in 0..8 {
-        let socket = TcpStream::connect(address).await.unwrap();
-        let (mut reader, mut writer) = socket.into_split();
-        let send = send_v2(TOPICS[0], 0, "TIMER_DELAY_SEC\u{1}3600\u{2}", vec![0; 256]);
-        let requests = send.encode().repeat(4_096);
-        tokio::spawn(async move { while writer.write_all(&requests).await.is_ok() {} });
-        tokio::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await });
-    }
-    let has_started = async || harness.stats().await["pending"].as_u64() > Some(1_000);
-    poll_until("the load to start", has_started).await;
-    // This fails if the grace period expires.
-    harness.stop();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! How sessions close: disconnects, timeouts and graceful shutdown.
 
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::Instant;
 
 use super::*;
@@ -288,6 +289,41 @@ async fn drain_stops_at_frame_boundary_and_writes_all_responses() {
     let refused = TcpStream::connect(harness.address).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
     assert_eq!(harness.metrics.session_open.get(), 0);
+}
+
+/// The small memory budget slows the session down, so that it always has more data to read.
+#[tokio::test]
+async fn drain_ends_although_the_client_keeps_sending() {
+    const MIB: usize = 1024 * 1024;
+    for body_len in [1, 100_000] {
+        let options = HarnessOptions { budget: 150_000, ..HarnessOptions::default() };
+        let mut harness = Harness::with_options(options).await;
+        let (client, _broker) = harness.connect_pair().await;
+        let (reader, mut writer) = client.into_split();
+        let frame = delayed_send(1, &vec![0; body_len]);
+        let frames = frame.repeat(MIB / frame.len());
+        tokio::spawn(async move { while writer.write_all(&frames).await.is_ok() {} });
+        let responses = tokio::spawn(count_frames_until_closed(reader));
+
+        let mut accepted = 0;
+        loop {
+            let (_, callback) = tokio::select! {
+                hold = with_timeout("a hold or the end", harness.holds.recv()) => hold.unwrap(),
+                () = harness.shared.ended(), if accepted > 0 => break,
+            };
+            harness.stop.enter(Stage::Draining);
+            callback(Ok(TimerId(1)).into());
+            accepted += 1;
+            assert!(accepted * frame.len() < 4 * MIB, "still reading bodies of {body_len} bytes");
+        }
+        assert_eq!(responses.await.unwrap(), accepted);
+    }
+}
+
+async fn count_frames_until_closed(mut reader: OwnedReadHalf) -> usize {
+    let mut bytes = BytesMut::new();
+    while reader.read_buf(&mut bytes).await.is_ok_and(|len| len > 0) {}
+    std::iter::from_fn(|| Frame::take(&mut bytes).unwrap()).count()
 }
 
 /// A lost send response causes a duplicate, while a long poll is safe to repeat.
