@@ -176,15 +176,13 @@ struct Holding {
 impl LocalRequests {
     /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
     /// to a slave's port too, since that broker may just have been promoted.
+    ///
+    /// A rollback is always relayed. It does not end an open commit, because a broker would have
+    /// executed that commit first.
     pub(crate) fn must_inspect(&self, request: &Command, broker: &str) -> bool {
-        let offset = ext_number(request, "commitLogOffset");
-        match ext_number(request, "commitOrRollback") {
-            Some(COMMIT) => !offset.is_some_and(|at| {
-                self.relayed_halves.take(broker, at, ext_bytes(request, "msgId"))
-            }),
-            Some(ROLLBACK) => self.commits.open.contains(&key_of(request, broker)),
-            _ => false,
-        }
+        let is_relayed = |at| self.relayed_halves.take(broker, at, ext_bytes(request, "msgId"));
+        ext_number(request, "commitOrRollback") == Some(COMMIT)
+            && !ext_number(request, "commitLogOffset").is_some_and(is_relayed)
     }
 
     pub(crate) fn note_delayed_half(&self, send: &Command) {
@@ -271,10 +269,9 @@ impl LocalRequests {
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.now_ms(), &self.parts.policy);
         commit.is_delayed = is_delayed;
-        if is_delayed
-            && !commit.needs_rollback
-            && ext_number(request, "commitOrRollback") == Some(COMMIT)
-        {
+        // An earlier release may have saved a rollback as an open commit.
+        let is_commit = ext_number(request, "commitOrRollback") == Some(COMMIT);
+        if is_delayed && is_commit && !commit.needs_rollback {
             self.commits.open.expect_commits();
             // If the broker was renamed, a check-back under its new name may have come first.
             let is_check_back = is_check_back(request) || key.0 != admission.broker.name;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::binary::{discover_broker, metric, settings};
 use super::harness::{Proxy, TestClock, create_data_dir, namesrv_for, until};
-use super::transactions::{ROLLBACK, broker, commit, decisions, encode_half, half};
+use super::transactions::{ROLLBACK, broker, commit, decisions, encode_half, end_request, half};
 use crate::support::client::{RawClient, send_v2};
 use crate::support::peer::{Act, Reply, ScriptedPeer};
 use crate::support::process::ProxyProcess;
@@ -205,4 +205,21 @@ async fn a_corrupt_file_prevents_the_start_and_names_the_remedy() {
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(log.contains("restore open-commits.json, or delete it"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rollback_after_a_check_back_does_not_undo_an_open_commit() {
+    let test = Stopped::new().await;
+    let proxy = test.start(low_disk).await;
+    let response = proxy.client().await.call(end_request(0, ROLLBACK, true), 1).await;
+    assert_eq!(response.header.code, 0);
+    assert_eq!(proxy.metrics.transactions_open_commits.get(), 1);
+    proxy.stop().await;
+
+    let proxy = test.start(|_| ()).await;
+    proxy.pending(1).await;
+    test.clock.advance(60_000);
+    proxy.delivered(1).await;
+    assert_eq!(deliveries(&test.broker), 1);
+    proxy.stop().await;
 }

@@ -137,10 +137,6 @@ impl OpenCommits {
         self.changed.notify_one();
     }
 
-    pub(super) fn contains(&self, key: &TransactionKey) -> bool {
-        self.lock().contains_key(key)
-    }
-
     /// Stops the retries of the transaction that `request` has completed. A message object that is
     /// sent twice makes two transactions with one key and different offsets.
     pub(super) fn resolve(&self, key: &TransactionKey, request: &Command, identity: Option<u64>) {
@@ -246,6 +242,6 @@ mod tests {
         assert_eq!(open.each_ref().map(OpenCommit::is_resolved), [true, false, true]);
         assert_eq!(all.gauge.get(), 1);
         drop(open);
-        assert_eq!((all.gauge.get(), all.contains(&key)), (0, false));
+        assert_eq!((all.gauge.get(), all.keys()), (0, Vec::new()));
     }
 }
