@@ -32,6 +32,7 @@ use crate::metrics::why;
 use crate::remoting::code::request::{QUERY_MESSAGE, RECALL_MESSAGE};
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
+use crate::remoting::properties::name;
 use crate::remoting::route::BrokerId;
 use crate::remoting::send::{SIGNATURE, Send, SendField, is_send};
 use crate::upstream::broker_config::{BrokerAclMode, BrokerConfig};
@@ -165,6 +166,7 @@ impl Admission {
         }
         if matches!(action, AdmissionAction::Prepare) {
             self.check_transactions(config.kind)?;
+            self.check_light_queues(request, config)?;
         }
         if let AdmissionAction::Hold { first, largest, .. } = action {
             self.check_signature(state, request, config).await?;
@@ -299,6 +301,23 @@ impl Admission {
             "broker {broker} ({kind}) is not known to check back on open transactions, so a \
              delayed transaction could be lost; use a supported release from 4.3.0 on, or send \
              the message without a transaction"
+        );
+        Err(Rejection::new(MESSAGE_ILLEGAL, why::HALF, remark))
+    }
+
+    /// A broker shows a half message in its light message queues (LMQ) as soon as it stores it.
+    fn check_light_queues(&self, half: &Command, config: &BrokerConfig) -> Result<(), Rejection> {
+        let send = Send::of(&half.header);
+        let queues = send.and_then(|it| it.properties().get(name::INNER_MULTI_DISPATCH));
+        if queues.is_none_or(|names| names.trim_ascii().is_empty())
+            || config.store.is_some_and(|store| !store.has_light_queues)
+        {
+            return Ok(());
+        }
+        let remark = format!(
+            "a delayed transaction cannot have INNER_MULTI_DISPATCH, because broker {} would show \
+             it in those queues at once; send the message without a transaction",
+            self.broker.name
         );
         Err(Rejection::new(MESSAGE_ILLEGAL, why::HALF, remark))
     }

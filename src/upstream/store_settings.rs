@@ -16,6 +16,8 @@ pub(crate) struct StoreSettings {
     pub(crate) creates_topics: bool,
     /// `transientStorePoolEnable`: a message cannot be read until some time after its response.
     pub(crate) has_write_buffer: bool,
+    /// `enableLmq` or `enableMultiDispatch`: a message can name further queues to appear in.
+    pub(crate) has_light_queues: bool,
 }
 
 /// The body of a response to GET_BROKER_CONFIG: `name=value` lines.
@@ -47,6 +49,7 @@ impl StoreSettings {
             retention: Duration::from_hours(hours.max(1).into()),
             creates_topics: config.is_true("autoCreateTopicEnable"),
             has_write_buffer: config.is_true("transientStorePoolEnable"),
+            has_light_queues: config.is_true("enableLmq") || config.is_true("enableMultiDispatch"),
         }
     }
 }

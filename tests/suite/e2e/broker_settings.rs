@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::harness::{
     Proxy, START, TestClock, cluster_body, hold_all, is_from_proxy, namesrv_for, oneway, until,
 };
+use super::transactions::half;
 use crate::support::client::send_v2;
 use crate::support::peer::{Act, GET_BROKER_CONFIG, ReceivedRequest, Reply, ScriptedPeer};
 
@@ -330,4 +331,18 @@ async fn delayed_send_to_a_retry_topic_is_held_unless_it_has_a_level() {
     assert_eq!(broker.peer.requests_of(310).pop().unwrap().request.body, "delayed");
     drop(client);
     proxy.stop().await;
+}
+
+#[tokio::test]
+async fn a_delayed_transaction_for_a_light_queue_is_rejected_if_the_broker_has_them() {
+    for (config, code) in [("enableLmq=true", 13), ("enableMultiDispatch=true", 13), ("", 0)] {
+        let broker = Broker::start(V4_9_7, config).await;
+        let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
+        let properties = "INNER_MULTI_DISPATCH\u{1}%LMQ%a\u{2}TIMER_DELAY_SEC\u{1}5";
+        let (found, remark) = response_to(&proxy, half(properties, "x")).await;
+        assert_eq!((found, remark.contains("INNER_MULTI_DISPATCH")), (code, code != 0), "{remark}");
+        assert_eq!(broker.peer.requests_of(310).len(), usize::from(code == 0));
+        assert_eq!(response_to(&proxy, send_v2("Orders", 0, properties, "x")).await.0, 0);
+        proxy.stop().await;
+    }
 }
