@@ -11,6 +11,7 @@ mod local;
 mod rounds;
 mod searches;
 mod send;
+mod stamp_bound;
 mod table;
 mod transactions;
 
@@ -21,8 +22,10 @@ use futures_util::future::join;
 
 use self::rounds::RoundQueue;
 pub(crate) use self::send::{Applied, Member, NamedSend};
+use self::stamp_bound::StampBound;
 use self::table::{NameGuard, NameTable};
 pub(crate) use self::transactions::NamedCommit;
+use crate::api::names::{NameResult, TopicAndName};
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
@@ -36,6 +39,7 @@ pub(crate) struct NameService {
     journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
     table: Arc<NameTable>,
+    stamp_bound: StampBound,
     send_rounds: RoundQueue,
     /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
     /// and imports use it too.
@@ -54,6 +58,7 @@ impl NameService {
         let (send_rounds, sends) = RoundQueue::new();
         let (commit_rounds, commits) = RoundQueue::new();
         let service = Arc::new(Self {
+            stamp_bound: StampBound::new(Arc::clone(&overrides), journal.clone()),
             timers,
             peers,
             overrides,
@@ -74,6 +79,12 @@ impl NameService {
     /// Whether this proxy's store is the only place where a message can be.
     fn is_alone(&self) -> bool {
         !self.peers.is_enabled() && self.journal.is_none()
+    }
+
+    /// What running requests and earlier half messages contribute to the search for a name.
+    fn find_running(&self, of: &TopicAndName) -> NameResult {
+        self.stamp_bound.inherit(|time| self.table.raise_latest_half(time));
+        self.table.find(of)
     }
 
     /// Keeps the names' table entries until the store has synced, so lookups can find their holds.

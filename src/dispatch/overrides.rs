@@ -67,6 +67,9 @@ pub(crate) struct Overrides {
     /// id. No name is confirmed while this map has an entry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) name_targets: BTreeMap<String, String>,
+    /// No named half message has a later stamp, in microseconds. Zero if there has been none.
+    #[serde(default, skip_serializing_if = "crate::api::is_default")]
+    pub(crate) half_stamp_bound: u64,
     #[serde(default)]
     pub(crate) versions: Versions,
     /// For each paused topic, a time after which this proxy has started no delivery. Not

@@ -278,6 +278,8 @@ pub(super) struct Queues {
     /// The outboxes have been told of every record before this position.
     log_end: AtomicU64,
     pub(super) loads: RunningLoads,
+    /// How often this process has become the owner of a queue.
+    pub(super) claims: AtomicU64,
 }
 
 impl Queues {
@@ -288,6 +290,7 @@ impl Queues {
             by_lane: DashMap::new(),
             log_end: AtomicU64::new(0),
             loads: RunningLoads::default(),
+            claims: AtomicU64::new(0),
         }
     }
 

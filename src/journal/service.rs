@@ -70,6 +70,11 @@ impl Journal {
         self.queues.all().len()
     }
 
+    /// How often this process has become the owner of a queue.
+    pub(crate) fn claims(&self) -> u64 {
+        self.queues.claims.load(Ordering::Acquire)
+    }
+
     pub(crate) fn permits(&self) -> PermitSource {
         let queues = Arc::clone(&self.queues);
         Arc::new(move |lane| Arc::clone(&queues.of_lane(&lane.broker).outbox.lock().permit))
@@ -357,7 +362,7 @@ impl Journal {
         }
     }
 
-    pub(super) fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         self.queues.all().iter().for_each(|queue| queue.wakeup.notify_one());
     }
 

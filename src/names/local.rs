@@ -75,7 +75,7 @@ impl NameService {
             return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
         }
         // Read the table before the store: if the entry is gone, its withdrawals have finished.
-        let running = self.table.find(of);
+        let running = self.find_running(of);
         let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
             Ok(records) => records,
             Err(cause) => return (NameResult::failure(cause), Vec::new()),

@@ -128,6 +128,7 @@ impl NameService {
             }
             Err(problem) => return vec![NameResult::undecided(problem); steps.steps.len()],
         };
+        self.table.raise_latest_half(results.iter().map(|it| it.latest_half).max().unwrap_or(0));
         missing.problems.extend(older.into_iter().chain(peers.unsearched()));
         if let Err(cause) = missing.into_complete() {
             for result in &mut results {

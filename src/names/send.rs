@@ -330,6 +330,7 @@ impl NameService {
         let stamp = self.table.stamp(send.arrival_ms, store, |it| it.next(name, after));
         let stamp = stamp.ok_or(NO_STAMP_LEFT)?;
         self.expect_commit(&name.of, stamp);
+        timeout_at(deadline, self.stamp_bound.cover(stamp)).await.map_err(|_| TIMED_OUT)??;
         Ok(stamp)
     }
 

@@ -57,6 +57,7 @@ pub(super) struct NameGuard {
 pub(super) struct Stamper<'a> {
     entries: &'a mut HashMap<TopicAndName, Entry>,
     now: Stamp,
+    latest_half: &'a AtomicU64,
 }
 
 impl NameTable {
@@ -83,6 +84,10 @@ impl NameTable {
         NameResult { highest, recent_half, latest_half, ..NameResult::default() }
     }
 
+    pub(super) fn raise_latest_half(&self, time: u64) {
+        self.max_half_message_time.fetch_max(time, Ordering::AcqRel);
+    }
+
     /// Enters all names under one lock, so that two sends cannot deadlock. Also returns the
     /// preceding sends of those names.
     pub(super) fn enqueue(
@@ -106,7 +111,9 @@ impl NameTable {
         submit: impl FnOnce(&mut Stamper<'_>) -> T,
     ) -> T {
         let time = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1_000);
-        submit(&mut Stamper { entries: &mut self.entries.lock(), now: Stamp { time, store } })
+        let now = Stamp { time, store };
+        let latest_half = &self.max_half_message_time;
+        submit(&mut Stamper { entries: &mut self.entries.lock(), now, latest_half })
     }
 }
 
@@ -128,6 +135,10 @@ impl Stamper<'_> {
         let entry = self.entries.get_mut(&name.of)?;
         let time = entry.highest.time.max(known_time).checked_add(1)?;
         entry.highest = Stamp { time: time.max(self.now.time), ..self.now };
+        if self.latest_half.load(Ordering::Acquire) >= self.now.time {
+            // Until the clock has caught up, it cannot order this stamp and the next.
+            self.latest_half.fetch_max(time, Ordering::AcqRel);
+        }
         Some(entry.highest)
     }
 }
@@ -147,7 +158,7 @@ impl NameGuard {
     }
 
     pub(super) fn record_half_message(&self, stamp: Stamp) {
-        self.table.max_half_message_time.fetch_max(stamp.time, Ordering::AcqRel);
+        self.table.raise_latest_half(stamp.time);
         self.with_entry(|entry| entry.half_message_time = stamp.time);
     }
 

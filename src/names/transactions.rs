@@ -43,7 +43,8 @@ pub(crate) enum NamedCommit {
 /// messages. It allows for a long broker outage only while named transactions are in use.
 pub(super) fn floor_until_ms(now_ms: EpochMs, found: &NameResult) -> EpochMs {
     let [usual_ms, longest_ms] = CHECK_BACK_WINDOWS_MS;
-    (now_ms + usual_ms).max((found.latest_half / 1_000).cast_signed() + longest_ms)
+    let latest_half_ms = (found.latest_half / 1_000).cast_signed().min(now_ms);
+    (now_ms + usual_ms).max(latest_half_ms + longest_ms)
 }
 
 impl NameService {
@@ -57,7 +58,7 @@ impl NameService {
         let of = |name: &&str| TopicAndName { topic: topic.into(), name: (*name).into() };
         let entries: Vec<_> = names.iter().map(|name| self.table.enter(of(name))).collect();
         let floors = Vec::from_iter(entries.iter().filter_map(|entry| {
-            let running = self.table.find(&entry.of);
+            let running = self.find_running(&entry.of);
             let stamp = self.table.stamp(now_ms, 0, |it| it.next(entry, running.latest_time()))?;
             entry.raise_floor(stamp);
             Some(Floor { of: &entry.of, stamp, until_ms: floor_until_ms(now_ms, &running) })

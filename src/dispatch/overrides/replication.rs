@@ -78,10 +78,12 @@ impl Overrides {
         keep_latest_by_queue(&mut self.moves, &other.moves);
         keep_latest_by_queue(&mut self.roster, &other.roster);
         keep_latest_by_queue(&mut self.losses, &other.losses);
+        self.half_stamp_bound = self.half_stamp_bound.max(other.half_stamp_bound);
         self.rates.retain(|_, rate| *rate > 0);
     }
 
-    /// Returns a copy with only the entries about journal queues and their proxies.
+    /// Returns a copy with only what a standby needs before a takeover: the entries about journal
+    /// queues and their proxies, and the bound of the stamps.
     pub(crate) fn locations(&self) -> Self {
         Self {
             renamed: self.renamed.clone(),
@@ -89,6 +91,7 @@ impl Overrides {
             roster: self.roster.clone(),
             proxies: self.proxies.clone(),
             losses: self.losses.clone(),
+            half_stamp_bound: self.half_stamp_bound,
             versions: Versions { renamed: self.versions.renamed.clone(), ..Versions::default() },
             ..Self::default()
         }

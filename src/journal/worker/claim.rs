@@ -107,6 +107,7 @@ impl Worker {
         ClaimEntry { last, is_replicated }: ClaimEntry,
         needs_reset: bool,
     ) -> anyhow::Result<Claim> {
+        self.queues.claims.fetch_add(1, Ordering::AcqRel);
         let is_first_entry = last.header.sequence == 0;
         let unreplicated_from_ms = (!is_replicated && !is_first_entry).then_some(EpochMs::MIN);
         let mut claim = Claim::new(OwnerState {

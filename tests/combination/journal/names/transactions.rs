@@ -177,6 +177,37 @@ fn the_order_of_half_messages_and_cancels_does_not_depend_on_clocks() {
 }
 
 #[test]
+fn half_messages_from_a_fast_clock_stay_earlier_after_a_restart_or_a_takeover() {
+    for is_taken_over in [false, true] {
+        let mut test = Test::with_journals(Setup::default());
+        let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
+        let offset_ms = timeline.now() - now_ms();
+        clock.step(&mut timeline, HOUR / 2 - offset_ms);
+        let at = if is_taken_over { B } else { A };
+        if is_taken_over {
+            test.group.start_pair();
+        } else {
+            test.group.flags(A).retain(|flag| flag.starts_with("--scrub-rate"));
+            test.start(A);
+        }
+        let halves = ["cancelled", "replaced"].map(|it| test.prepare(named(it, "replace", HOUR)));
+        clock.step(&mut timeline, -HOUR / 2);
+        test.group.stop(A);
+        test.start(at);
+
+        test.accept(at, &named("cancelled", "cancel", 0));
+        let replacement = named("replaced", "replace", HOUR);
+        test.accept(at, &replacement);
+        for (message, response) in &halves {
+            test.sender.end(at, message, response, Decision::Commit);
+        }
+        test.start(A);
+        test.await_transactions();
+        test.finish(&[&replacement]);
+    }
+}
+
+#[test]
 fn a_commit_replaces_the_message_of_a_peer_that_was_down() {
     let mut test = Test::new(Setup::default());
     test.start_peers();

@@ -1,0 +1,55 @@
+//! Keeps later requests above the stamp of a half message when the proxy that issued it is gone.
+//!
+//! Only the broker has that stamp, and the clock that it came from may have been ahead. So a bound
+//! is saved with the overrides, which also reach the peers and the journal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::Semaphore;
+
+use crate::api::names::Stamp;
+use crate::dispatch::override_store::OverrideStore;
+use crate::journal::Journal;
+
+/// How far the bound is ahead of a stamp. It is saved at most once in this time.
+const LEAD_US: u64 = 10_000_000;
+
+pub(super) struct StampBound {
+    overrides: Arc<OverrideStore>,
+    journal: Option<Arc<Journal>>,
+    /// The number of the journal's claims when the bound was last inherited.
+    inherited_at: AtomicU64,
+    saving: Semaphore,
+}
+
+impl StampBound {
+    pub(super) fn new(overrides: Arc<OverrideStore>, journal: Option<Arc<Journal>>) -> Self {
+        Self { overrides, journal, inherited_at: u64::MAX.into(), saving: Semaphore::new(1) }
+    }
+
+    /// Call it before the half message goes to the broker.
+    pub(super) async fn cover(&self, stamp: Stamp) -> Result<(), String> {
+        // The semaphore is never closed.
+        let _turn = self.saving.acquire().await;
+        if stamp.time <= self.overrides.snapshot().half_stamp_bound {
+            return Ok(());
+        }
+        let bound = stamp.time.saturating_add(LEAD_US);
+        let saved =
+            self.overrides.change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
+        saved.await.map_err(|err| format!("cannot write steering.json: {err}"))?;
+        self.journal.iter().for_each(|journal| journal.wake_all());
+        Ok(())
+    }
+
+    /// Passes the bound to `raise` once after the start, and once after each takeover. Using it for
+    /// every request would push the next half message above it again.
+    pub(super) fn inherit(&self, raise: impl FnOnce(u64)) {
+        let claims = self.journal.as_ref().map_or(0, |journal| journal.claims());
+        if self.inherited_at.load(Ordering::Acquire) != claims {
+            raise(self.overrides.snapshot().half_stamp_bound);
+            self.inherited_at.store(claims, Ordering::Release);
+        }
+    }
+}
