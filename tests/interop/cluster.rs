@@ -261,7 +261,7 @@ fn consumer_ports(broker: &str, group: &str) -> Option<Vec<u16>> {
     body["connectionSet"].as_array()?.iter().map(port).collect()
 }
 
-fn port_of(address: &str) -> Option<u16> {
+pub(crate) fn port_of(address: &str) -> Option<u16> {
     address.rsplit(':').next()?.parse().ok()
 }
 

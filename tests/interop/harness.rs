@@ -188,7 +188,7 @@ impl DueWindow {
 /// commit log offset reaches.
 pub(crate) fn assert_held(sent: &Sent, proxy: &ProxyProcess) {
     let result = sent.result();
-    let port = result.offset_id.address.rsplit(':').next().and_then(|port| port.parse().ok());
+    let port = crate::cluster::port_of(&result.offset_id.address);
     assert!(port.is_some_and(|port| proxy.owns_port(port)), "not a proxy port: {sent:?}");
     assert_ne!(result.offset_id.offset & (1 << 62), 0, "bit 62 is not set: {sent:?}");
     assert_eq!(result.offset_msg_id.len(), 32, "{sent:?}");

@@ -139,7 +139,7 @@ impl Scenario<'_> {
             format!("(all kinds, all queues) of {TOPICS:?}: {:?}, on {connections:?}", progress())
         };
         poll_until(RECOVERY_TIMEOUT, describe, || {
-            let connections = self.open_consumer_connections().unwrap_or_default();
+            let connections = self.open_consumer_connections();
             let count = connections.len();
             overlap_since = (count > 1).then(|| overlap_since.unwrap_or_else(now_ms));
             let overlap_ms = overlap_since.map_or(0, |since| now_ms() - since);
@@ -155,10 +155,11 @@ impl Scenario<'_> {
     /// A client closes its connection when a heartbeat times out. A slow broker may register that
     /// heartbeat after the close, and then lists the closed connection for two minutes. That also
     /// happens without a proxy.
-    fn open_consumer_connections(&self) -> Option<Vec<Socket>> {
-        let registered = self.group.consumer_connections(&self.proxied.consumer.group())?;
+    fn open_consumer_connections(&self) -> Vec<Socket> {
+        let registered =
+            self.group.consumer_connections(&self.proxied.consumer.group()).unwrap_or_default();
         let mut open = sockets::of_process(self.proxy.pid());
         open.retain(|socket| registered.contains(&(socket.local, socket.remote)));
-        Some(open)
+        open
     }
 }
