@@ -41,8 +41,9 @@ use self::listener::AdminListener;
 use self::readiness::Readiness;
 use self::stats::Stats;
 use self::status::health::basic_ready;
-use crate::api::header;
+use crate::api::problem::Problem;
 use crate::api::status::Live;
+use crate::api::{header, path};
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -171,14 +172,19 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     // that case, because the request has already run locally.
     let caller = request.headers().get(header::PROCESS).and_then(|it| it.to_str().ok());
     let is_own = caller == Some(&peers.process);
-    let response = match is_own {
-        true => StatusCode::NO_CONTENT.into_response(),
-        false => next.run(request).await,
+    let is_live = request.uri().path() == path::LIVE;
+    let brokers = is_live.then(|| [(header::BROKERS, peers.verifier.own_brokers())]);
+    let response = if is_own {
+        StatusCode::NO_CONTENT.into_response()
+    } else if caller.is_some_and(|process| peers.verifier.is_foreign(process)) {
+        Problem::new(StatusCode::FORBIDDEN, "this proxy belongs to another cluster").into_response()
+    } else {
+        next.run(request).await
     };
     let scope = scope.map(ScopeSnapshot::finish);
     let scope = scope.and_then(|it| Some([(header::JOURNAL, serde_json::to_string(&it).ok()?)]));
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
-    (identity, scope, [(header::EXACT_HEADERS, "1")], response).into_response()
+    (identity, brokers, scope, [(header::EXACT_HEADERS, "1")], response).into_response()
 }
 
 async fn live(Extract(state): Extract<State>) -> Response {

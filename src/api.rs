@@ -88,6 +88,8 @@ pub(crate) mod header {
     pub(crate) const PROCESS: &str = "x-timer-proxy-process";
     /// The store id of the responding proxy, or of the source of an import.
     pub(crate) const STORE: &str = "x-timer-proxy-store";
+    /// In the response to `/live`: hashes of the broker addresses that the name servers list.
+    pub(crate) const BROKERS: &str = "x-timer-proxy-brokers";
     /// The responding proxy's [`super::journal::JournalScope`], as JSON.
     pub(crate) const JOURNAL: &str = "x-timer-proxy-journal";
     /// The store id of a handoff's intended target.

@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use self::credentials::AppCredentials;
 use self::descriptor_monitor::{DescriptorMonitor, raise_open_file_limit};
 use self::descriptor_plan::MAX_CLIENTS;
-use self::discovery::{name_servers, track_cluster};
+use self::discovery::{name_servers, open_brokers, track_cluster};
 use self::disk_monitor::DiskMonitor;
 use self::services::SharedServices;
 use self::shutdown::FinalSteps;
@@ -40,8 +40,7 @@ pub(crate) use self::signals::Signals;
 use crate::admin::readiness::{Latch, Readiness};
 use crate::admin::status::StatusService;
 use crate::clock::Clock;
-use crate::config::{Config, OnStoreFailure, Settings};
-use crate::disk::Disk;
+use crate::config::{OnStoreFailure, Settings};
 use crate::dispatch::dispatcher::{self, Dispatcher, Failover};
 use crate::dispatch::lane::LaneConfig;
 use crate::dispatch::parked_lanes::ParkedLanes;
@@ -63,7 +62,7 @@ use crate::transfer::Evacuator;
 use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
-use crate::upstream::pool::{Pool, PoolSettings};
+use crate::upstream::pool::Pool;
 use crate::util::budget::Budget;
 
 /// Maximum total bytes of fully buffered frames on all broker ports.
@@ -76,7 +75,7 @@ const FIRST_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const COUNT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs the proxy until SIGTERM, SIGINT or the failure of an essential task. SIGHUP reloads its
-/// files. Also accepts a [`Config`].
+/// files. Also accepts a [`Config`](crate::config::Config).
 pub async fn run(settings: impl Into<Settings>, clock: Arc<dyn Clock>) -> anyhow::Result<()> {
     run_until(Signals::listen()?, settings, clock).await
 }
@@ -184,9 +183,9 @@ impl App {
         let disk = &store.disk().clone();
         let nameservers =
             name_servers(config, listen, &credentials, &metrics, disk, &mut tasks).await?;
-        let cluster = track_cluster(config, &nameservers, &store, is_new, &readiness).await?;
-        let (broker_pool, brokers) =
-            open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
+        let cluster =
+            track_cluster(config, &nameservers, &credentials, &store, is_new, &readiness).await?;
+        let brokers = open_brokers(config, &nameservers, &cluster, &credentials, &metrics, disk)?;
         let (services, evacuator) = SharedServices::open(
             &settings,
             &store,
@@ -201,7 +200,7 @@ impl App {
             metrics: metrics.clone(),
             cluster,
             nameservers,
-            broker_pool,
+            broker_pool: brokers.pool.clone(),
             brokers,
             credentials,
             budget: Budget::new(FRAME_BUDGET_BYTES.max(4 * settings.max_frame as usize)),
@@ -462,21 +461,4 @@ async fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}; free the port or change --{flag}"))
-}
-
-/// The connections to the brokers, and what is known about them.
-fn open_brokers(
-    config: &Config,
-    nameservers: &NameServers,
-    cluster: &Cluster,
-    credentials: &AppCredentials,
-    metrics: &Metrics,
-    disk: &Disk,
-) -> anyhow::Result<(Pool, Arc<BrokerRegistry>)> {
-    let options = credentials.broker_options();
-    let pool = Pool::with_options(PoolSettings::brokers(), metrics.clone(), options);
-    let data_dir = &config.data_dir;
-    let brokers =
-        BrokerRegistry::new(nameservers.clone(), cluster.clone(), pool.clone(), disk, data_dir)?;
-    Ok((pool, Arc::new(brokers)))
 }

@@ -10,11 +10,12 @@ mod handover;
 mod introduction;
 mod members;
 mod owners;
-mod resolver;
+mod resolution;
 mod responses;
 mod scope;
 mod survey;
 mod sync;
+mod verifier;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dashmap::DashSet;
+use dashmap::DashMap;
 use hyper::Method;
 use rand::Rng;
 use tokio::time::{Instant, sleep};
@@ -32,21 +33,23 @@ use self::addresses::PeerAddresses;
 pub(crate) use self::fan_out::FanOut;
 use self::handover::Handover;
 pub(crate) use self::members::PeerMembers;
-use self::resolver::{Resolution, Resolver};
+use self::resolution::Resolution;
 pub(crate) use self::responses::Responses;
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;
+pub(crate) use self::verifier::{PeerNetwork, PeerVerifier};
 #[cfg(test)]
 pub(crate) use self::{members::Member, owners::Owners};
-use crate::api::client::{AdminClient, ConnectionPool, Request, Response};
+use crate::api::client::{
+    AdminClient, ClientError, ConnectionPool, Request, Response, WrongServer,
+};
 use crate::api::journal::JournalScope;
 use crate::api::peers::PeerState;
 use crate::api::peers::{PeerRemoved, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::Disk;
-use crate::net::tls::UpstreamConnector;
 use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
@@ -67,17 +70,17 @@ pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 pub(crate) struct Peers {
     /// The entries of `--peers`.
     names: Vec<String>,
-    resolver: Resolver,
     connections: ConnectionPool,
     /// The ids of this process and of its data directory.
     pub(crate) process: String,
     pub(crate) store: String,
-    pub(crate) members: PeerMembers,
+    pub(crate) members: Arc<PeerMembers>,
+    pub(crate) verifier: Arc<PeerVerifier>,
     addresses: PeerAddresses,
-    suspects: DashSet<SocketAddr>,
+    /// The addresses whose last request has failed, and whether the wrong server responds there.
+    suspects: DashMap<SocketAddr, Option<WrongServer>>,
     /// Why each peer gave no valid response in the last synchronization.
     failures: Mutex<BTreeMap<String, String>>,
-    tls: Option<Arc<UpstreamConnector>>,
     token: TokenSource,
     /// The source of the journal scope, and whether this proxy has `--standby-for`.
     journal: OnceLock<(ScopeSource, bool)>,
@@ -92,6 +95,7 @@ pub(crate) struct Peers {
 }
 
 /// An address that a peer may have.
+#[derive(Clone)]
 struct Candidate {
     client: AdminClient,
     /// False for a remembered address, which may belong to another host by now.
@@ -105,21 +109,21 @@ impl Peers {
         disk: &Disk,
         data_dir: &Path,
         store: u64,
-        tls: Option<Arc<UpstreamConnector>>,
+        network: PeerNetwork,
         token: TokenSource,
     ) -> std::io::Result<Self> {
         let process = new_rng().random::<u64>().to_string();
+        let members = Arc::new(PeerMembers::read(disk, data_dir)?);
         Ok(Self {
-            resolver: Resolver::new(&names),
+            verifier: PeerVerifier::new(network, process.clone(), Some(Arc::clone(&members))),
             connections: ConnectionPool::default(),
             names,
             addresses: PeerAddresses::new(admin, process.clone()),
             process,
             store: format!("{store:x}"),
-            members: PeerMembers::read(disk, data_dir)?,
-            suspects: DashSet::new(),
+            members,
+            suspects: DashMap::new(),
             failures: Mutex::default(),
-            tls,
             token,
             journal: OnceLock::new(),
             last_scopes: ArcSwap::default(),
@@ -149,6 +153,7 @@ impl Peers {
     ) -> Option<String> {
         let process = response.header(header::PROCESS)?;
         self.addresses.record(address, &process, sent_at);
+        self.addresses.set_store(address, response.header(header::STORE));
         Some(process)
     }
 
@@ -191,6 +196,15 @@ impl Peers {
         Some(snapshot)
     }
 
+    /// Whether a peer has reported in the last round that it owns this queue.
+    pub(crate) fn is_owned_by_peer(&self, journal: &str, queue: u64) -> bool {
+        self.last_scopes.load().iter().any(|scope| scope.owns(journal, queue))
+    }
+
+    pub(crate) fn set_last_scopes(&self, scopes: Vec<JournalScope>) {
+        self.last_scopes.store(Arc::new(scopes));
+    }
+
     /// For a standby without peers: why a message that it does not find may still be pending.
     fn owned_elsewhere(&self) -> Option<String> {
         let followed = self.journal_scope().filter(|_| !self.is_enabled())?.followed;
@@ -208,10 +222,6 @@ impl Peers {
         (self.token)()
     }
 
-    pub(crate) fn client(&self, address: SocketAddr, name: &str) -> AdminClient {
-        AdminClient { address, name: name.to_owned(), tls: self.tls.clone() }
-    }
-
     /// Starts a fan-out that authenticates with the proxy's own token.
     pub(crate) fn fan_out(self: &Arc<Self>) -> FanOut {
         FanOut::new(self, self.own_token(), SHORT_TIMEOUT.get())
@@ -226,22 +236,43 @@ impl Peers {
     }
 
     /// The addresses to try, and the resolution of `--peers` that they come from.
-    async fn candidates(&self) -> (Vec<Candidate>, Arc<Resolution>) {
-        let resolution = self.resolver.resolve(&self.names).await;
+    async fn candidates(&self) -> (Vec<Candidate>, Resolution) {
+        let mut resolution = Resolution::of(&self.names, Duration::ZERO).await;
+        let members = self.members.all();
+        // The members that were found through a name stand in for it.
+        resolution.unresolved.retain(|name, _| members.values().all(|it| it.name != *name));
         let mut all = BTreeMap::new();
         let mut add = |address, name: &str, is_configured| {
-            all.insert(address, Candidate { client: self.client(address, name), is_configured });
+            let client = self.verifier.client(address, name);
+            all.insert(address, Candidate { client, is_configured });
         };
-        self.members.all().values().for_each(|member| add(member.address, &member.name, false));
-        resolution.addresses.iter().for_each(|(address, name)| add(*address, name, true));
+        members.values().for_each(|member| add(member.address, &member.name, false));
+        let configured = self.addresses.in_used_families(&resolution);
+        configured.for_each(|(address, name)| add(*address, name, true));
         all.retain(|address, _| self.addresses.is_peer(*address));
         if !self.suspects.is_empty() {
-            self.suspects.retain(|address| all.contains_key(address));
+            self.suspects.retain(|address, _| all.contains_key(address));
         }
-        let mut candidates = Vec::from_iter(all.into_values());
+        let is_alias = |address: SocketAddr| {
+            let member = self.addresses.store(address).and_then(|store| members.get(&store));
+            let main = member.filter(|it| it.address != address && !self.is_suspect(it.address));
+            let main = main.and_then(|member| all.get(&member.address));
+            main.is_some_and(|it| it.is_configured || self.is_suspect(address))
+        };
+        let mut candidates: Vec<_> =
+            all.values().filter(|it| !is_alias(it.client.address)).cloned().collect();
         // A peer is remembered at the first address at which it responds.
         candidates.sort_by_key(|it| !it.is_configured);
         (candidates, resolution)
+    }
+
+    fn is_suspect(&self, address: SocketAddr) -> bool {
+        self.suspects.contains_key(&address)
+    }
+
+    /// Why the server at `peer`, an entry of `unanswered`, has not got the last request.
+    fn wrong_server(&self, peer: &str) -> Option<WrongServer> {
+        *self.suspects.get(&peer.parse().ok()?)?
     }
 
     /// `None` if the peer does not respond.
@@ -255,10 +286,10 @@ impl Peers {
                 Some(response)
             }
             Err(err) => {
-                if self.suspects.insert(address)
+                if self.suspects.insert(address, err.wrong_server()).is_none()
                     && let Some(unlogged) = self.log.may_log("peer", self.clock.monotonic())
                 {
-                    tracing::warn!(%address, cause = format!("{err:#}"), unlogged, "peer is unreachable");
+                    tracing::warn!(%address, cause = %err, unlogged, "peer is unreachable");
                 }
                 None
             }
@@ -270,7 +301,7 @@ impl Peers {
         peer: &Candidate,
         request: &Request,
         limit: Duration,
-    ) -> anyhow::Result<Response> {
+    ) -> Result<Response, ClientError> {
         let client = &peer.client;
         // For a remembered address, only a new connection shows who has it now.
         let send = async |request: &Request, limit| match peer.is_configured {
@@ -278,14 +309,15 @@ impl Peers {
             false => client.send(request, limit).await,
         };
         let ping = async |limit| send(&Request::get(path::LIVE), limit).await;
-        let is_suspect = self.suspects.contains(&client.address);
+        let is_suspect = self.is_suspect(client.address);
         let mut ping_timeout =
             if is_suspect { SUSPECT_PING_TIMEOUT.get() } else { PING_TIMEOUT.get() };
         if !peer.is_configured {
-            // Another host may have taken over the address, and must not get the token or request.
+            // The address may belong to a proxy of another group on the same cluster by now.
             let store = ping(ping_timeout).await?.header(header::STORE);
-            let is_member = store.is_some_and(|store| self.members.all().contains_key(&store));
-            anyhow::ensure!(is_member, "another server has the peer's address now");
+            if !store.is_some_and(|store| self.members.all().contains_key(&store)) {
+                return Err(ClientError::NoEffect(WrongServer::OtherStore.into()));
+            }
         }
         let watchdog = async {
             loop {
@@ -298,8 +330,8 @@ impl Peers {
         };
         tokio::select! {
             biased;
-            response = send(request, limit) => Ok(response?),
-            err = watchdog => Err(err.into()),
+            response = send(request, limit) => response,
+            err = watchdog => Err(err),
         }
     }
 }

@@ -2,7 +2,9 @@
 //! a user's group.
 
 pub(crate) mod address_server;
+pub(crate) mod broker_check;
 pub(crate) mod broker_config;
+pub(crate) mod broker_list;
 pub(crate) mod broker_metadata;
 pub(crate) mod broker_names;
 pub(crate) mod broker_stores;
@@ -13,7 +15,10 @@ pub mod cluster_binding;
 pub(crate) mod config_cache;
 pub(crate) mod config_poller;
 pub(crate) mod connect_options;
+mod fingerprint;
+pub(crate) mod known_brokers;
 mod levels_in_effect;
+mod name_server_check;
 pub mod nameservers;
 pub(crate) mod new_topics;
 pub mod opaque;

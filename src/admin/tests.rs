@@ -47,7 +47,7 @@ async fn admin() -> AdminFixture {
 impl AdminFixture {
     /// Status and body.
     async fn get(&self, path: &str) -> (u16, String) {
-        let client = AdminClient { address: self.address, name: String::new(), tls: None };
+        let client = AdminClient::new(self.address, "", None);
         let response = client.send(&Request::get(path), Duration::from_secs(20)).await.unwrap().0;
         (response.status().as_u16(), String::from_utf8(response.body().to_vec()).unwrap())
     }

@@ -1,5 +1,7 @@
 //! The HTTP client for the admin API and address servers. Each request has its own connection,
 //! unless it is sent through a [`ConnectionPool`].
+//!
+//! A token is sent only after the server has responded to `/live` as a proxy, on that connection.
 
 mod pool;
 mod write_tracker;
@@ -8,12 +10,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::HOST;
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
@@ -24,12 +27,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::pool::ConnectionPool;
 use self::write_tracker::{WriteProgress, WriteTracker};
-use super::header;
 use super::problem::Problem;
+use super::status::Live;
+use super::{header, path};
 use crate::net::stream::MaybeTlsStream;
 use crate::net::tls::UpstreamConnector;
 
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
+/// Far more than a proxy sends, so that most other servers are recognized by their response.
+const MAX_LIVE_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
@@ -131,12 +137,44 @@ pub(crate) enum ClientError {
     NoResponse(anyhow::Error),
 }
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct AdminClient {
     pub(crate) address: SocketAddr,
     /// The `HOST:PORT` that the server's certificate is verified against.
     pub(crate) name: String,
-    pub(crate) tls: Option<Arc<UpstreamConnector>>,
+    tls: Option<Arc<UpstreamConnector>>,
+    /// Runs on each new connection. `None`: any proxy is accepted.
+    check: Option<Arc<dyn ProxyCheck>>,
+}
+
+/// The server is not the one that a request is meant for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WrongServer {
+    #[error("the server at this address is not a timer proxy's --admin port")]
+    NotAProxy,
+    #[error("it is a proxy of another cluster: its name servers list other brokers")]
+    OtherCluster,
+    #[error("its cluster is unknown until the name servers of both proxies list a broker")]
+    UnknownCluster,
+    #[error("the proxy there has another data directory now")]
+    OtherStore,
+}
+
+impl ClientError {
+    pub(crate) fn wrong_server(&self) -> Option<WrongServer> {
+        let (Self::NoEffect(err) | Self::NoResponse(err)) = self;
+        err.downcast_ref().copied()
+    }
+}
+
+/// Decides whether a proxy may get requests.
+pub(crate) trait ProxyCheck: Send + Sync {
+    /// `live` is the proxy's response to `/live`.
+    fn verify<'a>(
+        &'a self,
+        client: &'a AdminClient,
+        live: &'a Response,
+    ) -> BoxFuture<'a, Result<(), WrongServer>>;
 }
 
 /// An HTTP connection, which is closed on drop.
@@ -166,6 +204,18 @@ impl Deadline {
 }
 
 impl AdminClient {
+    pub(crate) fn new(
+        address: SocketAddr,
+        name: &str,
+        tls: Option<Arc<UpstreamConnector>>,
+    ) -> Self {
+        Self { address, name: name.to_owned(), tls, check: None }
+    }
+
+    pub(crate) fn with_check(self, check: Option<Arc<dyn ProxyCheck>>) -> Self {
+        Self { check, ..self }
+    }
+
     pub(crate) async fn send(
         &self,
         request: &Request,
@@ -181,6 +231,15 @@ impl AdminClient {
         deadline: Deadline,
     ) -> Result<(Response, Connection), ClientError> {
         let mut connection = deadline.limit(self.connect()).await.map_err(ClientError::NoEffect)?;
+        if self.check.is_some() || request.headers.iter().any(|(name, _)| *name == AUTHORIZATION) {
+            let live = deadline.limit(self.identify(&mut connection)).await;
+            let live = live.map_err(ClientError::NoEffect)?;
+            if request.target == path::LIVE {
+                return Ok((live, connection));
+            }
+            let prepared = deadline.limit(self.prepare_next_request(&mut connection)).await;
+            prepared.map_err(ClientError::NoEffect)?;
+        }
         let mut is_cut_off = false;
         let exchange = async {
             let sent = connection.sender.send_request(self.encode(request)?).await;
@@ -198,6 +257,31 @@ impl AdminClient {
             )),
             Err(err) => Err(ClientError::NoResponse(err)),
         }
+    }
+
+    /// Returns the response to `/live`.
+    async fn identify(&self, connection: &mut Connection) -> anyhow::Result<Response> {
+        let live = connection.sender.send_request(self.encode(&Request::get(path::LIVE))?).await?;
+        // A gateway responds like this while its proxy is down.
+        let is_gateway_error = live.status().is_server_error();
+        let live = read_body(live, MAX_LIVE_BYTES).await?;
+        if serde_json::from_slice::<Live>(live.0.body()).is_err() {
+            ensure!(!is_gateway_error, "{} has status {}", path::LIVE, live.0.status());
+            bail!(WrongServer::NotAProxy);
+        }
+        if let Some(check) = &self.check {
+            check.verify(self, &live).await?;
+        }
+        Ok(live)
+    }
+
+    async fn prepare_next_request(&self, connection: &mut Connection) -> anyhow::Result<()> {
+        if connection.sender.ready().await.is_err() {
+            // A reverse proxy may close the connection after each response.
+            *connection = self.connect().await?;
+        }
+        connection.written.reset();
+        Ok(())
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {

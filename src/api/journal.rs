@@ -191,6 +191,12 @@ pub(crate) struct SharedJournal {
 }
 
 impl JournalScope {
+    /// Whether this proxy owns the queue with this hash, or was its last owner.
+    pub(crate) fn owns(&self, journal: &str, queue: u64) -> bool {
+        self.owned.contains(journal)
+            || self.shared.get(journal).is_some_and(|it| it.owned.contains(&queue))
+    }
+
     /// Whether these proxies together own all queues of a journal.
     pub(crate) fn is_owned_among<'a>(
         scopes: impl IntoIterator<Item = &'a Self, IntoIter: Clone>,

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use super::{App, AppContext};
+use super::{App, AppContext, FIRST_REFRESH_TIMEOUT};
 use crate::admin;
 use crate::admin::audit_log::AuditLogger;
 use crate::admin::auth::{AccessPolicy, AuthState};
@@ -106,7 +107,12 @@ impl App {
             host: context.settings.config.advertise.clone(),
         };
         let overrides = Arc::clone(&context.services.overrides);
-        self.tasks.spawn(peers.synchronize(overrides, introduction, guard).map(Ok));
+        let cluster = context.cluster.clone();
+        self.tasks.spawn(async move {
+            // Peers are recognized by their brokers.
+            drop(timeout(FIRST_REFRESH_TIMEOUT, cluster.refresh()).await);
+            peers.synchronize(overrides, introduction, guard).map(Ok).await
+        });
     }
 
     fn start_saved_files(&mut self, context: &AppContext, data_dir: &Path) -> Arc<SavedFiles> {
@@ -130,8 +136,7 @@ impl App {
             pool: context.broker_pool.clone(),
             clock: Arc::clone(&context.clock),
             tokens: context.credentials.tokens.clone(),
-            peer_tls: context.credentials.tls.peers.clone(),
-            process: context.services.peers.process.clone(),
+            verifier: Arc::clone(&context.services.peers.verifier),
             conditions: context.services.setup_conditions.clone(),
         };
         self.tasks.spawn(monitor.run().map(Ok));

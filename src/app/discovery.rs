@@ -15,8 +15,11 @@ use crate::disk::state_file::LoadError;
 use crate::metrics::Metrics;
 use crate::store::Store;
 use crate::upstream::address_server::{AddressServerPoller, OwnAddress};
+use crate::upstream::broker_check::BrokerCheck;
+use crate::upstream::broker_metadata::BrokerRegistry;
 use crate::upstream::cluster::{Cluster, ClusterSettings};
 use crate::upstream::nameservers::{NameServerSettings, NameServers};
+use crate::upstream::pool::Pool;
 use crate::util::slowdown;
 
 /// `listen` is the bound address of `--listen`. An address server's poller is added to `tasks`.
@@ -48,6 +51,7 @@ pub(super) async fn name_servers(
 pub(super) async fn track_cluster(
     config: &Config,
     nameservers: &NameServers,
+    credentials: &AppCredentials,
     store: &Store,
     is_new: bool,
     readiness: &Readiness,
@@ -65,6 +69,24 @@ pub(super) async fn track_cluster(
     let store = store.clone();
     let readiness = readiness.clone();
     let has_pending = move || readiness.has(Latch::Recovered).then(|| store.pending() > 0);
-    Cluster::start_with_store(disk, nameservers.clone(), settings, Arc::new(has_pending), is_empty)
+    let (nameservers, options) = (nameservers.clone(), credentials.broker_options());
+    Cluster::start_with_store(disk, nameservers, settings, options, Arc::new(has_pending), is_empty)
         .await
+}
+
+/// The connections to the brokers, and what is known about them.
+pub(super) fn open_brokers(
+    config: &Config,
+    nameservers: &NameServers,
+    cluster: &Cluster,
+    credentials: &AppCredentials,
+    metrics: &Metrics,
+    disk: &Disk,
+) -> anyhow::Result<Arc<BrokerRegistry>> {
+    let options = credentials.broker_options();
+    let check = BrokerCheck { cluster: cluster.clone(), nameservers: nameservers.clone() };
+    let pool = Pool::with_check(check, metrics.clone(), options);
+    let data_dir = &config.data_dir;
+    let brokers = BrokerRegistry::new(nameservers.clone(), cluster.clone(), pool, disk, data_dir)?;
+    Ok(Arc::new(brokers))
 }

@@ -12,7 +12,7 @@ use crate::config::Settings;
 use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::override_store::OverrideStore;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
+use crate::peers::{PeerNetwork, Peers};
 use crate::store::Store;
 use crate::timers::{DelayLevelSource, TimerService, TimerSettings};
 use crate::transfer::{Evacuator, HandoffFiles};
@@ -59,6 +59,12 @@ impl SharedServices {
         let timers = Arc::new(TimerService::new(store.clone(), Arc::clone(clock), timer_settings));
         let tokens = credentials.tokens.clone();
         let token = Box::new(move || tokens.as_ref()?.peer_token());
+        let network = PeerNetwork {
+            tls: credentials.tls.peers.clone(),
+            brokers: Arc::clone(brokers.cluster.known_brokers()),
+            namesrv: settings.config.namesrv.clone(),
+            namesrv_options: credentials.namesrv_options(),
+        };
         let peers = Arc::new(
             Peers::new(
                 settings.peers.clone(),
@@ -66,7 +72,7 @@ impl SharedServices {
                 store.disk(),
                 data_dir,
                 store.store_id(),
-                credentials.tls.peers.clone(),
+                network,
                 token,
             )
             .context(

@@ -36,8 +36,9 @@ impl StampBound {
             return Ok(());
         }
         let bound = stamp.time.saturating_add(LEAD_US);
-        let saved =
-            self.overrides.change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
+        let saved = self
+            .overrides
+            .change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
         saved.await.map_err(|err| format!("cannot write steering.json: {err}"))?;
         self.journal.iter().for_each(|journal| journal.wake_all());
         Ok(())

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dashmap::DashMap;
 use tokio::time::Instant;
 
-use super::resolver::Resolution;
+use super::resolution::Resolution;
 use crate::net::local_address::reaches_directly;
 
 pub(crate) const LOAD_BALANCED_PROBLEM: &str = "several proxies may respond at this address, as behind \
@@ -38,6 +38,8 @@ struct Responders {
     balanced_at: Option<Instant>,
     /// Who the latest process is.
     identity: Identity,
+    /// The store id in the latest response.
+    store: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,8 +74,9 @@ impl PeerAddresses {
             changed_at: sent_at,
             balanced_at: None,
             identity: Identity::Peer,
+            store: None,
         });
-        let Responders { processes, changed_at, balanced_at, identity } = &mut *responders;
+        let Responders { processes, changed_at, balanced_at, identity, .. } = &mut *responders;
         let is_own = process == self.own_process;
         // An earlier request may have reached a process that has stopped since.
         let is_outdated = !is_own && sent_at < *changed_at;
@@ -93,6 +96,30 @@ impl PeerAddresses {
         };
         processes.push_back(process.to_owned());
         processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
+    }
+
+    pub(super) fn set_store(&self, address: SocketAddr, store: Option<String>) {
+        self.responders.entry(address).and_modify(|it| it.store = store);
+    }
+
+    /// The store that has last responded at this address.
+    pub(super) fn store(&self, address: SocketAddr) -> Option<String> {
+        self.responders.get(&address)?.store.clone()
+    }
+
+    /// Leaves out a name's IPv4 or IPv6 addresses if proxies respond only at those of the other
+    /// family. They are the same machines, which do not listen there.
+    pub(super) fn in_used_families<'a>(
+        &'a self,
+        resolution: &'a Resolution,
+    ) -> impl Iterator<Item = &'a (SocketAddr, String)> {
+        let is_used = move |name: &String, is_ipv4: bool| {
+            let mut family = resolution.addresses.iter().filter(|it| it.0.is_ipv4() == is_ipv4);
+            family.any(|it| it.1 == *name && self.responders.contains_key(&it.0))
+        };
+        resolution.addresses.iter().filter(move |(address, name)| {
+            !is_used(name, !address.is_ipv4()) || is_used(name, address.is_ipv4())
+        })
     }
 
     /// Whether requests are forwarded to this address.

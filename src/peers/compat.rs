@@ -1,17 +1,49 @@
 //! Works with peers of earlier releases. Those of 89519ed have no store id, so a transferred message
 //! names its new owner only by address.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::PeerMembers;
-use super::resolver::DNS_TIMEOUT;
+use super::{PeerMembers, PeerNetwork};
 use crate::api::changes::HasResults;
+use crate::api::client::{AdminClient, Request};
 use crate::api::journal::JournalScope;
+use crate::metrics::Metrics;
+use crate::net::dns;
+use crate::upstream::broker_list::list_brokers;
+use crate::upstream::client::Client;
+use crate::util::slowdown::RequestTimeout;
+
+/// Shorter than the shortest ping, which must not fail because of the peer's name server.
+const OLDER_PEER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
+
+/// Releases up to 7d84e73d do not report their brokers, so their first name server is asked. The
+/// result is empty if that fails, or if this proxy has the same name server.
+pub(super) async fn brokers_of_older_peer(
+    peer: &AdminClient,
+    own: &PeerNetwork,
+) -> BTreeSet<String> {
+    let limit = OLDER_PEER_TIMEOUT.get();
+    let ask = async {
+        let request = Request::get("/api/v1/stats").max_response_bytes(1 << 20);
+        let stats = peer.clone().with_check(None).send(&request, limit).await.ok()?;
+        let stats: serde_json::Value = stats.json().ok()?;
+        let name = stats["config"]["namesrv"].as_str()?.split([';', ',']).next()?;
+        let address = dns::resolve(name, Duration::ZERO).await.ok()?.pop()?;
+        // A loopback address means the peer's machine.
+        let is_reachable = !address.ip().is_loopback() || peer.address.ip().is_loopback();
+        if !is_reachable || own.namesrv.iter().any(|it| it == name) {
+            return None;
+        }
+        let client = Client::connect_with(name, limit, &Metrics::new(), &own.namesrv_options).await;
+        Some(list_brokers(&client.ok()?, limit).await.ok()?.into_values().collect())
+    };
+    timeout(limit, ask).await.ok().flatten().unwrap_or_default()
+}
 
 /// Release bbe34d13 waits for an address that it has never reached, unless an owner lists it.
 pub(super) fn add_represented(scope: &mut JournalScope, members: &PeerMembers) {
@@ -39,8 +71,8 @@ impl LegacyPeers {
             names.extend(without_store.map(|it| it.to.clone()));
         }
         let check = |name: String| async move {
-            let mut addresses = timeout(DNS_TIMEOUT, lookup_host(name.clone())).await.ok()?.ok()?;
-            addresses.any(|address| self.0.contains(&address)).then_some(name)
+            let addresses = dns::resolve(&name, dns::REFRESH_WAIT).await.ok()?;
+            addresses.iter().any(|address| self.0.contains(address)).then_some(name)
         };
         join_all(names.into_iter().map(check)).await.into_iter().flatten().collect()
     }

@@ -170,7 +170,7 @@ impl FanOut {
         let scopes: Vec<_> = remote.iter().cloned().chain([own.clone()]).collect();
         let members = peers.members.all();
         let owners = Owners { scopes: &scopes, members: &members, is_in_group: peers.is_standby() };
-        let is_skipped = |address: &SocketAddr| match peers.suspects.contains(address) {
+        let is_skipped = |address: &SocketAddr| match peers.is_suspect(*address) {
             true => !owners.needs(&address.to_string()),
             false => self.extent == Some(Extent::Names) && owners.is_replaced(&address.to_string()),
         };
@@ -296,7 +296,7 @@ impl FanOut {
             self.unanswered.extend(self.peers_to_skip(&peers, &own.scope, &candidates));
         }
         candidates.retain(|peer| !self.unanswered.contains(&peer.client.address.to_string()));
-        self.unanswered.extend(resolution.unresolved.iter().cloned());
+        self.unanswered.extend(resolution.unresolved.keys().cloned());
         let authorized = |address: String| {
             let request = request(&address, candidates.len()).forwarded();
             request.header(header::PROCESS, Some(&peers.process)).token(self.token.as_deref())
@@ -341,7 +341,7 @@ impl FanOut {
         let balanced =
             peers.addresses.load_balanced(&resolution, peers.members.has_ever_had_peers());
         self.unanswered.extend(balanced.into_iter().map(label));
-        peers.last_scopes.store(Arc::new(self.scopes.clone()));
+        peers.set_last_scopes(self.scopes.clone());
         self.add_silent_members(&peers, &stores, &responses);
         responses
     }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 
-use super::Peers;
 use super::members::Member;
-use crate::api::client::Request;
+use super::resolution::Resolution;
+use super::{PING_TIMEOUT, Peers};
+use crate::api::client::{Request, WrongServer};
 use crate::api::peers::{Introduction, PeerState};
 use crate::api::{header, path};
+use crate::net::dns;
 
 /// The peer processes that lack the introduction endpoint, by address. They would log each attempt.
 pub(super) type OutdatedPeers = HashMap<String, Option<String>>;
@@ -53,23 +55,32 @@ impl Peers {
         self: &Arc<Self>,
         introduction: Introduction,
         address: SocketAddr,
-    ) {
+    ) -> Result<(), WrongServer> {
         let Introduction { store, process, host, .. } = introduction;
-        let known_address = || Some(self.members.all().remove(&store)?.address);
-        let is_reached = || known_address().is_some_and(|it| !self.suspects.contains(&it));
+        let known = || self.members.all().remove(&store);
+        let is_reached = || known().is_some_and(|it| !self.is_suspect(it.address));
         if !self.is_enabled() || store == self.store || is_reached() {
-            return;
+            return Ok(());
         }
-        self.ping_all().await;
-        if known_address().is_none() {
-            // TLS verifies the name.
-            let name = format!("{host}:{}", address.port());
-            self.members.insert(&store, &process, Member { address, name, journal: None });
+        // TLS verifies the name.
+        let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
+        let (client, live) = (self.verifier.client(address, &name), Request::get(path::LIVE));
+        let (live, ()) = tokio::join!(client.send(&live, PING_TIMEOUT.get()), self.ping_all());
+        if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster)) {
+            return Err(WrongServer::OtherCluster);
+        }
+        let responds_there = live.is_ok_and(|it| it.header(header::STORE).as_ref() == Some(&store));
+        // A new peer may hold messages, so it counts even if it cannot be reached.
+        if known().is_none() || (responds_there && !is_reached()) {
+            let journal = known().and_then(|it| it.journal);
+            self.members.insert(&store, &process, Member { address, name, journal });
             self.ping_all().await;
         }
+        Ok(())
     }
 
     async fn ping_all(self: &Arc<Self>) {
+        Resolution::of(&self.names, dns::REFRESH_WAIT).await;
         self.fan_out().send(|_| Request::get(path::LIVE)).await;
     }
 }

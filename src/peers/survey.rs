@@ -4,16 +4,16 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::resolver::DNS_TIMEOUT;
 use super::sync::read_overrides;
 use super::{Peers, SHORT_TIMEOUT};
-use crate::api::client::Request;
+use crate::api::client::{Request, WrongServer};
 use crate::api::journal::{JournalQueue, JournalScope, Journals};
 use crate::api::path;
 use crate::dispatch::overrides::Overrides;
+use crate::net::dns;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerSurvey {
@@ -22,7 +22,7 @@ pub(crate) struct PeerSurvey {
     pub(crate) queues: Vec<JournalQueue>,
     /// The peers that gave no valid response, and may be running.
     pub(crate) silent: Vec<String>,
-    /// The peers whose port is closed, or whose name does not resolve.
+    /// The peers whose port is closed or has another server, or whose name does not exist.
     pub(crate) stopped: Vec<String>,
 }
 
@@ -42,7 +42,7 @@ impl Peers {
         }
         let mut unanswered = Vec::from_iter(fan_out.unanswered().clone());
         unanswered.retain(|peer| !self.is_replaced(peer, fan_out.scopes()));
-        let states = join_all(unanswered.iter().map(|peer| is_stopped(peer))).await;
+        let states = join_all(unanswered.iter().map(|peer| self.is_stopped(peer))).await;
         for (peer, is_stopped) in unanswered.into_iter().zip(states) {
             let list = if is_stopped { &mut survey.stopped } else { &mut survey.silent };
             list.push(peer);
@@ -57,13 +57,17 @@ impl Peers {
         let mut named = members.iter().filter(|(store, it)| it.is_at(store, peer)).peekable();
         named.peek().is_some() && named.all(|(_, it)| it.journal.iter().any(has_responded))
     }
-}
 
-/// `peer` is an address, or an entry of `--peers` that did not resolve.
-async fn is_stopped(peer: &str) -> bool {
-    let Ok(address) = peer.parse::<std::net::SocketAddr>() else {
-        return matches!(timeout(DNS_TIMEOUT, lookup_host(peer)).await, Ok(Err(_)));
-    };
-    let connected = timeout(SHORT_TIMEOUT.get(), TcpStream::connect(address)).await;
-    matches!(connected, Ok(Err(err)) if err.kind() == ErrorKind::ConnectionRefused)
+    /// `peer` is an address, or an entry of `--peers` that did not resolve.
+    async fn is_stopped(&self, peer: &str) -> bool {
+        if let Some(server) = self.wrong_server(peer) {
+            return server != WrongServer::UnknownCluster;
+        }
+        let Ok(address) = peer.parse::<std::net::SocketAddr>() else {
+            let resolved = dns::resolve(peer, dns::REFRESH_WAIT).await;
+            return resolved.is_err_and(|err| err.kind() == ErrorKind::NotFound);
+        };
+        let connected = timeout(SHORT_TIMEOUT.get(), TcpStream::connect(address)).await;
+        matches!(connected, Ok(Err(err)) if err.kind() == ErrorKind::ConnectionRefused)
+    }
 }

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::addresses::{LOAD_BALANCED_PROBLEM, parse_label};
 use super::introduction::OutdatedPeers;
+use super::resolution::Resolution;
 use super::{FanOut, Peers};
 use crate::api::client::Request;
 use crate::api::peers::Introduction;
@@ -20,6 +21,7 @@ use crate::clock::Clock;
 use crate::dispatch::override_store::OverrideStore;
 use crate::dispatch::overrides::Overrides;
 use crate::dispatch::startup_gate::StartupGuard;
+use crate::net::dns;
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// How often each address is sampled in the first round. Later rounds take one sample.
@@ -42,17 +44,18 @@ impl Peers {
         let mut samples = FIRST_SAMPLES;
         let mut outdated = OutdatedPeers::new();
         loop {
+            let resolution = Resolution::of(&self.names, dns::REFRESH_WAIT).await;
             let mut fan_out = self.fan_out();
             let ((others, mut errors), (), ()) = tokio::join!(
                 read_overrides(&mut fan_out),
-                self.sample_addresses(samples),
+                self.sample_addresses(&resolution, samples),
                 self.introduce(&introduction, &mut outdated)
             );
             samples = 1;
             for (peer, cause) in &errors {
                 self.log_sync_error(&format!("{peer}: {cause}"));
             }
-            errors.extend(fan_out.unanswered().iter().map(|peer| (peer.clone(), String::new())));
+            errors.extend(fan_out.unanswered().iter().map(|it| self.explain(it, &resolution)));
             *self.failures.lock() = errors;
             match overrides.merge(&others).await {
                 Ok(()) => guard = None,
@@ -81,25 +84,33 @@ impl Peers {
         }
     }
 
+    /// An entry of `unanswered` with its cause, which is empty for a peer that is silent or stopped.
+    fn explain(&self, peer: &str, resolution: &Resolution) -> (String, String) {
+        let cause = match resolution.unresolved.get(peer) {
+            Some(cause) => Some(format!("the name does not resolve ({cause}); check DNS first")),
+            None => self.wrong_server(peer).map(|it| it.to_string()),
+        };
+        (peer.to_owned(), cause.unwrap_or_default())
+    }
+
     /// Applies the removals that were made at other proxies. A running peer joins again by itself.
     fn forget_removed(&self, overrides: &Overrides) {
         for (store, member) in self.members.all() {
             let is_removed =
                 overrides.removed_proxies().any(|it| Some(it) == member.journal.as_ref());
-            if is_removed && self.suspects.contains(&member.address) {
+            if is_removed && self.is_suspect(member.address) {
                 self.members.remove(&store, None);
             }
         }
     }
 
     /// Requests reuse their connections, so only new ones show whether an address is load-balanced.
-    async fn sample_addresses(&self, count: usize) {
-        let resolution = self.resolver.resolve(&self.names).await;
+    async fn sample_addresses(&self, resolution: &Resolution, count: usize) {
         if resolution.unresolved.is_empty() {
             self.addresses.retain(|address| resolution.addresses.iter().any(|it| it.0 == address));
         }
         let sample = async |(address, name): &(SocketAddr, String)| {
-            let client = self.client(*address, name);
+            let client = self.verifier.client(*address, name);
             for _ in 0..count {
                 let sent_at = Instant::now();
                 let response = client.send(&Request::get(path::LIVE), SAMPLE_TIMEOUT).await;

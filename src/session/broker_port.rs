@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::BrokerEndpoint;
 use crate::namesrv::endpoints::{LISTEN_BACKLOG, bind};
+use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
 use crate::net::tls::UpstreamConnector;
 
@@ -124,13 +125,13 @@ async fn with_connect_timeout<T>(connecting: impl Future<Output = io::Result<T>>
 /// Connects to the broker. With `vip`, tries its VIP port first and falls back to the main port.
 async fn open(address: &str, vip: bool) -> io::Result<TcpStream> {
     let socket = match vip.then(|| vip_address(address)).flatten() {
-        Some(vip) => match TcpStream::connect(vip).await {
+        Some(vip) => match dns::connect(&vip).await {
             Err(err) if err.kind() == io::ErrorKind::ConnectionRefused => {
-                TcpStream::connect(address).await?
+                dns::connect(address).await?
             }
             other => other?,
         },
-        None => TcpStream::connect(address).await?,
+        None => dns::connect(address).await?,
     };
     socket.set_nodelay(true)?;
     Ok(socket)

@@ -84,8 +84,7 @@ async fn connect_and_relay(
                 Err(err) => return Err(CloseReason::Client(Some(err))),
             }
         }
-        let upstream = session.shared.tls.upstream.as_deref();
-        connect(&address, session.port.vip, upstream).await.map_err(|err| {
+        connect_and_identify(session, &address).await.map_err(|err| {
             if let Some(unlogged) = session.may_log("unreachable") {
                 let broker = &session.port.broker.name;
                 tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
@@ -110,6 +109,14 @@ async fn connect_and_relay(
         _ => close(&mut broker).await,
     }
     reason
+}
+
+async fn connect_and_identify(session: &Session, address: &str) -> anyhow::Result<MaybeTlsStream> {
+    let stream = connect(address, session.port.vip, session.shared.tls.upstream.as_deref()).await?;
+    if let Some(brokers) = &session.shared.brokers {
+        brokers.pool.identify(address).await?;
+    }
+    Ok(stream)
 }
 
 /// Relays until either side closes or the session is interrupted. Then stops reading from the

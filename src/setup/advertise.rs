@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::findings::{Findings, REQUEST_TIMEOUT, Verdict};
 use crate::config::Config;
+use crate::net::dns;
 use crate::net::local_address::reaches_directly;
 
 /// The proxy listens on all `ports`. NAT may forward only some of them, so one is enough.
@@ -34,12 +34,12 @@ pub(crate) async fn check_advertise(config: &Config, ports: &[u16]) -> Findings 
 }
 
 async fn connect(host: &str, listener: SocketAddr) -> anyhow::Result<()> {
-    let resolved = timeout(REQUEST_TIMEOUT, lookup_host((host, listener.port()))).await??;
-    let addresses: Vec<_> = resolved.collect();
+    let name = format!("{host}:{}", listener.port());
+    let addresses = dns::resolve(&name, dns::REFRESH_WAIT).await?;
     // Avoid connecting if possible, because the proxy would count that as a client.
     if addresses.iter().any(|address| reaches_directly(*address, listener)) {
         return Ok(());
     }
-    timeout(REQUEST_TIMEOUT, TcpStream::connect(&addresses[..])).await??;
+    timeout(REQUEST_TIMEOUT, dns::connect(&name)).await??;
     Ok(())
 }

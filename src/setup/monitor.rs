@@ -19,7 +19,7 @@ use crate::api::status::Condition;
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::namesrv::endpoints::Endpoints;
-use crate::net::tls::UpstreamConnector;
+use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::upstream::broker_metadata::BrokerRegistry;
@@ -40,9 +40,7 @@ pub(crate) struct SetupMonitor {
     pub(crate) pool: Pool,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tokens: Option<Arc<Tokens>>,
-    pub(crate) peer_tls: Option<Arc<UpstreamConnector>>,
-    /// The id by which peers know this process.
-    pub(crate) process: String,
+    pub(crate) verifier: Arc<PeerVerifier>,
     pub(crate) conditions: watch::Sender<Vec<Condition>>,
 }
 
@@ -89,8 +87,7 @@ impl SetupMonitor {
         let check = PeerCheck {
             settings: &self.settings,
             tokens: self.tokens.as_deref(),
-            tls: self.peer_tls.clone(),
-            own_process: Some(&self.process),
+            verifier: &self.verifier,
             // `Peers` finds a load balancer itself.
             samples: 0,
         };

@@ -4,33 +4,29 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::Context;
 use futures_util::future::join_all;
 use hyper::StatusCode;
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
-use super::findings::Verdict::{Failed, Note, Passed, Warning};
+use super::findings::Verdict::{self, Failed, Note, Passed, Warning};
 use super::findings::{Findings, REQUEST_TIMEOUT};
 use super::proxy_stats::ProxyStats;
 use crate::admin::tokens::{Permission, Token, Tokens};
 use crate::api::access::Access;
-use crate::api::client::{AdminClient, ConnectionPool, Request};
+use crate::api::client::{AdminClient, ClientError, ConnectionPool, Request, WrongServer};
 use crate::api::{header, path};
 use crate::config::Settings;
 use crate::config::tls::ClientTls;
+use crate::net::dns;
 use crate::net::local_address::{is_local, reaches_directly};
-use crate::net::tls::UpstreamConnector;
-use crate::peers::LOAD_BALANCED_PROBLEM;
+use crate::peers::{LOAD_BALANCED_PROBLEM, PeerVerifier};
 
 const SAME_TOKENS: &str = "give all proxies the same --admin-token-file";
 
 pub(crate) struct PeerCheck<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) tokens: Option<&'a Tokens>,
-    pub(crate) tls: Option<Arc<UpstreamConnector>>,
-    /// The process that runs with these settings.
-    pub(crate) own_process: Option<&'a str>,
+    /// Has the process that runs with these settings, if there is one.
+    pub(crate) verifier: &'a Arc<PeerVerifier>,
     /// How many connections are opened to each address, to find a load balancer.
     pub(crate) samples: usize,
 }
@@ -58,7 +54,7 @@ impl PeerCheck<'_> {
         let mut own_addresses = Vec::new();
         let mut journals = Vec::new();
         for entry in &self.settings.peers {
-            let addresses = resolve(entry).await.unwrap_or_else(|err| {
+            let addresses = dns::resolve(entry, dns::REFRESH_WAIT).await.unwrap_or_else(|err| {
                 findings.add(
                     Note,
                     &format!("peer {entry}"),
@@ -69,7 +65,7 @@ impl PeerCheck<'_> {
             });
             let admin = self.settings.config.admin;
             for address in addresses.into_iter().filter(|it| !reaches_directly(*it, admin)) {
-                let client = AdminClient { address, name: entry.clone(), tls: self.tls.clone() };
+                let client = self.verifier.client(address, entry);
                 match self.check_address(&mut findings, &client).await {
                     Responder::Unknown => is_complete = false,
                     Responder::Own => own_addresses.push(address),
@@ -122,9 +118,8 @@ impl PeerCheck<'_> {
         let stats = match ProxyStats::fetch(client).await {
             Ok(stats) => stats,
             Err(err) => {
-                // One proxy has to start first.
-                let remedy = "start it, or check its --admin and --admin-tls, and the firewall";
-                findings.add_for_peer(Note, address, format!("unreachable ({err:#}); {remedy}"));
+                let (verdict, problem) = describe_failure(&err);
+                findings.add_for_peer(verdict, address, problem);
                 return Responder::Unknown;
             }
         };
@@ -132,7 +127,7 @@ impl PeerCheck<'_> {
             findings.add_for_peer(Failed, address, LOAD_BALANCED_PROBLEM);
             return Responder::Unknown;
         }
-        if self.own_process.is_some() && stats.process.as_deref() == self.own_process {
+        if stats.process.as_ref() == Some(&self.verifier.own_process) {
             return Responder::Own;
         }
         self.check_tokens(findings, client).await;
@@ -208,8 +203,16 @@ impl PeerCheck<'_> {
     }
 }
 
-async fn resolve(entry: &str) -> anyhow::Result<Vec<SocketAddr>> {
-    Ok(timeout(REQUEST_TIMEOUT, lookup_host(entry)).await.context("timed out")??.collect())
+fn describe_failure(err: &anyhow::Error) -> (Verdict, String) {
+    match err.downcast_ref().and_then(ClientError::wrong_server) {
+        Some(server @ WrongServer::UnknownCluster) => (Note, server.to_string()),
+        Some(server) => (Failed, format!("{server}; it gets no request, so correct --peers")),
+        // One proxy has to start first.
+        None => {
+            let remedy = "start it, or check its --admin and --admin-tls, and the firewall";
+            (Note, format!("unreachable ({err:#}); {remedy}"))
+        }
+    }
 }
 
 /// What a peer allows with this token, or why it rejects it.

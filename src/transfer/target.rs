@@ -1,21 +1,22 @@
 //! The requests that an evacuating proxy sends to its target.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures_util::future::{BoxFuture, FutureExt, ready};
 use hyper::{Method, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
-use crate::api::client::{AdminClient, ClientError, Request, Response};
+use crate::api::client::{AdminClient, ClientError, ProxyCheck, Request, Response, WrongServer};
 use crate::api::overrides::{PauseRequest, RateRequest, RedirectQuery, TopicQuery};
-use crate::api::status::{Broker, Brokers, Live, Topics};
+use crate::api::status::{Broker, Brokers, Topics};
 use crate::api::transfer::{ImportResult, SavedFile, SavedFileQuery};
 use crate::api::{header, path};
 use crate::config::times::stamp;
 use crate::dispatch::overrides::{Overrides, explain_name_target};
+use crate::net::dns;
 use crate::peers::Peers;
 use crate::timers::export_format::LineFormat;
 
@@ -48,11 +49,11 @@ impl TargetClient {
         to: &EvacuationTarget,
         store: Option<&String>,
     ) -> anyhow::Result<Self> {
-        let resolved = timeout(CONNECT_TIMEOUT, lookup_host(&to.name)).await;
+        let resolved = dns::resolve(&to.name, dns::REFRESH_WAIT).await.unwrap_or_default();
         let mut clients: Vec<_> =
-            resolved.into_iter().flatten().flatten().map(|it| peers.client(it, &to.name)).collect();
+            resolved.into_iter().map(|it| peers.verifier.client(it, &to.name)).collect();
         let member = store.and_then(|store| peers.members.all().remove(store));
-        clients.extend(member.map(|it| peers.client(it.address, &it.name)));
+        clients.extend(member.map(|it| peers.verifier.client(it.address, &it.name)));
         clients.dedup_by_key(|client| client.address);
         Self::connect_to_first(peers, clients, to.token.as_ref(), store).await
     }
@@ -60,7 +61,7 @@ impl TargetClient {
     /// Tries only the address at which the peer has last responded.
     pub(super) async fn connect_to_peer(peers: &Peers, store: &String) -> anyhow::Result<Self> {
         let member = peers.members.all().remove(store).context("the peer has left")?;
-        let client = peers.client(member.address, &member.name);
+        let client = peers.verifier.client(member.address, &member.name);
         Self::connect_to_first(peers, vec![client], None, Some(store)).await.context(member.address)
     }
 
@@ -72,12 +73,15 @@ impl TargetClient {
     ) -> anyhow::Result<Self> {
         let mut error = anyhow!("the name does not resolve");
         for client in clients {
-            match identify(&client).await {
-                Ok(live) if store.is_none_or(|_| store == live.header(header::STORE).as_ref()) => {
+            // The target may belong to another cluster.
+            let with_store = |store| client.clone().with_check(Some(Arc::new(StoreCheck(store))));
+            match with_store(store.cloned()).send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await
+            {
+                Ok(live) => {
                     let is_exact = live.header(header::EXACT_HEADERS).is_some();
                     let token = token.cloned().or_else(|| peers.own_token());
                     return Ok(Self {
-                        client,
+                        client: with_store(live.header(header::STORE)),
                         token,
                         own_store: peers.store.clone(),
                         store: live.header(header::STORE),
@@ -89,9 +93,11 @@ impl TargetClient {
                         },
                     });
                 }
-                Ok(_) => error = anyhow!("the proxy there has another data directory now"),
+                Err(err) if err.wrong_server() == Some(WrongServer::OtherStore) => {
+                    error = err.into()
+                }
                 Err(err) => {
-                    error = err.context(
+                    error = anyhow!(err).context(
                         "no timer proxy responds at this address; use the target's --admin \
                          address",
                     )
@@ -232,9 +238,12 @@ fn missing_redirect<'a>(brokers: &'a [Broker], from: &str, to: &'a String) -> Op
     }
 }
 
-/// Returns a response whose headers describe the target.
-async fn identify(client: &AdminClient) -> anyhow::Result<Response> {
-    let response = client.send(&Request::get(path::LIVE), CONNECT_TIMEOUT).await?;
-    serde_json::from_slice::<Live>(response.0.body())?;
-    Ok(response)
+/// Accepts only the proxy with this store id, if one is given.
+struct StoreCheck(Option<String>);
+
+impl ProxyCheck for StoreCheck {
+    fn verify(&self, _: &AdminClient, live: &Response) -> BoxFuture<'_, Result<(), WrongServer>> {
+        let is_expected = self.0.is_none() || self.0 == live.header(header::STORE);
+        ready(is_expected.then_some(()).ok_or(WrongServer::OtherStore)).boxed()
+    }
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::own_address::OwnAddress;
@@ -22,6 +21,7 @@ use crate::api::client::{AdminClient, ClientError, Request};
 use crate::config::address_server::AddressServerUrl;
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
+use crate::net::dns;
 use crate::util::backoff::Backoff;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,15 +60,12 @@ async fn request_list(url: &AddressServerUrl) -> anyhow::Result<Vec<String>> {
     let request = Request::get(&url.target)
         .header("host", Some(&url.authority))
         .max_response_bytes(MAX_RESPONSE_BYTES);
-    let mut error = anyhow!("the host name resolves to no address");
-    for address in lookup_host(&url.address).await.context("cannot resolve the host name")? {
-        let client = AdminClient { address, name: url.address.clone(), tls: None };
-        match client.send(&request, FETCH_TIMEOUT).await {
-            Err(ClientError::NoEffect(err)) => error = err.context("cannot connect"),
-            result => return response::parse(&result?),
-        }
+    let address = dns::choose_address(&url.address, dns::REFRESH_WAIT).await;
+    let client = AdminClient::new(address.context("cannot connect")?, &url.address, None);
+    match client.send(&request, FETCH_TIMEOUT).await {
+        Err(ClientError::NoEffect(err)) => Err(err.context("cannot connect")),
+        result => response::parse(&result?),
     }
-    Err(error)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

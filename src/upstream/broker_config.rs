@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::capabilities::{BrokerKind, Capability, CommitLog};
+use super::fingerprint::Fingerprint;
 use super::store_settings::{ConfigText, StoreSettings};
 use crate::acl;
 use crate::config::{format_levels, parse_delay_levels};
@@ -53,6 +54,7 @@ pub(crate) struct BrokerConfig {
     pub(crate) name: Option<String>,
     /// The configuration's `DataVersion`. `None` unless a setting was changed at run time.
     pub(crate) data_version: Option<Bytes>,
+    pub(crate) fingerprint: Fingerprint,
 }
 
 /// A broker's `messageDelayLevel`.
@@ -99,6 +101,7 @@ impl BrokerConfig {
             // A stock broker supports the request, so one that does not has no stock ACL.
             SUCCESS | REQUEST_CODE_NOT_SUPPORTED => Some(Self {
                 data_version: data_version(response),
+                fingerprint: Fingerprint::of(response),
                 ..Self::parse(&response.body, version)
             }),
             code if acl::is_denial(code, &remark) => {
@@ -164,6 +167,7 @@ impl BrokerConfig {
             kind: BrokerKind { version, commit_log },
             name: text.value("brokerName").map(|name| String::from_utf8_lossy(name).into_owned()),
             data_version: None,
+            fingerprint: Fingerprint::default(),
         }
     }
 
@@ -299,6 +303,7 @@ mod tests {
                 kind: BrokerKind::of_version(407),
                 name: Some("a".to_owned()),
                 data_version: None,
+                fingerprint: Fingerprint::default(),
             }
         );
         for text in ["", "maxMessageSize=\n", "maxMessageSize=-1", "xmaxMessageSize=3", "\u{0}"] {

@@ -38,8 +38,8 @@ pub(crate) type BrokersWithoutAcl = watch::Receiver<BTreeSet<(String, String)>>;
 /// The state of all brokers.
 pub(crate) struct BrokerRegistry {
     nameservers: NameServers,
-    cluster: Cluster,
-    pool: Pool,
+    pub(crate) cluster: Cluster,
+    pub(crate) pool: Pool,
     pub(crate) new_topics: NewTopics,
     by_master: Mutex<BTreeMap<BrokerId, Arc<BrokerMetadata>>>,
     /// Cluster and name of each broker that was last seen with ACL disabled.

@@ -9,12 +9,12 @@ mod shared_state;
 mod writer;
 
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, split};
-use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -28,6 +28,7 @@ use super::opaque::readdressed;
 use crate::acl::{Grant, ProxyAccount};
 use crate::clock::EpochMs;
 use crate::metrics::Metrics;
+use crate::net::dns;
 use crate::net::stream::MaybeTlsStream;
 use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::remoting::command::Command;
@@ -49,6 +50,7 @@ struct Inner {
     outgoing: mpsc::Sender<OutgoingFrame>,
     account: Option<Arc<ProxyAccount>>,
     broker_config: OnceLock<Arc<BrokerConfig>>,
+    is_identified: AtomicBool,
     /// A panic leaves the cell empty.
     store_start: AssertUnwindSafe<OnceCell<Option<EpochMs>>>,
 }
@@ -124,7 +126,7 @@ impl Client {
     ) -> Result<Self, UpstreamError> {
         let failed = |why: String| UpstreamError::Connect { address: address.to_owned(), why };
         let connecting = async {
-            let socket = TcpStream::connect(address).await?;
+            let socket = dns::connect(address).await?;
             socket.set_nodelay(true)?;
             match &options.tls {
                 Some(tls) => tls.handshake(address, socket).await,
@@ -151,6 +153,7 @@ impl Client {
             outgoing,
             account: options.account.clone(),
             broker_config: OnceLock::new(),
+            is_identified: AtomicBool::new(false),
             store_start: AssertUnwindSafe(OnceCell::new()),
         });
         Ok(Self { shared })
@@ -288,6 +291,15 @@ impl Client {
         let request =
             self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
         Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
+    }
+
+    /// Whether the name server on this connection has passed its check.
+    pub(super) fn is_identified(&self) -> bool {
+        self.shared.is_identified.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_identified(&self) {
+        self.shared.is_identified.store(true, Ordering::Relaxed);
     }
 
     /// Caches an upper bound on the creation time of the broker's store, for this connection.

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -25,17 +24,15 @@ use self::files::ClusterFiles;
 pub(crate) use self::merge::replica_ids;
 use self::merge::{has_replica, register};
 use self::poller::{ClusterPoller, PublishedState};
-use super::client::{Request, UpstreamResponse};
+use super::broker_list::{Addresses, cluster_request, parse_brokers};
 use super::cluster_binding::ClusterBinding;
+use super::connect_options::ConnectOptions;
+use super::known_brokers::KnownBrokers;
+use super::name_server_check::NameServerCheck;
 use super::nameservers::NameServers;
 use crate::disk::Disk;
 use crate::disk::state_file::LoadError;
-use crate::remoting::code::request::GET_BROKER_CLUSTER_INFO;
-use crate::remoting::code::response::SUCCESS;
-use crate::remoting::command::Command;
-use crate::remoting::route::{BrokerId, broker_addresses};
-
-type Addresses = BTreeMap<BrokerId, String>;
+use crate::remoting::route::BrokerId;
 
 /// Settings for polling and persisting the broker table.
 #[derive(Debug, Clone)]
@@ -80,6 +77,7 @@ pub struct Cluster {
     binding: watch::Receiver<ClusterBinding>,
     reachable: watch::Receiver<bool>,
     blank: Arc<AtomicBool>,
+    known: Arc<KnownBrokers>,
     refresh_tx: mpsc::Sender<oneshot::Sender<()>>,
     _task: Arc<DropGuard>,
 }
@@ -90,40 +88,40 @@ impl Cluster {
     pub fn start(nameservers: NameServers, settings: ClusterSettings) -> Self {
         let files = settings.files(&Disk::default());
         let log = |err: &LoadError| tracing::error!(%err, "cannot load the cluster metadata");
-        let table = files.load_table().inspect_err(log).unwrap_or_default();
+        let (table, _) = files.load_table().inspect_err(log).unwrap_or_default();
         let binding = files.load_binding(&table).inspect_err(log);
         let binding = binding.unwrap_or_else(|_| ClusterBinding::lost());
-        Self::start_from(table, binding, files, nameservers, settings, Arc::new(|| Some(true)))
+        Self::with_task(table, binding, |published, refresh_rx| {
+            let has_messages = Arc::new(|| Some(true));
+            ClusterPoller::new(published, nameservers, settings, files, has_messages)
+                .run(refresh_rx)
+        })
     }
 
     /// Like [`Cluster::start`], but fails if a file cannot be read, and a store without messages is
     /// rebound to any cluster it finds. Awaits `is_store_empty` only if no file names a cluster.
+    /// From now on, `nameservers` identifies its servers.
     pub(crate) async fn start_with_store(
         disk: &Disk,
         nameservers: NameServers,
         settings: ClusterSettings,
+        broker_options: ConnectOptions,
         has_messages: HasMessages,
         is_store_empty: impl Future<Output = bool>,
     ) -> Result<Self, LoadError> {
         let files = settings.files(disk);
-        let table = files.load_table()?;
+        let (table, fingerprints) = files.load_table()?;
         let binding = files.load_or_create_binding(&table, is_store_empty).await?;
-        Ok(Self::start_from(table, binding, files, nameservers, settings, has_messages))
-    }
-
-    fn start_from(
-        saved: Addresses,
-        binding: ClusterBinding,
-        files: ClusterFiles,
-        nameservers: NameServers,
-        settings: ClusterSettings,
-        has_messages: HasMessages,
-    ) -> Self {
-        let cluster = Self::with_task(saved, binding, |published, refresh_rx| {
-            ClusterPoller::new(published, nameservers, settings, files, has_messages).run(refresh_rx)
-        });
-        tracing::debug!(brokers = cluster.table.borrow().len(), "loaded saved brokers");
-        cluster
+        tracing::debug!(brokers = table.len(), "loaded saved brokers");
+        Ok(Self::with_task(table, binding, |published, refresh_rx| {
+            let (known, binding) = (Arc::clone(&published.known), published.binding.subscribe());
+            if !settings.adopt {
+                fingerprints.iter().for_each(|(address, saved)| known.record(address, saved));
+            }
+            nameservers.set_check(NameServerCheck { known, binding, broker_options });
+            ClusterPoller::new(published, nameservers, settings, files, has_messages)
+                .run(refresh_rx)
+        }))
     }
 
     /// Creates a table without polling. Only [`Cluster::learn`] and [`Cluster::forget`] change it.
@@ -151,13 +149,19 @@ impl Cluster {
             binding: watch::Sender::new(binding),
             reachable: watch::Sender::new(false),
             blank: Arc::default(),
+            known: Arc::default(),
         };
         let (binding, reachable) = (published.binding.subscribe(), published.reachable.subscribe());
-        let blank = Arc::clone(&published.blank);
+        let (blank, known) = (Arc::clone(&published.blank), Arc::clone(&published.known));
         let stop = CancellationToken::new();
         let task = task(published, refresh_rx);
         tokio::spawn(stop.clone().run_until_cancelled_owned(task));
-        Self { table, binding, reachable, blank, refresh_tx, _task: Arc::new(stop.drop_guard()) }
+        let _task = Arc::new(stop.drop_guard());
+        Self { table, binding, reachable, blank, known, refresh_tx, _task }
+    }
+
+    pub(crate) fn known_brokers(&self) -> &Arc<KnownBrokers> {
+        &self.known
     }
 
     /// Watches whether the latest name server poll succeeded.
@@ -271,17 +275,4 @@ impl Cluster {
             drop(waiting.await);
         }
     }
-}
-
-pub(super) fn cluster_request() -> Request {
-    Request::Command(Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new()))
-}
-
-pub(super) fn parse_brokers(response: UpstreamResponse) -> Result<Addresses, String> {
-    let Command { header, body, .. } = response.into_command();
-    if header.code != SUCCESS {
-        let remark = header.remark.unwrap_or_default();
-        return Err(format!("code {}: {}", header.code, String::from_utf8_lossy(&remark)));
-    }
-    broker_addresses(&body).map_err(|err| err.to_string())
 }

@@ -200,6 +200,7 @@ impl ConfigPoller {
                 config.keep_values_in_effect(&earlier);
             }
             self.levels_in_effect.record(&self.master, &config);
+            self.cluster.known_brokers().record(address, &config.fingerprint);
             *earlier = config.clone();
         }
         let own_levels = self.settings.own_levels.as_deref();

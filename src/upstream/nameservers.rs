@@ -4,23 +4,27 @@
 //! Other requests fail over only on a connect error, because they may already have been executed.
 //! The list can change while requests are in flight, so servers have ids instead of positions.
 
-use std::sync::Arc;
+mod server;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
+pub(super) use self::server::NameServer;
 use super::UpstreamError;
 use super::client::{Client, Request, Silence, UpstreamResponse};
 use super::connect_options::ConnectOptions;
+use super::name_server_check::NameServerCheck;
 use super::pool::{Pool, PoolSettings};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use crate::remoting::command::Command;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// Timeouts for name server requests.
 #[derive(Debug, Clone)]
@@ -66,34 +70,12 @@ struct Inner {
     /// Why the list may be outdated.
     list_problem: Mutex<Option<String>>,
     pool: Pool,
+    check: OnceLock<NameServerCheck>,
     settings: NameServerSettings,
     metrics: Metrics,
 }
 
-#[derive(Debug)]
-pub(super) struct NameServer {
-    /// Never reused, not even if the address is listed again.
-    pub(super) id: usize,
-    pub(super) address: String,
-    health: Mutex<ServerHealth>,
-}
-
-#[derive(Debug, Default)]
-struct ServerHealth {
-    /// The error, if the latest request failed.
-    failure: Option<String>,
-    /// When the server's state was last logged.
-    logged: Option<Instant>,
-    logged_down: bool,
-}
-
-/// Minimum interval between log lines about one server. A suppressed state change is logged after a
-/// later request, if it still applies.
-const LOG_INTERVAL: Duration = Duration::from_secs(1);
-
 type Attempts = JoinSet<(Arc<NameServer>, Result<UpstreamResponse, UpstreamError>)>;
-
-// === impl NameServers ===
 
 impl NameServers {
     /// Creates a client for `addresses` (`host:port`). It connects on first use.
@@ -135,10 +117,15 @@ impl NameServers {
             is_discovered,
             list_problem: Mutex::default(),
             pool: Pool::with_options(PoolSettings::name_servers(), metrics.clone(), options),
+            check: OnceLock::new(),
             settings,
             metrics,
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    pub(super) fn set_check(&self, check: NameServerCheck) {
+        self.shared.check.get_or_init(|| check);
     }
 
     /// Replaces the list, and returns whether it has changed. Servers that remain keep their state
@@ -151,8 +138,7 @@ impl NameServers {
             for address in addresses {
                 if servers[..count_kept].iter().all(|server| server.address != *address) {
                     let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
-                    let health = Mutex::default();
-                    servers.push(Arc::new(NameServer { id, address: address.clone(), health }));
+                    servers.push(Arc::new(NameServer::new(id, address.clone())));
                 }
             }
             count_kept != count_before || count_kept != servers.len()
@@ -229,11 +215,11 @@ impl NameServers {
         let mut sending = JoinSet::new();
         for server in self.servers() {
             let request = request.clone();
-            let pool = self.shared.pool.clone();
+            let this = self.clone();
             let (connect_timeout, time_limit) = (settings.connect_within, settings.answer_within);
             sending.spawn(async move {
                 let sent = async {
-                    let client = connect(&pool, &server.address, connect_timeout).await?;
+                    let client = this.connect(&server.address, connect_timeout).await?;
                     client.notify(request, time_limit).await
                 };
                 let sent = sent.await;
@@ -276,14 +262,7 @@ impl NameServers {
         if servers.is_empty() {
             return self.list_problem().unwrap_or_default();
         }
-        let servers = servers.iter().map(|server| {
-            let health = server.health();
-            match &health.failure {
-                Some(failure) => format!("{} ({failure})", server.address),
-                None => server.address.clone(),
-            }
-        });
-        servers.collect::<Vec<_>>().join(", ")
+        servers.iter().map(|server| server.describe()).collect::<Vec<_>>().join(", ")
     }
 
     /// Runs an idempotent read as staggered, concurrent attempts. Returns the first name server to
@@ -346,7 +325,7 @@ impl NameServers {
         request: Request,
     ) -> Result<UpstreamResponse, UpstreamError> {
         let time_limit = self.shared.settings.read_within;
-        let client = connect(&self.shared.pool, address, time_limit).await?;
+        let client = self.connect(address, time_limit).await?;
         client.start(request, time_limit, Silence::Ends).await?.answer().await
     }
 
@@ -360,11 +339,25 @@ impl NameServers {
         Ok(response)
     }
 
+    async fn connect(&self, address: &str, time_limit: Duration) -> Result<Client, UpstreamError> {
+        let deadline = Instant::now() + time_limit;
+        let client =
+            timeout_at(deadline, self.shared.pool.client(address)).await.map_err(|_| {
+                let why = format!("timed out after {time_limit:?}");
+                UpstreamError::Connect { address: address.to_owned(), why }
+            })??;
+        if let Some(check) = self.shared.check.get() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            check.verify(address, &client, remaining).await?;
+        }
+        Ok(client)
+    }
+
     async fn connect_any(&self) -> Result<(Arc<NameServer>, Client), UpstreamError> {
         let mut last_error = self.no_server_error();
         for server in self.starting_at_current() {
             let time_limit = self.shared.settings.connect_within;
-            match connect(&self.shared.pool, &server.address, time_limit).await {
+            match self.connect(&server.address, time_limit).await {
                 Ok(client) => {
                     self.use_server(&server);
                     return Ok((server, client));
@@ -386,11 +379,11 @@ impl NameServers {
         deadline: Instant,
         silence: Silence,
     ) {
-        let pool = self.shared.pool.clone();
+        let this = self.clone();
         attempts.spawn(async move {
             let time_limit = deadline.saturating_duration_since(Instant::now());
             let outcome = async {
-                let client = connect(&pool, &server.address, time_limit).await?;
+                let client = this.connect(&server.address, time_limit).await?;
                 let remaining = deadline.saturating_duration_since(Instant::now());
                 let in_flight = client.start(request, remaining, silence).await?;
                 in_flight.answer().await
@@ -424,62 +417,4 @@ impl NameServers {
             self.shared.metrics.upstream_failovers.inc();
         }
     }
-}
-
-// === impl NameServer ===
-
-impl NameServer {
-    fn record_result(&self, failure: Option<&UpstreamError>) {
-        match failure {
-            Some(err) => self.on_failure(&err.to_string()),
-            None => self.on_response(),
-        }
-    }
-
-    fn on_failure(&self, why: &str) {
-        let mut health = self.health();
-        health.failure = Some(why.to_owned());
-        if health.should_log(true) {
-            tracing::warn!(name_server = self.address, why, "name server is down");
-        }
-    }
-
-    fn on_response(&self) {
-        let mut health = self.health();
-        health.failure = None;
-        if health.should_log(false) {
-            tracing::info!(name_server = self.address, "name server recovered");
-        }
-    }
-
-    fn health(&self) -> MutexGuard<'_, ServerHealth> {
-        self.health.lock()
-    }
-}
-
-impl ServerHealth {
-    /// Whether to log this state. Only changes are logged, at a limited rate.
-    fn should_log(&mut self, down: bool) -> bool {
-        let now = Instant::now();
-        let should_log = self.logged_down != down
-            && self.logged.is_none_or(|at| now.saturating_duration_since(at) >= LOG_INTERVAL);
-        if should_log {
-            self.logged = Some(now);
-            self.logged_down = down;
-        }
-        should_log
-    }
-}
-
-async fn connect(
-    pool: &Pool,
-    address: &str,
-    time_limit: Duration,
-) -> Result<Client, UpstreamError> {
-    timeout(time_limit, pool.client(address)).await.unwrap_or_else(|_| {
-        Err(UpstreamError::Connect {
-            address: address.to_owned(),
-            why: format!("timed out after {time_limit:?}"),
-        })
-    })
 }

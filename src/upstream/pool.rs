@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt, WeakShared};
 use rand::Rng;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -17,6 +18,7 @@ use super::UpstreamError;
 use super::client::Client;
 use super::connect_options::ConnectOptions;
 use crate::metrics::Metrics;
+use crate::net::dns;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
 use crate::remoting::route::BrokerId;
@@ -55,6 +57,25 @@ impl PoolSettings {
     }
 }
 
+/// Identifies the server on each new connection, before anything else is sent.
+pub(crate) trait ServerCheck: std::fmt::Debug + Send + Sync {
+    fn verify<'a>(
+        &'a self,
+        address: &'a str,
+        client: &'a Client,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<(), UpstreamError>>;
+}
+
+/// What a connection is opened for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Pooled,
+    Dedicated,
+    /// Only for the check, on behalf of a client's connection.
+    Relay,
+}
+
 /// Clients by address; clones share them. Dropping the last clone closes them.
 #[derive(Debug, Clone)]
 pub struct Pool {
@@ -64,9 +85,33 @@ pub struct Pool {
 #[derive(Debug)]
 struct Inner {
     entries: Mutex<HashMap<String, PoolEntry>>,
+    /// The running checks of [`Pool::identify`], by address.
+    checks: Mutex<HashMap<String, RunningCheck>>,
+    dialer: Arc<Dialer>,
+}
+
+type RunningCheck = WeakShared<BoxFuture<'static, Result<(), UpstreamError>>>;
+
+/// Opens all connections of a pool.
+#[derive(Debug)]
+struct Dialer {
     settings: PoolSettings,
     metrics: Metrics,
     options: ConnectOptions,
+    /// `None`: any server is accepted.
+    check: Option<Box<dyn ServerCheck>>,
+}
+
+impl Dialer {
+    async fn connect(&self, address: &str, purpose: Purpose) -> Result<Client, UpstreamError> {
+        let Self { settings, metrics, options, check } = self;
+        let client =
+            Client::connect_with(address, settings.connect_within, metrics, options).await?;
+        if let Some(check) = check {
+            check.verify(address, &client, purpose).await.inspect_err(|_| dns::rotate(address))?;
+        }
+        Ok(client)
+    }
 }
 
 /// The connection to one address. Dropping the entry stops its task.
@@ -99,12 +144,26 @@ impl Pool {
         metrics: Metrics,
         options: ConnectOptions,
     ) -> Self {
-        let shared = Inner { entries: Mutex::default(), settings, metrics, options };
-        Self { shared: Arc::new(shared) }
+        Self::with_dialer(Dialer { settings, metrics, options, check: None })
+    }
+
+    /// A pool for brokers that uses only the connections that pass `check`.
+    pub(crate) fn with_check(
+        check: impl ServerCheck + 'static,
+        metrics: Metrics,
+        options: ConnectOptions,
+    ) -> Self {
+        let check = Some(Box::new(check) as _);
+        Self::with_dialer(Dialer { settings: PoolSettings::brokers(), metrics, options, check })
+    }
+
+    fn with_dialer(dialer: Dialer) -> Self {
+        let (entries, checks) = Default::default();
+        Self { shared: Arc::new(Inner { entries, checks, dialer: Arc::new(dialer) }) }
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {
-        &self.shared.metrics
+        &self.shared.dialer.metrics
     }
 
     /// Returns the client for `address`, connecting if necessary. Concurrent callers share one
@@ -133,8 +192,33 @@ impl Pool {
 
     /// Opens a dedicated, unpooled connection. It closes when its last handle is dropped.
     pub async fn own(&self, address: &str) -> Result<Client, UpstreamError> {
-        let Inner { settings, metrics, options, .. } = &*self.shared;
-        Client::connect_with(address, settings.connect_within, metrics, options).await
+        self.shared.dialer.connect(address, Purpose::Dedicated).await
+    }
+
+    /// Like [`Pool::own`], for requests with a client's credentials. The proxy's account has not
+    /// been used on it, because a broker may trust a name that has once passed on a connection.
+    pub(crate) async fn connect_for_client(&self, address: &str) -> Result<Client, UpstreamError> {
+        let Dialer { settings, metrics, options, .. } = &*self.shared.dialer;
+        let client =
+            Client::connect_with(address, settings.connect_within, metrics, options).await?;
+        self.identify(address).await.map(|()| client)
+    }
+
+    /// Checks that new connections to `address` reach one of our brokers. It is for a client's
+    /// connection, which must carry only the client's requests. Concurrent callers share one check.
+    pub(crate) async fn identify(&self, address: &str) -> Result<(), UpstreamError> {
+        let check = {
+            let mut checks = self.shared.checks.lock();
+            checks.retain(|_, it| it.upgrade().is_some_and(|it| it.peek().is_none()));
+            checks.get(address).and_then(WeakShared::upgrade).unwrap_or_else(|| {
+                let (dialer, to) = (Arc::clone(&self.shared.dialer), address.to_owned());
+                let check = async move { dialer.connect(&to, Purpose::Relay).await.map(drop) };
+                let check = check.boxed().shared();
+                checks.extend(check.downgrade().map(|weak| (address.to_owned(), weak)));
+                check
+            })
+        };
+        check.await
     }
 
     /// Drops the connections to all other addresses. They are reopened only on demand.
@@ -181,9 +265,7 @@ impl Pool {
         let stop = CancellationToken::new();
         let connector = Connector {
             address: address.to_owned(),
-            settings: self.shared.settings.clone(),
-            metrics: self.shared.metrics.clone(),
-            options: self.shared.options.clone(),
+            dialer: Arc::clone(&self.shared.dialer),
             state: sender,
             connect_now: Arc::clone(&connect_now),
             reachable: None,
@@ -219,9 +301,7 @@ impl ConnectState {
 /// The task that opens, keeps alive and reopens one pooled connection.
 struct Connector {
     address: String,
-    settings: PoolSettings,
-    metrics: Metrics,
-    options: ConnectOptions,
+    dialer: Arc<Dialer>,
     state: watch::Sender<ConnectState>,
     connect_now: Arc<Notify>,
     /// The state that was last logged.
@@ -230,12 +310,10 @@ struct Connector {
 
 impl Connector {
     async fn run(mut self) {
-        let (first, max) = self.settings.pauses;
+        let (first, max) = self.dialer.settings.pauses;
         let mut backoff = Backoff::new(first, max);
         loop {
-            let timeout = self.settings.connect_within;
-            let outcome =
-                Client::connect_with(&self.address, timeout, &self.metrics, &self.options).await;
+            let outcome = self.dialer.connect(&self.address, Purpose::Pooled).await;
             self.log(outcome.as_ref().err());
             let client = outcome.as_ref().ok().cloned();
             self.state.send_modify(|state| {
@@ -246,6 +324,8 @@ impl Connector {
                 let since = Instant::now();
                 self.keep_alive(&client).await;
                 drop(client);
+                // The server may be frozen, and still accept connections.
+                dns::rotate(&self.address);
                 if since.elapsed() >= max {
                     // The connection was stable, so reconnect immediately.
                     backoff.reset();
@@ -265,7 +345,7 @@ impl Connector {
     async fn keep_alive(&self, client: &Client) {
         let ended = client.ended();
         tokio::pin!(ended);
-        let Some(after) = self.settings.keep_alive_after else {
+        let Some(after) = self.dialer.settings.keep_alive_after else {
             return ended.await;
         };
         loop {
@@ -278,7 +358,8 @@ impl Connector {
             }
             let request = Command::request(GET_BROKER_RUNTIME_INFO, &[], Bytes::new());
             // Any response proves liveness. On a timeout, the client closes itself.
-            if let Err(err) = client.request(request, self.settings.keep_alive_within).await {
+            if let Err(err) = client.request(request, self.dialer.settings.keep_alive_within).await
+            {
                 tracing::debug!(%err, "keepalive failed");
             }
         }

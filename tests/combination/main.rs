@@ -46,7 +46,9 @@ mod clock;
 mod console;
 mod contract;
 mod directed;
+mod dns;
 mod endpoint;
+mod forwarder;
 mod generator;
 #[path = "../interop"]
 #[allow(dead_code, reason = "shared with the interop tests")]

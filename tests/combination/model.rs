@@ -162,6 +162,15 @@ impl Model {
         self.state().is_registered = false;
     }
 
+    pub(crate) fn register(&self) {
+        self.state().is_registered = true;
+    }
+
+    /// The broker's own address.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.state().address
+    }
+
     /// Lists the broker under the address of a relay.
     pub(crate) fn advertise(&self, address: SocketAddr) {
         self.state().advertised = address;

@@ -99,7 +99,8 @@ pub(crate) async fn introduce(
     }
     u64::from_str_radix(&introduction.store, 16).map_err(|err| Problem::of("store", err))?;
     parse_advertise(&introduction.host).map_err(|err| Problem::of("host", err))?;
-    api.peers.accept_introduction(introduction, address).await;
+    let accepted = api.peers.accept_introduction(introduction, address).await;
+    accepted.map_err(|err| Problem::new(StatusCode::FORBIDDEN, format!("{address}: {err}")))?;
     Ok(Json(PeerState::clone(&api.peers.own_state.load())))
 }
 

@@ -137,7 +137,10 @@ mod tests {
                 return;
             }
             let close = if head.contains("/close") { "connection: close\r\n" } else { "" };
-            let response = format!("HTTP/1.1 200 OK\r\n{close}content-length: 0\r\n\r\n");
+            let body = r#"{"live":true,"wheelStuckMs":0}"#;
+            let length = body.len();
+            let response =
+                format!("HTTP/1.1 200 OK\r\n{close}content-length: {length}\r\n\r\n{body}");
             socket.write_all(response.as_bytes()).await.unwrap();
         }
     }
@@ -160,7 +163,7 @@ mod tests {
                     tokio::spawn(serve(socket, number, Arc::clone(&server_seen)));
                 }
             });
-            let client = AdminClient { address, name: "a:1".to_owned(), tls: None };
+            let client = AdminClient::new(address, "a:1", None);
             Self { pool: ConnectionPool::default(), client, seen }
         }
 
@@ -184,9 +187,10 @@ mod tests {
         let fixture = Fixture::start().await;
         fixture.send(Request::get("/").token(Some("secret"))).await.unwrap();
         fixture.send(Request::new(Method::DELETE, "/")).await.unwrap();
-        assert_eq!(fixture.connections(), [0, 0]);
+        assert_eq!(fixture.connections(), [0, 0, 0]);
+        assert!(fixture.seen.lock()[0].1.starts_with("GET /live "));
         let tokens: Vec<_> = fixture.seen.lock().iter().map(|it| it.1.contains("secret")).collect();
-        assert_eq!(tokens, [true, false]);
+        assert_eq!(tokens, [false, true, false]);
     }
 
     #[tokio::test]

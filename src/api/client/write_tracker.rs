@@ -18,7 +18,12 @@ pub(super) struct WriteProgress {
 }
 
 impl WriteProgress {
-    /// Whether the first request, with a body of `body_len` bytes, was certainly not sent in full.
+    /// Starts counting for the next request.
+    pub(super) fn reset(&self) {
+        self.bytes.store(0, Ordering::Release);
+    }
+
+    /// Whether the request, with a body of `body_len` bytes, was certainly not sent in full.
     /// Valid once the connection has failed.
     pub(super) fn is_cut_off(&self, body_len: usize) -> bool {
         self.is_closed.load(Ordering::Acquire) || self.bytes.load(Ordering::Acquire) < body_len

@@ -14,6 +14,7 @@ mod unused_settings;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use self::data_dir::Contents;
 use self::running_proxy::RunningProxy;
@@ -23,6 +24,7 @@ use crate::app::App;
 use crate::cli::sources::Sources;
 use crate::cli::text::escaped;
 use crate::config::Settings;
+use crate::peers::{PeerNetwork, PeerVerifier};
 use crate::remoting::code::request::GET_BROKER_CONFIG;
 use crate::setup::{Findings, PeerCheck, REQUEST_TIMEOUT, Verdict, check_broker_flags};
 use crate::upstream::connect_options::ConnectOptions;
@@ -112,7 +114,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
         let has_messages =
             data_dir::check_contents(report, &config.data_dir, contents, running.as_ref());
         let bound =
-            data_dir::check_binding(report, config, &cluster.name_servers, options, has_messages)
+            data_dir::check_binding(report, config, &cluster.name_servers, &signed, has_messages)
                 .await;
         if let Some((name_servers, cluster)) = bound.filter(|_| has_messages) {
             journal::check_first_start(report, settings, &name_servers, cluster, &signed).await;
@@ -120,12 +122,18 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     } else if config.adopt_store {
         report.warn("--adopt-store", data_dir::NOTHING_TO_ADOPT);
     }
-    let own_stats = running.as_ref().and_then(|proxy| proxy.stats.as_ref());
+    let own_process = running.as_ref().and_then(|proxy| proxy.stats.as_ref()?.process.clone());
+    let network = PeerNetwork {
+        tls: tls.peers.clone(),
+        brokers: Arc::default(),
+        namesrv: config.namesrv.clone(),
+        namesrv_options: options,
+    };
+    network.brokers.on_poll(Some(&cluster.brokers));
     let peers = PeerCheck {
         settings,
         tokens: tokens.as_ref(),
-        tls: tls.peers.clone(),
-        own_process: own_stats.and_then(|stats| stats.process.as_deref()),
+        verifier: &PeerVerifier::new(network, own_process.unwrap_or_default(), None),
         samples: PEER_SAMPLES,
     };
     report.add(&peers.run().await);

@@ -2,8 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use tokio::net::lookup_host;
-
+use crate::net::dns;
 use crate::net::local_address::is_local;
 
 /// Where clients reach this proxy as their name server.
@@ -37,7 +36,7 @@ impl OwnAddress {
         if host.trim_matches(['[', ']']).eq_ignore_ascii_case(&self.advertise) {
             return true;
         }
-        let mut resolved = lookup_host(address).await.into_iter().flatten();
+        let mut resolved = dns::resolve(address, dns::REFRESH_WAIT).await.into_iter().flatten();
         resolved.any(|it| self.is_own_ip(it.ip().to_canonical()))
     }
 

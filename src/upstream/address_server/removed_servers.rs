@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::Instant;
 
 use crate::remoting::route::BrokerId;
-use crate::upstream::cluster::{cluster_request, parse_brokers};
+use crate::upstream::broker_list::{cluster_request, parse_brokers};
 use crate::upstream::nameservers::NameServers;
 
 /// The time a broker needs to fetch the list and register again, plus a margin.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Addresses;
-use super::file_format::BrokerTableFile;
+use super::file_format::{BrokerTableFile, Fingerprints};
 use crate::disk::Disk;
 use crate::disk::state_file::{LoadError, Policy, StateFile};
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
@@ -24,9 +24,9 @@ impl ClusterFiles {
         }
     }
 
-    pub(super) fn load_table(&self) -> Result<Addresses, LoadError> {
-        let Some(file) = &self.table else { return Ok(Addresses::new()) };
-        Ok(file.load()?.unwrap_or_default().into_table())
+    pub(super) fn load_table(&self) -> Result<(Addresses, Fingerprints), LoadError> {
+        let Some(file) = &self.table else { return Ok(Default::default()) };
+        Ok(file.load()?.unwrap_or_default().into_parts())
     }
 
     /// A directory that has never saved a cluster belongs to the brokers in its `table`, if any.
@@ -71,14 +71,14 @@ impl ClusterFiles {
     }
 
     /// Saves what has changed. A failed write is retried after the next poll.
-    pub(super) async fn save(&self, table: Addresses, binding: ClusterBinding) {
+    pub(super) async fn save(&self, table: BrokerTableFile, binding: ClusterBinding) {
         let is_binding_saved = match binding.to_saved() {
             Some(identity) => save(self.binding.as_ref(), identity).await,
             None => false,
         };
         // A missing binding is derived from the table, so the table must not list another cluster.
         if is_binding_saved || !binding.is_foreign() {
-            save(self.table.as_ref(), BrokerTableFile::from_table(&table)).await;
+            save(self.table.as_ref(), table).await;
         }
     }
 }
@@ -135,14 +135,14 @@ mod tests {
         std::fs::write(&path, r#"{"format":1,"clusters":["a"]}"#).unwrap();
         assert_eq!(load(), ClusterBinding::to(["a".to_owned()]));
 
-        files.save(table.clone(), derived.clone()).await;
+        files.save(BrokerTableFile::default(), derived.clone()).await;
         assert_eq!(load(), derived);
         for text in ["", "{", r#"{"format":2,"clusters":["a"]}"#] {
             std::fs::write(&path, text).unwrap();
             assert_eq!(load(), ClusterBinding::lost(), "{text}");
         }
         std::fs::remove_file(&path).unwrap();
-        files.save(table, ClusterBinding::lost()).await;
+        files.save(BrokerTableFile::default(), ClusterBinding::lost()).await;
         assert_eq!(load(), ClusterBinding::lost());
     }
 }

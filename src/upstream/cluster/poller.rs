@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::file_format::BrokerTableFile;
 use super::files::ClusterFiles;
 use super::merge::{NameServerViews, has_replica};
 use super::standby_polling::{StandbyPoller, StandbyResponse};
 use super::{Addresses, ClusterSettings, HasMessages, cluster_request, parse_brokers};
 use crate::remoting::route::BrokerId;
 use crate::upstream::cluster_binding::{ClusterBinding, ClusterIdentity};
+use crate::upstream::known_brokers::KnownBrokers;
 use crate::upstream::nameservers::{NameServer, NameServers};
 
 /// The state that the poller publishes.
@@ -21,6 +23,7 @@ pub(super) struct PublishedState {
     pub(super) binding: watch::Sender<ClusterBinding>,
     pub(super) reachable: watch::Sender<bool>,
     pub(super) blank: Arc<AtomicBool>,
+    pub(super) known: Arc<KnownBrokers>,
 }
 
 pub(super) struct ClusterPoller {
@@ -105,6 +108,7 @@ impl ClusterPoller {
             self.published.blank.store(brokers.is_empty() || lost_masters, Ordering::Relaxed);
             self.update_binding(server, brokers);
         }
+        self.published.known.on_poll(result.as_ref().ok().map(|(_, brokers)| brokers));
         self.published.reachable.send_replace(result.is_ok());
         match result {
             Ok((server, brokers)) => {
@@ -200,7 +204,8 @@ impl ClusterPoller {
     async fn save(&mut self) {
         let table = self.published.table.borrow().clone();
         let binding = self.published.binding.borrow().clone();
-        self.files.save(table, binding).await;
+        let file = BrokerTableFile::new(&table, self.published.known.retain(&table));
+        self.files.save(file, binding).await;
     }
 }
 

@@ -9,6 +9,7 @@ mod during_load;
 mod expired_queue;
 mod fence;
 mod handback;
+mod identity;
 mod lifecycle;
 mod lost_broker;
 mod missed_changes;

@@ -42,6 +42,8 @@ pub(crate) struct BrokerOptions {
     pub(crate) rejected_text: Option<&'static str>,
     /// The `brokerName` in its configuration.
     pub(crate) reported_name: Option<&'static str>,
+    /// Its `namesrvAddr`. With one, it also reports a data version, as a stock broker does.
+    pub(crate) name_server: Option<&'static str>,
 }
 
 const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
@@ -52,6 +54,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     stored_code: OK,
     rejected_text: None,
     reported_name: None,
+    name_server: None,
 };
 
 pub(super) struct Broker {
@@ -87,6 +90,22 @@ impl Broker {
     }
 
     /// `None` where a stock broker sends no response.
+    fn config(&self) -> Packet {
+        let BrokerOptions { role, reported_name, name_server, .. } = self.options;
+        let mut text = format!(
+            "aclEnable={}\nbrokerRole={role}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n",
+            self.setup.broker_acl,
+            LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
+        );
+        text.extend(reported_name.map(|it| format!("brokerName={it}\n")));
+        text.extend(name_server.map(|it| format!("namesrvAddr={it}\n")));
+        // Two models may start in the same millisecond.
+        let version = json!({"counter": 0, "timestamp": self.started_ms + i64::from(self.port)});
+        let version = version.to_string();
+        let ext = Vec::from_iter(name_server.map(|_| ("version", &*version)));
+        Packet::new(OK, &ext).with_body(text)
+    }
+
     pub(super) fn handle(&mut self, request: &Packet) -> Option<Packet> {
         Some(match request.code {
             code if request::ALL_SENDS.contains(&code) => self.send(request),
@@ -106,16 +125,7 @@ impl Broker {
                 self.topics.insert(request.get("topic").into());
                 Packet::new(OK, &[])
             }
-            request::CONFIG => Packet::new(OK, &[]).with_body(format!(
-                "aclEnable={}\nbrokerRole={}\nmaxMessageSize=4194304\nmessageDelayLevel={}\n{}",
-                self.setup.broker_acl,
-                self.options.role,
-                LEVEL_SECONDS.map(|seconds| format!("{seconds}s")).join(" "),
-                self.options
-                    .reported_name
-                    .map(|it| format!("brokerName={it}\n"))
-                    .unwrap_or_default(),
-            )),
+            request::CONFIG => self.config(),
             ALL_TOPICS => {
                 let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));
                 Packet::new(OK, &[]).with_body(json!({"topicConfigTable": topics}).to_string())

@@ -103,7 +103,7 @@ fn reports_peers_that_are_unreachable_or_reject_the_token() {
         &format!("warn  peer {closed}: unreachable"),
     );
 
-    let other = Host::with_tokens();
+    let other = Host::with_tokens().beside(&host);
     let peer = other.start();
     host.set("PEERS", &peer.admin);
     let output = host.expect("check", 0, &format!("ok    peer {}", peer.admin));

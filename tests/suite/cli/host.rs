@@ -17,6 +17,7 @@ pub(super) struct Host {
     pub(super) namesrv: ScriptedPeer,
     pub(super) broker: ScriptedPeer,
     pub(super) runtime: Runtime,
+    upstream: String,
 }
 
 impl Host {
@@ -29,7 +30,8 @@ impl Host {
         );
         let cluster = cluster_body(&[("broker-a", 0, &address)], "");
         let namesrv = runtime.block_on(ScriptedPeer::name_server(&route, &cluster));
-        let host = Self { dir: tempfile::tempdir().unwrap(), namesrv, broker, runtime };
+        let upstream = namesrv.address();
+        let host = Self { dir: tempfile::tempdir().unwrap(), namesrv, broker, runtime, upstream };
         host.write("settings", "");
         host.set("NAMESRV", &host.namesrv.address());
         host.set_path("DATA_DIR", "data");
@@ -38,6 +40,13 @@ impl Host {
         host.set("BROKER_PORTS", "0");
         host.set("MIN_FREE", "0B");
         host
+    }
+
+    /// Makes this host use the cluster of another one.
+    pub(super) fn beside(mut self, other: &Self) -> Self {
+        self.upstream = other.upstream.clone();
+        self.set("NAMESRV", &self.upstream);
+        self
     }
 
     pub(super) fn with_tokens() -> Self {
@@ -69,7 +78,7 @@ impl Host {
 
     /// Starts a proxy on free ports, and writes them to the settings.
     pub(super) fn start(&self) -> ProxyProcess {
-        let settings = Settings::new(crate::BINARY, self.namesrv.address(), self.dir.path());
+        let settings = Settings::new(crate::BINARY, &self.upstream, self.dir.path());
         let proxy = ProxyProcess::start(
             settings.flags(&["--settings", self.path("settings").to_str().unwrap()]),
         );

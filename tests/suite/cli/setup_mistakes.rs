@@ -52,6 +52,12 @@ fn await_status(host: &Host, condition: impl Fn(&str) -> bool) -> String {
     status
 }
 
+fn hosts_of_one_cluster(count: usize) -> Vec<Host> {
+    let first = Host::new();
+    let others: Vec<_> = (1..count).map(|_| Host::new().beside(&first)).collect();
+    [first].into_iter().chain(others).collect()
+}
+
 fn severity_of(status: &str, code: &str) -> String {
     let status: serde_json::Value = serde_json::from_str(status).unwrap();
     let mut conditions = status["conditions"].as_array().unwrap().iter();
@@ -61,7 +67,7 @@ fn severity_of(status: &str, code: &str) -> String {
 #[test]
 fn a_load_balanced_peer_address_is_a_page_and_confirms_no_cancel() {
     const CAUSE: &str = "as behind a load balancer";
-    let hosts = [Host::new(), Host::new()];
+    let hosts = hosts_of_one_cluster(2);
     let balancer = LoadBalancer::start(&hosts[0]);
     hosts.iter().for_each(|host| host.set("PEERS", &balancer.address));
     let first = hosts[0].start();
@@ -93,7 +99,7 @@ fn a_load_balanced_peer_address_is_a_page_and_confirms_no_cancel() {
 
 #[test]
 fn a_proxy_that_is_not_listed_introduces_itself() {
-    let hosts = [Host::new(), Host::new(), Host::new()];
+    let hosts = hosts_of_one_cluster(3);
     let listed = hosts[0].start();
     hosts[1].set("PEERS", &listed.admin);
     let called = hosts[1].start();
@@ -141,7 +147,7 @@ fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
 #[test]
 fn token_files_that_differ_are_a_page_until_they_agree() {
     let host = Host::with_tokens();
-    let other = Host::with_tokens();
+    let other = Host::with_tokens().beside(&host);
     let tokens = |topics| format!("operators full {TOKEN}\nshop app c41e7a09d3b85f26 {topics}\n");
     other.write("tokens", tokens("Orders"));
     let peer = other.start();

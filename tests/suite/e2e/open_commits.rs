@@ -213,7 +213,7 @@ async fn a_rollback_after_a_check_back_does_not_undo_an_open_commit() {
     let proxy = test.start(low_disk).await;
     let response = proxy.client().await.call(end_request(0, ROLLBACK, true), 1).await;
     assert_eq!(response.header.code, 0);
-    assert_eq!(proxy.metrics.transactions_open_commits.get(), 1);
+    assert!(proxy.get("/metrics").await.1.contains("transactions_open_commits 1\n"));
     proxy.stop().await;
 
     let proxy = test.start(|_| ()).await;

@@ -33,7 +33,7 @@ fn send_at(due_ms: i64) -> Command {
 struct TlsFixture {
     clock: TestClock,
     broker: RecordingBroker,
-    _namesrv: ScriptedPeer,
+    namesrv: ScriptedPeer,
     proxy: Proxy,
     dir: TempDir,
 }
@@ -54,7 +54,7 @@ impl TlsFixture {
             })
             .await;
         proxy.app.ready().await.unwrap();
-        (Self { clock, broker, _namesrv: namesrv, proxy, dir }, authority)
+        (Self { clock, broker, namesrv, proxy, dir }, authority)
     }
 }
 
@@ -144,9 +144,10 @@ async fn admin_port_can_require_tls_from_operators_and_peers() {
     assert!(stdout.starts_with("1 message is pending"), "{status:?}");
 
     let as_peer = |authority: Option<PathBuf>| {
-        let peers = vec![admin.clone()];
+        let (peers, namesrv) = (vec![admin.clone()], fixture.namesrv.address());
         move |_: &TestCa, settings: &mut Settings| {
             settings.tls.own = None;
+            settings.config.namesrv = vec![namesrv];
             (settings.tls.admin_ca, settings.peers) = (authority, peers);
         }
     };

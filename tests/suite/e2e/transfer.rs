@@ -181,8 +181,8 @@ async fn evacuation_retries_until_the_target_confirms() {
     let orders = (0..9).map(|n| order(n, "close", 60_000)).collect();
     hold_all(&mut source.client().await, orders).await;
     let relay = FaultRelay::start(target.app.admin.to_string()).await;
-    // Let the target's first response through, but cut off the import results.
-    relay.set(Fault::CloseAfter(400)).await;
+    // Let the target's short responses through, but cut off the import results.
+    relay.set(Fault::CloseAfter(700)).await;
 
     let mut command = Command::new(crate::BINARY);
     command.args(["evacuate", "--to", &relay.address(), "--admin", &source.app.admin.to_string()]);

@@ -173,7 +173,8 @@ async fn warns_at_startup_when_the_broker_whitelists_the_proxy() {
     for whitelisted in [false, true] {
         let broker = acl_broker(whitelisted).await;
         let (proxy, _namesrv) = start_with_acl_probe(&broker, &TestClock::new()).await;
-        broker.until_requests(GET_BROKER_CONFIG, 1).await;
+        // The first request only identifies the broker.
+        broker.until_requests(GET_BROKER_CONFIG, 2).await;
         let white_listed = &proxy.metrics.upstream_white_listed;
         until("the whitelist metric", || white_listed.get() == i64::from(whitelisted)).await;
         let (status, ready) = proxy.json("/ready").await;

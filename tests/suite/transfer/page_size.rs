@@ -37,7 +37,7 @@ async fn a_resumed_handoff_is_sent_in_several_requests() {
     let target = Node::start().await;
     let relay = FaultRelay::start(target.process.admin.clone()).await;
     // Enough for the responses without messages.
-    relay.set(Fault::CloseAfter(500)).await;
+    relay.set(Fault::CloseAfter(800)).await;
     let page = source.http("POST", &format!("evacuate?to={}", relay.address()), "").await;
     assert_eq!(page.status, 504, "{page:?}");
     source.process.kill();
@@ -56,7 +56,9 @@ async fn reject_bodies(socket: TcpStream, live: &str, rejection: &str) {
     while !head.ends_with("\r\n\r\n") && socket.read_line(&mut head).await.unwrap() > 0 {}
     let has_body = head.contains("content-length: ") && !head.contains("content-length: 0");
     let body = if head.starts_with("GET /live") { live } else { "" };
-    let success = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let length = body.len();
+    let success =
+        format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
     socket.write_all(if has_body { rejection } else { &success }.as_bytes()).await.unwrap();
 }
 

@@ -21,7 +21,7 @@ pub(super) fn cancel_by_key(
     keys: impl Iterator<Item = String>,
     in_flight: usize,
 ) -> anyhow::Result<usize> {
-    let client = AdminClient { address: admin, name: String::new(), tls: None };
+    let client = AdminClient::new(admin, "", None);
     let pool = ConnectionPool::default();
     let keys = RefCell::new(keys);
     let next_key = || keys.borrow_mut().next();

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use hyper::StatusCode;
-use tokio::net::lookup_host;
 
 use crate::admin::tokens::read_client_token;
-use crate::api::client::{AdminClient, ClientError, Request, Response};
+use crate::api::client::{AdminClient, Request, Response};
 use crate::config::Invalid;
+use crate::net::dns;
 use crate::net::tls::UpstreamConnector;
 
 /// Generous, because listing many millions of messages takes seconds.
@@ -59,17 +59,13 @@ impl AdminOptions {
             (None, None) => None,
         };
         let name = connect_name(&self.admin);
-        let mut error = anyhow!("the host name resolves to no address");
-        for address in
-            lookup_host(&name).await.with_context(|| format!("cannot resolve --admin {name}"))?
-        {
-            let client = AdminClient { address, name: name.clone(), tls: tls.clone() };
-            match client.send(&request, REQUEST_TIMEOUT).await {
-                Err(ClientError::NoEffect(err)) => error = err,
-                result => return result.with_context(|| self.no_response()),
-            }
-        }
-        Err(error.context(self.no_response()))
+        let resolved = dns::resolve(&name, REQUEST_TIMEOUT).await;
+        resolved.with_context(|| format!("cannot resolve --admin {name}"))?;
+        let response = async {
+            let address = dns::choose_address(&name, Duration::ZERO).await?;
+            anyhow::Ok(AdminClient::new(address, &name, tls).send(&request, REQUEST_TIMEOUT).await?)
+        };
+        response.await.with_context(|| self.no_response())
     }
 
     pub(super) fn no_response(&self) -> String {

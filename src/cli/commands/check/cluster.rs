@@ -12,7 +12,7 @@ use crate::config::address_server::AddressServerUrl;
 use crate::config::{Config, Settings};
 use crate::metrics::Metrics;
 use crate::remoting::code::request::{
-    GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO,
+    GET_BROKER_CLUSTER_INFO, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, QUERY_DATA_VERSION,
 };
 use crate::remoting::command::Command;
 use crate::remoting::route::{BrokerId, broker_addresses};
@@ -26,6 +26,8 @@ use crate::util::text::plural;
 
 const NO_MASTER: &str = "0 brokers; no master has registered with it, so no message can be sent: \
     start the masters, and check their namesrvAddr";
+const PROXY_AS_NAME_SERVER: &str = "it is a timer proxy, so all traffic and every delivery would \
+    depend on that proxy; set --namesrv to the real name servers";
 
 #[derive(Default)]
 pub(super) struct ClusterView {
@@ -57,6 +59,9 @@ pub(super) async fn check_cluster(
                     masters => report.pass(&subject, plural(masters, "broker")),
                 }
                 view.brokers.extend(brokers);
+                if is_proxy(&address, &unsigned).await {
+                    report.warn(&subject, PROXY_AS_NAME_SERVER);
+                }
             }
             Err(err) => report.fail(&subject, describe_failure(&err, &unsigned)),
         }
@@ -96,6 +101,16 @@ async fn brokers(
     let request = Command::request(GET_BROKER_CLUSTER_INFO, &[], Bytes::new());
     let response = client.request(request, REQUEST_TIMEOUT).await?;
     broker_addresses(&response.body).context("the server is not a RocketMQ name server")
+}
+
+/// Every release of the proxy rejects this request, which changes nothing at a name server.
+async fn is_proxy(address: &str, options: &ConnectOptions) -> bool {
+    let fields = ["brokerName", "brokerAddr", "clusterName", "brokerId"].map(|name| (name, "0"));
+    let request = Command::request(QUERY_DATA_VERSION, &fields, Bytes::from_static(b"{}"));
+    let client = Client::connect_with(address, REQUEST_TIMEOUT, &Metrics::new(), options).await;
+    let Ok(client) = client else { return false };
+    let response = client.request(request, REQUEST_TIMEOUT).await;
+    response.is_ok_and(|it| it.remark().starts_with("rocketmq-timer-proxy"))
 }
 
 /// Checks that the broker accepts the proxy's account. [`check_broker`] reports connection errors.

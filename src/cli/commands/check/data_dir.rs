@@ -93,7 +93,7 @@ pub(super) async fn check_binding(
     report: &CheckReport,
     config: &Config,
     name_servers: &[String],
-    options: ConnectOptions,
+    signed: &ConnectOptions,
     has_messages: bool,
 ) -> Option<(NameServers, Cluster)> {
     const UNKNOWN: &str = "its cluster is not checked, because no name server lists a broker";
@@ -105,12 +105,13 @@ pub(super) async fn check_binding(
         name_servers,
         NameServerSettings::default(),
         Metrics::new(),
-        options,
+        ConnectOptions { account: None, ..signed.clone() },
     );
     let cluster = Cluster::start_with_store(
         &Disk::new(Arc::new(ReadOnly)),
         name_servers.clone(),
         ClusterSettings::in_dir(&config.data_dir),
+        signed.clone(),
         // Otherwise an empty directory would be rebound, and the difference not reported.
         Arc::new(|| Some(true)),
         async { !has_messages },

@@ -54,7 +54,7 @@ async fn own_stats(settings: &Settings) -> Option<ProxyStats> {
     let identity = settings.tls.own.as_ref().filter(|_| settings.tls.admin == ClientTls::Required);
     let tls =
         identity.map(|it| UpstreamConnector::pinned(&it.cert).map(Arc::new)).transpose().ok()?;
-    ProxyStats::fetch(&AdminClient { address, name: address.to_string(), tls }).await.ok()
+    ProxyStats::fetch(&AdminClient::new(address, &address.to_string(), tls)).await.ok()
 }
 
 fn changed_flags(settings: &Settings, stats: &ProxyStats) -> Vec<String> {

@@ -183,7 +183,7 @@ fn parts(disk: &MemoryDisk, stopping: Stopping) -> JournalParts {
         &Disk::default(),
         Path::new("/nonexistent"),
         0,
-        None,
+        crate::peers::PeerNetwork::default(),
         no_token,
     );
     let metrics = Metrics::new();

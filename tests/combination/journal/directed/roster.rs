@@ -44,7 +44,7 @@ impl Test {
         poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
     }
 
-    fn status(&self, at: Side) -> String {
+    pub(super) fn status(&self, at: Side) -> String {
         self.group.api(at, "GET", "status", "").body
     }
 

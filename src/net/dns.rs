@@ -1,0 +1,223 @@
+//! Resolves host names in the background, and connects to any of their addresses.
+//!
+//! The last answer for a name stays in use while DNS is slow, silent or has no answer. It may be
+//! outdated, so the caller must identify the server that it reaches.
+
+use std::collections::{HashMap, HashSet};
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::clock::since_boot;
+use crate::sync::Mutex;
+
+/// The shortest interval between two lookups of a name.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the first lookup of a name may delay its callers.
+const FIRST_LOOKUP_WAIT: Duration = Duration::from_secs(3);
+/// Enough for a healthy DNS server to replace the last answer.
+pub(crate) const REFRESH_WAIT: Duration = Duration::from_millis(50);
+/// A lookup that fails more slowly has got no response from the DNS server.
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
+/// How long a connection attempt runs before the next address is tried too (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Beyond this number, the name that was looked up longest ago is forgotten.
+const MAX_HOSTS: usize = 4_096;
+
+static HOSTS: LazyLock<Mutex<HashMap<String, watch::Sender<Host>>>> = LazyLock::new(Mutex::default);
+
+/// What is known about one host name.
+#[derive(Default)]
+struct Host {
+    /// The last answer, with port 0, in the order in which to try it.
+    addresses: Vec<SocketAddr>,
+    /// Why the latest lookup has failed.
+    error: Option<(ErrorKind, String)>,
+    /// When the latest lookup has started, on the [`since_boot`] clock.
+    started: Option<Duration>,
+    is_running: bool,
+}
+
+impl Host {
+    /// Returns whether the caller must run a lookup.
+    fn start_lookup(&mut self, now: Duration) -> bool {
+        let is_due = !self.is_running && self.started.is_none_or(|at| now >= at + MIN_INTERVAL);
+        if is_due {
+            (self.started, self.is_running) = (Some(now), true);
+        }
+        is_due
+    }
+
+    fn finish_lookup(&mut self, result: io::Result<Vec<SocketAddr>>, now: Duration) {
+        self.is_running = false;
+        self.error = None;
+        match result {
+            Ok(mut found) => {
+                self.addresses.retain(|known| found.contains(known));
+                found.retain(|new| !self.addresses.contains(new));
+                self.addresses.extend(found);
+            }
+            Err(err) => {
+                let is_slow = self.started.is_some_and(|at| now >= at + SLOW_FAILURE);
+                let kind = if is_slow { ErrorKind::TimedOut } else { ErrorKind::NotFound };
+                self.error = Some((kind, err.to_string()));
+            }
+        }
+    }
+
+    /// How much longer callers wait because no lookup has finished yet.
+    fn first_lookup_wait(&self, now: Duration) -> Duration {
+        let started = self.started.filter(|_| self.addresses.is_empty() && self.error.is_none());
+        started.map_or(Duration::ZERO, |at| (at + FIRST_LOOKUP_WAIT).saturating_sub(now))
+    }
+
+    fn answer(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
+        let mut addresses = self.addresses.clone();
+        addresses.iter_mut().for_each(|address| address.set_port(port));
+        match &self.error {
+            _ if !addresses.is_empty() => Ok(addresses),
+            Some((kind, cause)) => Err(io::Error::new(*kind, cause.clone())),
+            None => Err(io::Error::new(ErrorKind::TimedOut, "DNS does not respond")),
+        }
+    }
+}
+
+/// The addresses of `HOST:PORT`, at least one. Waits up to `wait` for a newer answer than the last.
+///
+/// The error is [`ErrorKind::NotFound`] if the name does not exist.
+pub(crate) async fn resolve(name: &str, wait: Duration) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = name.parse() {
+        return Ok(vec![address]);
+    }
+    let invalid = || io::Error::new(ErrorKind::InvalidInput, "the address is not HOST:PORT");
+    let (host, port) = name.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
+    let mut state = refresh(host);
+    let wait = wait.max(state.borrow().first_lookup_wait(since_boot()));
+    if !wait.is_zero() {
+        drop(timeout(wait, state.wait_for(|it| !it.is_running)).await);
+    }
+    state.borrow().answer(port)
+}
+
+/// Starts a lookup, unless one is running or has just run.
+fn refresh(host: &str) -> watch::Receiver<Host> {
+    let mut hosts = HOSTS.lock();
+    if hosts.len() >= MAX_HOSTS
+        && !hosts.contains_key(host)
+        && let Some((oldest, _)) = hosts.iter().min_by_key(|(_, it)| it.borrow().started)
+    {
+        let oldest = oldest.clone();
+        hosts.remove(&oldest);
+    }
+    let state = hosts.entry(host.to_owned()).or_default().clone();
+    drop(hosts);
+    if state.send_if_modified(|it| it.start_lookup(since_boot())) {
+        let (host, sender) = (host.to_owned(), state.clone());
+        // Not a task of the runtime, whose shutdown would wait for a silent DNS server.
+        let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
+            let found = (host, 0).to_socket_addrs().map(Vec::from_iter);
+            sender.send_modify(|it| it.finish_lookup(found, since_boot()));
+        });
+        if let Err(err) = spawned {
+            state.send_modify(|it| it.finish_lookup(Err(err), since_boot()));
+        }
+    }
+    state.subscribe()
+}
+
+/// Connects to the first address of `HOST:PORT` that accepts. The caller sets the time limit.
+pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
+    let mut addresses = resolve(name, REFRESH_WAIT).await?;
+    let (mut tried, mut attempts) = (HashSet::new(), FuturesUnordered::new());
+    let mut error = ErrorKind::NotFound.into();
+    loop {
+        let next = addresses.into_iter().find(|address| tried.insert(*address));
+        attempts.extend(next.map(async |address| (address, TcpStream::connect(address).await)));
+        match timeout(ATTEMPT_DELAY, attempts.next()).await {
+            Ok(Some((address, Ok(socket)))) => {
+                reorder(name, |all| all.sort_by_key(|it| it.ip() != address.ip()));
+                return Ok(socket);
+            }
+            Ok(Some((_, Err(err)))) => error = err,
+            Ok(None) => return Err(error),
+            Err(_) => {}
+        }
+        // A slow lookup may have finished meanwhile.
+        addresses = resolve(name, Duration::ZERO).await?;
+    }
+}
+
+/// The only address of `HOST:PORT`, or else the first one that accepts a connection.
+pub(crate) async fn choose_address(name: &str, wait: Duration) -> io::Result<SocketAddr> {
+    match resolve(name, wait).await?[..] {
+        [only] => Ok(only),
+        _ => connect(name).await?.peer_addr(),
+    }
+}
+
+/// Makes the next connection to `HOST:PORT` start with another address than the last one.
+pub(crate) fn rotate(name: &str) {
+    reorder(name, |all| all.rotate_left(all.len().min(1)));
+}
+
+fn reorder(name: &str, change: impl FnOnce(&mut [SocketAddr])) {
+    let state = name.rsplit_once(':').and_then(|(host, _)| HOSTS.lock().get(host).cloned());
+    if let Some(state) = state {
+        state.send_modify(|it| change(&mut it.addresses));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(last_bytes: &[u8], port: u16) -> Vec<SocketAddr> {
+        last_bytes.iter().map(|last| ([127, 0, 0, *last], port).into()).collect()
+    }
+
+    fn secs(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_name_is_looked_up_once_at_a_time_and_once_per_second() {
+        let mut host = Host::default();
+        assert!(host.start_lookup(secs(10)));
+        assert!(!host.start_lookup(secs(20)));
+        host.finish_lookup(Ok(addresses(&[1], 0)), secs(20));
+        assert!(host.start_lookup(secs(20)));
+        host.finish_lookup(Ok(addresses(&[1], 0)), secs(20));
+        assert!(!host.start_lookup(secs(20) + REFRESH_WAIT));
+    }
+
+    #[test]
+    fn the_last_answer_survives_a_failure_and_keeps_its_order() {
+        let mut host = Host::default();
+        host.finish_lookup(Ok(addresses(&[1, 2, 3], 0)), secs(0));
+        host.finish_lookup(Err(io::Error::other("no answer")), secs(1));
+        assert_eq!(host.answer(80).unwrap(), addresses(&[1, 2, 3], 80));
+        host.finish_lookup(Ok(addresses(&[4, 3, 2], 0)), secs(2));
+        assert_eq!(host.answer(80).unwrap(), addresses(&[2, 3, 4], 80));
+    }
+
+    #[test]
+    fn only_the_first_lookup_delays_callers_and_a_slow_failure_is_a_timeout() {
+        let mut host = Host::default();
+        host.start_lookup(secs(10));
+        assert_eq!(host.first_lookup_wait(secs(11)), secs(2));
+        assert_eq!(host.first_lookup_wait(secs(14)), Duration::ZERO);
+        host.finish_lookup(Err(io::Error::other("no answer")), secs(20));
+        assert_eq!(host.answer(80).unwrap_err().kind(), ErrorKind::TimedOut);
+        host.start_lookup(secs(21));
+        assert_eq!(host.first_lookup_wait(secs(21)), Duration::ZERO);
+        host.finish_lookup(Err(io::Error::other("no such name")), secs(21));
+        assert_eq!(host.answer(80).unwrap_err().kind(), ErrorKind::NotFound);
+    }
+}

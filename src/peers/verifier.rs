@@ -1,0 +1,122 @@
+//! Decides whether the proxy on a new connection belongs to this proxy's cluster.
+//!
+//! Names prove nothing, because default installations share them. Two proxies belong together if
+//! their name servers list a common broker address.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::PeerMembers;
+use super::compat::brokers_of_older_peer;
+use crate::api::client::{AdminClient, ProxyCheck, Response, WrongServer};
+use crate::api::header;
+use crate::net::tls::UpstreamConnector;
+use crate::sync::Mutex;
+use crate::upstream::connect_options::ConnectOptions;
+use crate::upstream::known_brokers::KnownBrokers;
+
+/// A proxy reports only the smallest hashes, so two similar lists still have some in common.
+const MAX_HASHES: usize = 32;
+const MAX_VERDICTS: usize = 1_000;
+
+/// How this proxy reaches its peers and its cluster.
+#[derive(Debug, Default)]
+pub(crate) struct PeerNetwork {
+    pub(crate) tls: Option<Arc<UpstreamConnector>>,
+    pub(crate) brokers: Arc<KnownBrokers>,
+    /// `--namesrv`.
+    pub(crate) namesrv: Vec<String>,
+    pub(crate) namesrv_options: ConnectOptions,
+}
+
+pub(crate) struct PeerVerifier {
+    network: PeerNetwork,
+    pub(crate) own_process: String,
+    members: Option<Arc<PeerMembers>>,
+    /// Whether each of the latest processes belongs to this cluster. That holds while it runs.
+    verdicts: Mutex<VecDeque<(String, bool)>>,
+}
+
+impl PeerVerifier {
+    pub(crate) fn new(
+        network: PeerNetwork,
+        own_process: String,
+        members: Option<Arc<PeerMembers>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { network, own_process, members, verdicts: Mutex::default() })
+    }
+
+    /// A client that sends requests only to a proxy of this cluster.
+    pub(crate) fn client(self: &Arc<Self>, address: SocketAddr, name: &str) -> AdminClient {
+        let client = AdminClient::new(address, name, self.network.tls.clone());
+        client.with_check(Some(Arc::clone(self) as _))
+    }
+
+    /// The value of [`header::BROKERS`].
+    pub(crate) fn own_brokers(&self) -> String {
+        Vec::from_iter(self.own_hashes().into_iter().take(MAX_HASHES)).join(",")
+    }
+
+    /// Whether this process is of an earlier release and of another cluster. It does not check whom
+    /// it sends requests to.
+    pub(crate) fn is_foreign(&self, process: &str) -> bool {
+        self.verdict(process) == Some(false)
+    }
+
+    fn own_hashes(&self) -> BTreeSet<String> {
+        let hash = |address: &String| format!("{:016x}", xxh3_64(address.as_bytes()));
+        self.network.brokers.last_listed().iter().map(hash).collect()
+    }
+
+    fn verdict(&self, process: &str) -> Option<bool> {
+        self.verdicts.lock().iter().rfind(|(it, _)| it == process).map(|(_, is_ours)| *is_ours)
+    }
+
+    fn remember(&self, process: Option<String>, is_ours: bool) {
+        let mut verdicts = self.verdicts.lock();
+        verdicts.extend(process.map(|process| (process, is_ours)));
+        if verdicts.len() > MAX_VERDICTS {
+            verdicts.pop_front();
+        }
+    }
+
+    async fn check(&self, client: &AdminClient, live: &Response) -> Result<(), WrongServer> {
+        let process = live.header(header::PROCESS);
+        match process.as_ref().map(|it| (*it == self.own_process, self.verdict(it))) {
+            Some((true, _) | (_, Some(true))) => return Ok(()),
+            Some((_, Some(false))) => return Err(WrongServer::OtherCluster),
+            _ => {}
+        }
+        let (ours, theirs) = (self.own_hashes(), live.header(header::BROKERS));
+        if ours.is_empty() || theirs.as_deref() == Some("") {
+            let store = live.header(header::STORE).zip(self.members.as_ref());
+            let is_member = store.is_some_and(|(store, all)| all.all().contains_key(&store));
+            return is_member.then_some(()).ok_or(WrongServer::UnknownCluster);
+        }
+        let is_ours = match theirs {
+            Some(theirs) if theirs.split(',').any(|hash| ours.contains(hash)) => true,
+            // This is not remembered: the next poll corrects a list that is outdated.
+            Some(_) => return Err(WrongServer::OtherCluster),
+            None => {
+                let theirs = brokers_of_older_peer(client, &self.network).await;
+                theirs.is_empty() || !theirs.is_disjoint(&self.network.brokers.last_listed())
+            }
+        };
+        self.remember(process, is_ours);
+        is_ours.then_some(()).ok_or(WrongServer::OtherCluster)
+    }
+}
+
+impl ProxyCheck for PeerVerifier {
+    fn verify<'a>(
+        &'a self,
+        client: &'a AdminClient,
+        live: &'a Response,
+    ) -> BoxFuture<'a, Result<(), WrongServer>> {
+        self.check(client, live).boxed()
+    }
+}

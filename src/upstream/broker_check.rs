@@ -1,0 +1,83 @@
+//! Decides whether the server on a new connection is one of our brokers.
+//!
+//! An address may go to another process at any time, and default installations have the same
+//! names. So a broker counts as ours if it is the process that was there before, or if our name
+//! servers list its address now.
+
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::time::timeout;
+
+use super::UpstreamError;
+use super::client::Client;
+use super::cluster::Cluster;
+use super::fingerprint::Fingerprint;
+use super::known_brokers::KnownBroker;
+use super::nameservers::NameServers;
+use super::pool::{Purpose, ServerCheck};
+
+/// The limit for each step that the check can do without. Clients time out after 3 s.
+const STEP_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long a broker that has identified itself before may take to do so again.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct BrokerCheck {
+    pub(crate) cluster: Cluster,
+    pub(crate) nameservers: NameServers,
+}
+
+impl ServerCheck for BrokerCheck {
+    fn verify<'a>(
+        &'a self,
+        address: &'a str,
+        client: &'a Client,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<(), UpstreamError>> {
+        self.check(address, client, purpose).boxed()
+    }
+}
+
+impl BrokerCheck {
+    async fn check(
+        &self,
+        address: &str,
+        client: &Client,
+        purpose: Purpose,
+    ) -> Result<(), UpstreamError> {
+        let known = self.cluster.known_brokers();
+        let earlier = known.get(address);
+        let config = client.broker_config(RESPONSE_TIMEOUT);
+        // If the broker is slow, a client goes by the name servers alone, as it does directly.
+        let must_respond = purpose != Purpose::Relay && earlier.fingerprint.process.is_some();
+        let config = match must_respond {
+            true => Some(config.await?),
+            false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
+        };
+        let found = config.map(|it| it.fingerprint.clone()).unwrap_or_default();
+        if !found.is_same_process(&earlier.fingerprint) {
+            if !known.has_poll_failed() {
+                drop(timeout(STEP_TIMEOUT, self.cluster.refresh()).await);
+            }
+            if let Some(why) = known.objection(address, &found, &self.nameservers.addresses())
+                && !is_still_there(&earlier, &found).await
+            {
+                return Err(UpstreamError::Connect { address: address.to_owned(), why });
+            }
+        }
+        known.record(address, &found);
+        if purpose == Purpose::Pooled {
+            known.set_connection(address, client);
+        }
+        Ok(())
+    }
+}
+
+/// Whether the broker on the pooled connection responds like the one that was `found`. That covers
+/// a broker whose configuration is not readable, or has just been changed.
+async fn is_still_there(earlier: &KnownBroker, found: &Fingerprint) -> bool {
+    let Some(client) = &earlier.connection else { return false };
+    let config = timeout(STEP_TIMEOUT, client.read_broker_config(RESPONSE_TIMEOUT)).await;
+    matches!(config, Ok(Ok(config)) if config.as_ref().is_none_or(|it| it.fingerprint == *found))
+}

@@ -1,0 +1,198 @@
+//! Which broker process was last seen at each address, and which addresses the name servers list.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::client::Client;
+use super::fingerprint::Fingerprint;
+use crate::remoting::route::BrokerId;
+use crate::sync::Mutex;
+
+/// A name server lists a silent broker for 120 s, and checks that every 10 s.
+const MAX_STALE_LISTING: Duration = Duration::from_secs(130);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct KnownBroker {
+    pub(super) fingerprint: Fingerprint,
+    /// The latest pooled connection to it.
+    pub(super) connection: Option<Client>,
+    /// Since when a broker with a contradicting fingerprint has been at its address.
+    contradicted_since: Option<Instant>,
+}
+
+/// The result of the latest poll of the name servers.
+#[derive(Debug, Default)]
+enum Listing {
+    #[default]
+    NotPolled,
+    Failed,
+    /// The name server lists no broker. It may have restarted.
+    Blank,
+    /// The name server lists [`State::last_listed`].
+    Current,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    listing: Listing,
+    /// The addresses in the latest response that had any.
+    last_listed: BTreeSet<String>,
+    brokers: BTreeMap<String, KnownBroker>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct KnownBrokers(Mutex<State>);
+
+impl KnownBrokers {
+    /// Records a name server's response, or `None` if none has responded.
+    pub(crate) fn on_poll(&self, brokers: Option<&BTreeMap<BrokerId, String>>) {
+        let state = &mut *self.0.lock();
+        let Some(brokers) = brokers else { return state.listing = Listing::Failed };
+        let listed: BTreeSet<_> = brokers.values().cloned().collect();
+        for (_, known) in state.brokers.iter_mut().filter(|(at, _)| !listed.contains(*at)) {
+            // A later listing of this address is a new registration, so it cannot be stale.
+            let process = known.fingerprint.process.take();
+            known.fingerprint = Fingerprint { process, ..Fingerprint::default() };
+        }
+        state.listing = if listed.is_empty() { Listing::Blank } else { Listing::Current };
+        if !listed.is_empty() {
+            state.last_listed = listed;
+        }
+    }
+
+    /// The broker addresses that the name servers have last listed. Empty before they list any.
+    pub(crate) fn last_listed(&self) -> BTreeSet<String> {
+        self.0.lock().last_listed.clone()
+    }
+
+    pub(super) fn has_poll_failed(&self) -> bool {
+        matches!(self.0.lock().listing, Listing::Failed)
+    }
+
+    pub(super) fn get(&self, address: &str) -> KnownBroker {
+        self.0.lock().brokers.get(address).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn all(&self) -> BTreeMap<String, KnownBroker> {
+        self.0.lock().brokers.clone()
+    }
+
+    /// Records the broker on a connection that has been identified.
+    pub(super) fn record(&self, address: &str, fingerprint: &Fingerprint) {
+        if fingerprint.process.is_some() {
+            let mut state = self.0.lock();
+            let known = state.brokers.entry(address.to_owned()).or_default();
+            (known.fingerprint, known.contradicted_since) = (fingerprint.clone(), None);
+        }
+    }
+
+    pub(super) fn set_connection(&self, address: &str, client: &Client) {
+        let mut state = self.0.lock();
+        state.brokers.entry(address.to_owned()).or_default().connection = Some(client.clone());
+    }
+
+    /// Forgets the addresses that are not in `table`, and returns the fingerprints of the others.
+    pub(super) fn retain(
+        &self,
+        table: &BTreeMap<BrokerId, String>,
+    ) -> BTreeMap<String, Fingerprint> {
+        let (addresses, mut state): (BTreeSet<_>, _) = (table.values().collect(), self.0.lock());
+        state.brokers.retain(|address, _| addresses.contains(address));
+        let known = state.brokers.iter().filter(|(_, it)| it.fingerprint.process.is_some());
+        known.map(|(address, it)| (address.clone(), it.fingerprint.clone())).collect()
+    }
+
+    /// Why a new process at `address` is not one of our brokers. `ours` has our name servers.
+    pub(super) fn objection(
+        &self,
+        address: &str,
+        found: &Fingerprint,
+        ours: &[String],
+    ) -> Option<String> {
+        let state = &mut *self.0.lock();
+        let known = state.brokers.get_mut(address);
+        let is_unlisted = match state.listing {
+            Listing::NotPolled | Listing::Failed => false,
+            // Without an earlier broker to compare with, a restart of the name server is likelier.
+            Listing::Blank => known.is_some(),
+            Listing::Current => !state.last_listed.contains(address),
+        };
+        if is_unlisted {
+            return Some("the name servers list no broker at this address now".to_owned());
+        }
+        let known = known?;
+        let why = found.contradiction(&known.fingerprint, address, ours)?;
+        let since = known.contradicted_since.get_or_insert_with(Instant::now);
+        (since.elapsed() < MAX_STALE_LISTING).then_some(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESS: &str = "192.0.2.1:10911";
+
+    fn broker(process: &str, address: &str, name_server: &str) -> Fingerprint {
+        Fingerprint {
+            process: Some(process.to_owned()),
+            address: Some(address.to_owned()),
+            name_servers: [name_server.to_owned()].into(),
+        }
+    }
+
+    fn poll(known: &KnownBrokers, addresses: &[&str]) {
+        let id = |name: &str| BrokerId { cluster: "c".to_owned(), name: name.to_owned(), id: 0 };
+        known.on_poll(Some(&addresses.iter().map(|it| (id(it), it.to_string())).collect()));
+    }
+
+    fn listed_broker() -> KnownBrokers {
+        let known = KnownBrokers::default();
+        poll(&known, &[ADDRESS]);
+        known.record(ADDRESS, &broker("1", ADDRESS, "ns:9876"));
+        known
+    }
+
+    fn accepts(known: &KnownBrokers, found: &Fingerprint) -> bool {
+        known.objection(ADDRESS, found, &["own:9876".to_owned()]).is_none()
+    }
+
+    #[tokio::test]
+    async fn a_new_process_needs_a_listing_unless_no_name_server_responds() {
+        let (known, restarted) = (listed_broker(), broker("2", ADDRESS, "ns:9876"));
+        assert!(accepts(&known, &restarted));
+        for others in [&["192.0.2.2:10911"][..], &[]] {
+            poll(&known, others);
+            assert!(!accepts(&known, &restarted));
+        }
+        known.on_poll(None);
+        assert!(accepts(&known, &restarted));
+    }
+
+    #[tokio::test]
+    async fn a_blank_name_server_says_nothing_about_a_broker_that_was_never_seen() {
+        let known = KnownBrokers::default();
+        poll(&known, &[]);
+        assert!(accepts(&known, &Fingerprint::default()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_listing_that_may_be_stale_does_not_cover_another_clusters_broker() {
+        let (known, foreign) = (listed_broker(), broker("2", ADDRESS, "other:9876"));
+        assert!(!accepts(&known, &broker("2", "192.0.2.2:10911", "ns:9876")));
+        assert!(!accepts(&known, &foreign));
+        assert!(accepts(&known, &broker("2", ADDRESS, "own:9876")));
+        tokio::time::advance(MAX_STALE_LISTING).await;
+        assert!(accepts(&known, &foreign), "the name server would have dropped it by now");
+    }
+
+    #[tokio::test]
+    async fn a_new_registration_covers_a_broker_with_other_settings() {
+        let known = listed_broker();
+        poll(&known, &[]);
+        poll(&known, &[ADDRESS]);
+        assert!(accepts(&known, &broker("2", ADDRESS, "other:9876")));
+    }
+}

@@ -1,0 +1,85 @@
+//! Decides whether the name server at a known address still belongs to our cluster.
+//!
+//! The cluster binding trusts such an address, so that all brokers can move at once. A name server
+//! is therefore rejected if it lists only other brokers while one of ours is still running.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::UpstreamError;
+use super::broker_list::list_brokers;
+use super::client::Client;
+use super::cluster_binding::ClusterBinding;
+use super::connect_options::ConnectOptions;
+use super::known_brokers::{KnownBroker, KnownBrokers};
+use crate::metrics::Metrics;
+
+/// How long a broker may take to show that it is still running.
+const BROKER_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct NameServerCheck {
+    pub(super) known: Arc<KnownBrokers>,
+    pub(super) binding: watch::Receiver<ClusterBinding>,
+    pub(super) broker_options: ConnectOptions,
+}
+
+impl NameServerCheck {
+    /// Sends a request only until the connection has been identified.
+    pub(super) async fn verify(
+        &self,
+        address: &str,
+        client: &Client,
+        time_limit: Duration,
+    ) -> Result<(), UpstreamError> {
+        if client.is_identified() {
+            return Ok(());
+        }
+        let known = self.known.all();
+        if self.binding.borrow().has_address(address) && !known.is_empty() {
+            let listed = list_brokers(client, time_limit).await?;
+            if listed.is_empty() {
+                // It has just started, so it is checked again before the next request.
+                return Ok(());
+            }
+            let is_ours = listed.values().any(|it| self.binding.borrow().has_address(it));
+            if !is_ours && let Some(broker) = self.first_running(known).await {
+                client.retire();
+                let why = format!(
+                    "it is the name server of another cluster: it does not list the running \
+                     broker {broker}; to move to that cluster, start once with --adopt-store"
+                );
+                return Err(UpstreamError::Connect { address: address.to_owned(), why });
+            }
+        }
+        client.set_identified();
+        Ok(())
+    }
+
+    async fn first_running(
+        &self,
+        known: impl IntoIterator<Item = (String, KnownBroker)>,
+    ) -> Option<String> {
+        let check = async |(address, broker): (String, KnownBroker)| {
+            let is_running = timeout(BROKER_TIMEOUT, self.is_running(&address, &broker)).await;
+            matches!(is_running, Ok(Ok(true))).then_some(address)
+        };
+        let checks: FuturesUnordered<_> = known.into_iter().map(check).collect();
+        checks.filter_map(std::future::ready).next().await
+    }
+
+    async fn is_running(&self, address: &str, known: &KnownBroker) -> Result<bool, UpstreamError> {
+        // These limits exceed that of the caller, so a timeout does not close a shared connection.
+        let limit = BROKER_TIMEOUT * 2;
+        if let Some(client) = known.connection.as_ref().filter(|it| it.is_open()) {
+            return client.read_broker_config(limit).await.map(|_| true);
+        }
+        let client =
+            Client::connect_with(address, limit, &Metrics::new(), &self.broker_options).await?;
+        Ok(client.broker_config(limit).await?.fingerprint.is_same_process(&known.fingerprint))
+    }
+}

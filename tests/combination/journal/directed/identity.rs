@@ -1,0 +1,202 @@
+//! An address leads to another cluster's server with the same names, or to another program.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+use std::sync::mpsc::channel;
+
+use super::Test;
+use crate::backend::Backend;
+use crate::child_guard::poll_until;
+use crate::client::{Client, Transactions, broker_address};
+use crate::cluster::from_env;
+use crate::forwarder::Forwarder;
+use crate::journal::producer::By;
+use crate::journal::{A, B, GROUP, Side, TOPIC};
+use crate::model::Model;
+use crate::raw_http;
+use crate::runner::TIMEOUT;
+use crate::scenario::{Kind, Setup};
+use crate::wire::response::OK;
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const OTHER_CLUSTER: &str = "a proxy of another cluster";
+
+fn other_cluster() -> Model {
+    let other = Model::start(Setup::default());
+    other.create_topic(TOPIC);
+    other.configure(|it| it.name_server = Some("staging:9876"));
+    other
+}
+
+impl Test {
+    /// A broker that identifies itself as a stock one does.
+    fn with_fingerprint() -> Self {
+        let this = Self::quick();
+        this.broker.configure(|it| it.name_server = Some("production:9876"));
+        this
+    }
+
+    /// Holds a message that is due soon, and lets `reuse` give an address to `other`. The proxy must
+    /// report `problem`, and `other` must get neither a message nor a client.
+    fn assert_unused(&mut self, other: &Model, problem: &str, reuse: impl FnOnce(&mut Self)) {
+        let index = self.producer.send(A, Kind::Single, 3_000);
+        assert_eq!(self.producer.messages[index].response.code, OK);
+        let port = broker_address(&self.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+        reuse(self);
+        let is_decided = || {
+            assert!(other.commit_log().is_empty(), "{:?}", other.trace());
+            self.group.logs().contains(problem).then_some(())
+        };
+        poll_until(TIMEOUT, || format!("{problem:?} in the log"), is_decided);
+        drop(Client::producer(&port, GROUP, Transactions::default()));
+        assert!(
+            other.trace().iter().all(|(_, line)| line.contains("broker: 26 ")),
+            "{:?}",
+            other.trace()
+        );
+    }
+
+    fn await_delivery(&self) {
+        let has_arrived = || (self.deliveries(0) == 1).then_some(());
+        poll_until(TIMEOUT, || "the delivery".into(), has_arrived);
+    }
+
+    /// The output of `check` with the flags of a proxy.
+    fn check(&self, at: Side) -> String {
+        let serve = self.group.members[at].settings.command();
+        let mut check = Command::new(serve.get_program());
+        let output = check.arg("check").args(serve.get_args().skip(1)).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    }
+}
+
+#[test]
+fn another_clusters_broker_gets_nothing_at_the_address_of_a_killed_one() {
+    for is_fingerprinted in [true, false] {
+        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
+        let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
+        test.broker.advertise(pod.address);
+        test.start_owner();
+        test.assert_unused(&other, "list no broker at this address", |test| {
+            test.broker.unregister();
+            pod.switch(Some(other.address().to_string()));
+        });
+        pod.switch(Some(test.broker.address().to_string()));
+        test.broker.register();
+        test.await_delivery();
+    }
+}
+
+#[test]
+fn a_stale_listing_does_not_cover_another_clusters_broker_even_after_a_restart() {
+    let mut test = Test::with_fingerprint();
+    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
+    test.broker.advertise(pod.address);
+    test.start_owner();
+    let file = test.group.data_dir(A).join("brokers.json");
+    let is_saved = || std::fs::read_to_string(&file).ok().filter(|it| it.contains("production"));
+    poll_until(TIMEOUT, || "the saved fingerprint".into(), is_saved);
+    test.assert_unused(&other, "registers with the name server staging:9876", |test| {
+        test.group.crash(A);
+        pod.switch(Some(other.address().to_string()));
+        test.group.start(A);
+    });
+    pod.switch(Some(test.broker.address().to_string()));
+    test.await_delivery();
+}
+
+#[test]
+fn a_restarted_name_server_does_not_keep_clients_from_a_running_broker() {
+    for is_fingerprinted in [true, false] {
+        let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
+        test.start_owner();
+        test.hold();
+        let port = broker_address(&test.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+        test.broker.unregister();
+        assert!(Client::producer(&port, GROUP, Transactions::default()).is_some());
+    }
+}
+
+#[test]
+fn another_clusters_name_server_is_not_believed_at_the_address_of_ours() {
+    let mut test = Test::with_fingerprint();
+    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.namesrv()));
+    test.group.members[A].settings.upstream = pod.address.to_string();
+    test.start_owner();
+    test.assert_unused(&other, "the name server of another cluster", |test| {
+        pod.switch(Some(other.namesrv()));
+        broker_address(&test.group.members[A].endpoint.namesrv, TOPIC);
+    });
+    test.await_delivery();
+}
+
+#[test]
+fn proxies_of_two_clusters_do_not_become_peers() {
+    let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    for production_binary in [None, Some(older)] {
+        let (mut test, staging) = (Test::quick(), other_cluster());
+        let production = &mut test.group.members[A];
+        if let Some(binary) = production_binary {
+            production.settings.binary = binary;
+        }
+        let peers = format!("--peers={}", production.endpoint.admin);
+        test.group.members[B].settings.upstream = staging.namesrv();
+        for side in [A, B] {
+            test.group.flags(side).push(peers.clone());
+            test.group.start(side);
+            test.group.await_owner(side, side);
+        }
+        let message = test.hold();
+        test.group.api(B, "PUT", "pauses?topic=Orders", r#"{"reason": "staging"}"#);
+        assert_ne!(test.producer.try_cancel(B, By::UniqueKey, message), "never");
+        assert!(!test.group.api(A, "GET", "topics", "").body.contains("staging"));
+        assert_eq!(test.state(A, message), "pending");
+        test.await_status(B, OTHER_CLUSTER);
+        assert!(test.check(B).contains(OTHER_CLUSTER), "{}", test.check(B));
+        assert!(!test.status(A).contains(&test.group.members[B].endpoint.admin));
+    }
+}
+
+#[test]
+fn a_web_server_gets_no_token() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
+    let (sender, requests) = channel();
+    std::thread::spawn(move || {
+        for mut stream in server.incoming().flatten() {
+            let mut request = [0; 8_192];
+            let length = stream.read(&mut request).unwrap_or(0);
+            if sender.send(String::from_utf8_lossy(&request[..length]).into_owned()).is_err() {
+                return;
+            }
+            drop(stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"));
+        }
+    });
+    let mut test = Test::quick();
+    let [tokens, token] = ["tokens", "token"].map(|it| test.group.members[A].dir.path().join(it));
+    std::fs::write(&tokens, format!("operator full {TOKEN}\n")).unwrap();
+    std::fs::write(&token, TOKEN).unwrap();
+    let flags = [format!("--peers={address}"), format!("--admin-token-file={}", tokens.display())];
+    test.group.flags(A).extend(flags);
+    test.group.start(A);
+    let authorization = format!("authorization: Bearer {TOKEN}\r\n");
+    let cancel = raw_http::encode("DELETE", "/api/v1/timers/unknown", &authorization, "");
+    raw_http::exchange(&test.group.members[A].endpoint.admin, &cancel, TIMEOUT).unwrap();
+    let mut command = Command::new(&test.group.members[A].settings.binary);
+    command.args(["status", "--admin", &address.to_string(), "--token-file"]).arg(token);
+    assert!(!command.output().unwrap().status.success());
+    let report = test.check(A);
+
+    let requests: Vec<_> = requests.try_iter().collect();
+    assert!(!requests.is_empty() && !requests.concat().contains(TOKEN), "{requests:#?}");
+    assert!(report.contains("is not a timer proxy"), "{report}");
+}
+
+#[test]
+fn check_reports_a_proxy_in_the_place_of_a_name_server() {
+    let mut test = Test::single();
+    test.group.members[B].settings.upstream = test.group.members[A].endpoint.namesrv.clone();
+    assert!(test.check(B).contains("it is a timer proxy"), "{}", test.check(B));
+    assert!(!test.check(A).contains("it is a timer proxy"));
+}
