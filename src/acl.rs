@@ -163,6 +163,24 @@ impl Acl {
         )
     }
 
+    /// Whether the rules have verified the signature of this request.
+    pub(crate) fn has_verified(&self, request: &Command, client: &str) -> bool {
+        let authorized = self.authorize(request, client, AccessRight::Connect);
+        matches!(authorized, Some(Ok(Authorized { method: AuthMethod::Signature, .. })))
+    }
+
+    /// Signs `probe` as the sender of `request`, if the rules have verified that sender's signature.
+    pub(crate) fn sign_as_sender(
+        &self,
+        mut probe: Command,
+        request: &Command,
+        client: &str,
+    ) -> Option<Command> {
+        let rules = self.rules.as_ref()?.load();
+        rules.identify(request, client_ip(client)).ok()??.sign(&mut probe);
+        Some(probe)
+    }
+
     /// Whether the rules list the proxy's account without the permissions for this send.
     pub(crate) fn denies_own_account(&self, send: &Command) -> bool {
         let (Some(rules), Some(own)) = (&self.rules, &self.account) else { return false };

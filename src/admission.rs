@@ -13,6 +13,7 @@
 
 mod levels;
 mod limits;
+mod probes;
 mod rejection;
 mod signing;
 
@@ -20,16 +21,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::probes::PrivateConnection;
 pub(crate) use self::rejection::Rejection;
 use self::signing::SigningFacts;
-use crate::acl::signature::ACCESS_KEY;
 use crate::acl::{AccessRight, Acl, Grant, Signer};
 use crate::config::adoption::{Adoption, Mode};
 use crate::intercept::decide::is_system_topic;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::StoredSize;
 use crate::metrics::why;
-use crate::remoting::code::request::{QUERY_MESSAGE, RECALL_MESSAGE};
+use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
@@ -95,6 +96,7 @@ pub(crate) struct Admission {
     pub(crate) state: Option<Arc<BrokerMetadata>>,
     /// The client's address and port.
     pub(crate) client: String,
+    pub(crate) private: PrivateConnection,
 }
 
 impl Admission {
@@ -133,7 +135,7 @@ impl Admission {
         };
         let right = match action {
             AdmissionAction::Read if request.header.code == QUERY_MESSAGE => AccessRight::Topic,
-            // Brokers require no topic permission for these either.
+            // ACL 1.0 requires no topic permission for these either.
             AdmissionAction::Read | AdmissionAction::Commit => AccessRight::Connect,
             AdmissionAction::Hold { .. }
             | AdmissionAction::ReadLevels
@@ -215,16 +217,8 @@ impl Admission {
                     "ACL is enabled, and authorizing a send that cancels or replaces messages needs the broker's rules (--acl file)",
                 ));
             }
-            // A query is forwarded, so the broker checks its topic itself.
-            BrokerAclMode::Enforced(_) if request.header.code != RECALL_MESSAGE => {
-                state.signatures.verify(request).await
-            }
-            BrokerAclMode::Enforced(_) => {
-                let probe = &state.signatures;
-                let (topic, signature) =
-                    tokio::join!(probe.verify_publisher(request), probe.verify(request));
-                topic.and(signature)
-            }
+            BrokerAclMode::Enforced(_) if config.has_acl_v2 => self.verify_v2(state, request).await,
+            BrokerAclMode::Enforced(_) => self.verify_v1(state, request).await,
         };
         match verified {
             Ok(()) => Ok(Signer::Sender),
@@ -245,7 +239,7 @@ impl Admission {
         if !config.has_acl_v2 {
             return Ok(());
         }
-        let verdict = Box::pin(state.signatures.authorize_v2(request)).await;
+        let verdict = Box::pin(self.verify_v2(state, request)).await;
         verdict.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 
@@ -270,23 +264,6 @@ impl Admission {
             is_commit: matches!(action, AdmissionAction::Commit),
         }
         .choose()
-    }
-
-    /// `--acl probe`: the broker verifies the sender's signature.
-    async fn check_signature(
-        &self,
-        state: &BrokerMetadata,
-        send: &Command,
-        config: &BrokerConfig,
-    ) -> Result<(), Rejection> {
-        if !self.acl.probes || config.acl == BrokerAclMode::Disabled {
-            return Ok(());
-        }
-        let key = send.header.ext.get(ACCESS_KEY).map_or(&[][..], |key| key);
-        let host = self.client.rsplit_once(':').map_or("", |(host, _)| host);
-        let sender = Bytes::from([key, b"@", host.as_bytes()].concat());
-        let verified = state.signatures.verify_sender(sender, send).await;
-        verified.map_err(|err| Rejection::from_probe(err, &self.broker.name))
     }
 
     fn check_transactions(&self, kind: BrokerKind) -> Result<(), Rejection> {

@@ -45,7 +45,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::compat::{Door, Parts, Shared};
 use crate::acl::Acl;
-use crate::admission::Admission;
+use crate::admission::{Admission, PrivateConnection};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
@@ -252,6 +252,7 @@ impl SessionShared {
             state: self.brokers.as_ref().map(|brokers| brokers.get(&broker)),
             broker,
             client,
+            private: PrivateConnection::default(),
         }
     }
 

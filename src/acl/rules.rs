@@ -209,6 +209,12 @@ impl AclRules {
 }
 
 impl AclAccount {
+    /// Call it only after [`AclRules::identify`], which has shown that all secrets are the same.
+    pub(super) fn sign(&self, request: &mut Command) {
+        let AccountDefinition { access_key, secret, .. } = &self.definitions[0];
+        secret.sign(access_key, request);
+    }
+
     fn allows(&self, action: AclAction, resource: &str) -> bool {
         self.definitions.iter().all(|definition| definition.allows(action, resource))
     }

@@ -168,7 +168,7 @@ impl LocalRequests {
         let response = match request.header.code {
             request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
             request::CONSUME_MESSAGE_DIRECTLY => {
-                self.consume_directly(request, admitted.signer.grant()).await
+                self.consume_directly(request, origin, admitted.signer.grant()).await
             }
             _ => self.view(request, origin, admitted.signer.grant()).await,
         };
@@ -182,12 +182,13 @@ impl LocalRequests {
         request: Command,
         origin: &RequestOrigin,
     ) -> Option<Command> {
-        self.call_broker(&origin.address, request, None, QUERY_TIMEOUT.get()).await
+        self.call_broker(origin, &origin.address, request, None, QUERY_TIMEOUT.get()).await
     }
 
     /// Calls a broker on behalf of a client. Returns `None` if there is no response.
     async fn call_broker(
         &self,
+        origin: &RequestOrigin,
         broker: &str,
         request: Command,
         grant: Option<Grant>,
@@ -196,8 +197,8 @@ impl LocalRequests {
         let call = async {
             let client = match request.header.code {
                 // Use a dedicated connection, because an oversized response closes it.
-                request::QUERY_MESSAGE => self.parts.pool.own(broker).await?,
-                _ => self.parts.pool.client(broker).await?,
+                request::QUERY_MESSAGE => self.parts.pool.connect_for_client(broker).await?,
+                _ => origin.admission.connection(&self.parts.pool, broker, &request).await?,
             };
             client.call(client.sign(request, grant), timeout).await
         };

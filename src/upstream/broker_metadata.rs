@@ -23,7 +23,7 @@ use super::nameservers::NameServers;
 use super::new_topics::NewTopics;
 use super::pool::Pool;
 use super::reachability::Reachability;
-use super::signature_probe::SignatureProbe;
+use super::signature_probe::VerifiedSenders;
 use super::size_probe::SizeProbe;
 use super::topic_probe::TopicCache;
 use crate::config::format_levels;
@@ -52,7 +52,9 @@ pub(crate) struct BrokerRegistry {
 pub(crate) struct BrokerMetadata {
     pub(crate) config: Arc<ConfigCache>,
     pub(crate) topics: Arc<TopicCache>,
-    pub(crate) signatures: SignatureProbe,
+    pub(crate) senders: VerifiedSenders,
+    pub(crate) cluster: Cluster,
+    pub(crate) pool: Pool,
     pub(crate) sizes: SizeProbe,
     reachability: Arc<Mutex<Reachability>>,
     /// Whether a client has connected to its port since the start.
@@ -117,7 +119,9 @@ impl BrokerRegistry {
                     pool,
                     new_topics,
                 )),
-                signatures: SignatureProbe::new(&broker.name, cluster, pool),
+                senders: VerifiedSenders::new(),
+                cluster: cluster.clone(),
+                pool: pool.clone(),
                 reachability: Arc::default(),
                 has_clients: AtomicBool::new(false),
                 sizes: SizeProbe::new(&broker.name, cluster, pool),

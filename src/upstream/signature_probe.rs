@@ -11,17 +11,19 @@ use dashmap::DashMap;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::cluster::Cluster;
-use super::pool::Pool;
+use super::client::Client;
 use crate::acl;
-use crate::remoting::code::request::{GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE, SEND_MESSAGE};
+use crate::remoting::code::request::{
+    CONSUME_MESSAGE_DIRECTLY, END_TRANSACTION, GET_BROKER_RUNTIME_INFO, RECALL_MESSAGE,
+    SEND_MESSAGE, VIEW_MESSAGE_BY_ID,
+};
 use crate::remoting::code::response::{
     ILLEGAL_OPERATION, MESSAGE_ILLEGAL, REQUEST_CODE_NOT_SUPPORTED, SUCCESS, SYSTEM_ERROR,
     TOPIC_NOT_EXIST,
 };
 use crate::remoting::command::Command;
 use crate::remoting::header::ExtFields;
-use crate::remoting::send::{SIGNATURE, SendField, is_send};
+use crate::remoting::send::{RETRY_PREFIX, SIGNATURE, Send, SendField, is_send};
 use crate::util::slowdown::RequestTimeout;
 
 const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
@@ -29,7 +31,8 @@ const WRONG_SIGNATURE: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const UNASSIGNED_CODE: i32 = 9_999;
 /// The prefix of `RecallMessageProcessor`'s errors. One of them has the same code as an ACL denial.
 const RECALL_REMARK_PREFIX: &str = "recall failed";
-const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_200);
+/// Clients wait for 3 s, so a pause of the broker that a plain send survives fails no probe.
+const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_700);
 /// How long a verified sender is not probed again.
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const MAX_CACHED_SENDERS: usize = 10_000;
@@ -50,56 +53,58 @@ pub(crate) enum ProbeError {
     Unknown,
 }
 
-/// Probes one broker.
-pub(crate) struct SignatureProbe {
-    broker: String,
-    cluster: Cluster,
-    pool: Pool,
-    /// When each sender was last verified.
+/// The senders that one broker has verified recently.
+pub(crate) struct VerifiedSenders {
     verified: DashMap<Bytes, Instant>,
     /// One probe at a time for each sender, chosen by its hash.
     probes: [Semaphore; MAX_CONCURRENT_PROBES],
 }
 
-impl SignatureProbe {
-    pub(super) fn new(broker: &str, cluster: &Cluster, pool: &Pool) -> Self {
-        Self {
-            broker: broker.to_owned(),
-            cluster: cluster.clone(),
-            pool: pool.clone(),
-            verified: DashMap::new(),
-            probes: std::array::from_fn(|_| Semaphore::new(1)),
-        }
+impl VerifiedSenders {
+    pub(super) fn new() -> Self {
+        Self { verified: DashMap::new(), probes: std::array::from_fn(|_| Semaphore::new(1)) }
     }
 
-    /// Verifies a send, unless `sender` (access key and host) was verified recently.
-    pub(crate) async fn verify_sender(
+    /// Runs `verify`, unless `sender` has passed it recently.
+    pub(crate) async fn check(
         &self,
         sender: Bytes,
-        send: &Command,
+        verify: impl Future<Output = Result<(), ProbeError>>,
     ) -> Result<(), ProbeError> {
         let is_cached = || self.verified.get(&sender).is_some_and(|at| at.elapsed() < CACHE_TTL);
         if is_cached() {
             return Ok(());
         }
-        let probe = async {
+        with_timeout(async {
             // The rest of a burst waits here, and then finds the result in the cache.
             let _permit = self.probes[self.verified.hash_usize(&sender) % MAX_CONCURRENT_PROBES]
                 .acquire()
                 .await;
             if !is_cached() {
-                self.verify(send).await?;
+                verify.await?;
                 if self.verified.len() >= MAX_CACHED_SENDERS {
                     self.verified.clear();
                 }
                 self.verified.insert(sender.clone(), Instant::now());
             }
             Ok(())
-        };
-        Box::pin(timeout(PROBE_TIMEOUT.get(), probe)).await.unwrap_or(Err(ProbeError::Unknown))
+        })
+        .await
     }
+}
 
-    /// Verifies the signature of this request.
+/// Limits the time for connecting and for all probes of one request.
+pub(crate) async fn with_timeout(
+    probes: impl Future<Output = Result<(), ProbeError>>,
+) -> Result<(), ProbeError> {
+    Box::pin(timeout(PROBE_TIMEOUT.get(), probes)).await.unwrap_or(Err(ProbeError::Unknown))
+}
+
+/// Sends probes on one connection.
+pub(crate) struct SignatureProbe(pub(crate) Client);
+
+impl SignatureProbe {
+    /// Asks a broker with ACL 1.0 to verify the signature of this request.
     pub(crate) async fn verify(&self, request: &Command) -> Result<(), ProbeError> {
         let mut control = request.clone();
         control.header.ext.set(SIGNATURE.into(), WRONG_SIGNATURE.into());
@@ -113,28 +118,46 @@ impl SignatureProbe {
         }
     }
 
-    /// Verifies that the signer of a recall may publish to its topic. Sent as a message, a recall
-    /// passes the ACL check and then fails for its missing fields.
-    pub(crate) async fn verify_publisher(&self, recall: &Command) -> Result<(), ProbeError> {
-        if ["queueId", "defaultTopic"].iter().any(|field| recall.header.ext.get(field).is_some()) {
-            let remark = "a recall request must not have the fields of a send".to_owned();
+    /// Verifies that the signer of a request may publish to its `topic`. Sent as a message, the
+    /// request passes the ACL check and then fails for its missing fields.
+    pub(crate) async fn verify_publisher(&self, request: &Command) -> Result<(), ProbeError> {
+        if ["queueId", "defaultTopic"].iter().any(|it| request.header.ext.get(it).is_some()) {
+            let remark = "this request must not have the fields of a send".to_owned();
             return Err(ProbeError::Denied { code: MESSAGE_ILLEGAL, remark });
         }
         let passed = [SUCCESS, SYSTEM_ERROR, MESSAGE_ILLEGAL, TOPIC_NOT_EXIST];
-        self.send_as(SEND_MESSAGE, recall.clone(), &passed).await
+        self.send_as(SEND_MESSAGE, request.clone(), &passed).await
     }
 
-    /// Asks a broker with ACL 2.0 whether it knows the signer of a request. For a send or a recall,
-    /// the signer must also be allowed to publish to the topic. The result is not cached.
+    /// Asks a broker with ACL 2.0 whether it knows the signer of a request.
+    pub(crate) async fn authenticate_v2(&self, request: &Command) -> Result<(), ProbeError> {
+        self.send_as(UNASSIGNED_CODE, request.clone(), &[REQUEST_CODE_NOT_SUPPORTED]).await
+    }
+
+    /// Asks a broker with ACL 2.0 whether it would allow this request. The permissions are those of
+    /// its `DefaultAuthorizationContextBuilder`.
     pub(crate) async fn authorize_v2(&self, request: &Command) -> Result<(), ProbeError> {
-        let topic_field = match request.header.code {
-            RECALL_MESSAGE => "topic",
-            code if is_send(request) => SendField::Topic.key(code),
-            _ => {
-                let passed = [REQUEST_CODE_NOT_SUPPORTED];
-                return self.send_as(UNASSIGNED_CODE, request.clone(), &passed).await;
+        let has = |field| request.header.ext.get(field).is_some_and(|it| !it.is_empty());
+        match request.header.code {
+            // The broker has no message at a held message's offset, so these have no effect.
+            code @ (VIEW_MESSAGE_BY_ID | CONSUME_MESSAGE_DIRECTLY) => {
+                self.send_as(code, request.clone(), &[SUCCESS, SYSTEM_ERROR]).await
             }
-        };
+            // From `short_send`. It needs `Sub` on the group instead of `Pub` on the topic.
+            SEND_MESSAGE if has("group") && !has("queueId") => self.verify_publisher(request).await,
+            code if is_send(request) => self.recall(request, SendField::Topic.key(code)).await,
+            RECALL_MESSAGE | END_TRANSACTION if has("topic") => {
+                match self.recall(request, "topic").await {
+                    Err(ProbeError::Unsupported) => self.verify_publisher(request).await,
+                    result => result,
+                }
+            }
+            // A query is forwarded, so the broker checks its topic itself.
+            _ => self.authenticate_v2(request).await,
+        }
+    }
+
+    async fn recall(&self, request: &Command, topic_field: &str) -> Result<(), ProbeError> {
         let response = self.call(RECALL_MESSAGE, as_recall(request, topic_field)).await?;
         match response.header.code {
             REQUEST_CODE_NOT_SUPPORTED => Err(ProbeError::Unsupported),
@@ -149,13 +172,21 @@ impl SignatureProbe {
 
     async fn call(&self, code: i32, mut request: Command) -> Result<Command, ProbeError> {
         request.header.code = code;
-        let exchange = async {
-            let client = self.pool.client(&self.cluster.master(&self.broker)?).await.ok()?;
-            client.call(request, PROBE_TIMEOUT.get()).await.ok()
-        };
-        let response = timeout(PROBE_TIMEOUT.get(), exchange).await.ok().flatten();
-        response.ok_or(ProbeError::Unknown)
+        self.0.call(request, PROBE_TIMEOUT.get()).await.map_err(|_| ProbeError::Unknown)
     }
+}
+
+/// An unsigned send with only the fields that decide which permission ACL 2.0 requires.
+pub(crate) fn short_send(send: Send<'_>, request: &Command) -> Command {
+    let mut short = Command::request(SEND_MESSAGE, &[], Bytes::new());
+    let topic = Bytes::copy_from_slice(send.topic());
+    if topic.starts_with(RETRY_PREFIX.as_bytes()) {
+        let field = if request.header.code == SEND_MESSAGE { "group" } else { "a" };
+        let group = request.header.ext.get(field).filter(|it| !it.trim_ascii().is_empty());
+        short.header.ext.set("group".into(), group.unwrap_or(&topic).clone());
+    }
+    short.header.ext.set("topic".into(), topic);
+    short
 }
 
 /// `passed`: the response codes that show that the request got past the ACL check.

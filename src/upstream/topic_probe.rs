@@ -146,6 +146,11 @@ impl Prober for TopicProber {
             _ => return None,
         }
         let client = self.pool.client(&address).await.ok()?;
+        if grant.is_none() && client.broker_config(RETRY_TIMEOUT.get()).await.ok()?.has_acl_v2 {
+            // The broker would deny the probe, and may then deny that sender's deliveries too.
+            self.on_accepted_unverified(topic);
+            return Some(ProbeVerdict::Accepted);
+        }
         let request = client.sign(probe_request(send)?, *grant);
         let response = client.call(request, RETRY_TIMEOUT.get()).await.ok()?;
         let code = response.header.code;

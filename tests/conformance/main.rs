@@ -3,7 +3,8 @@
 //! clients and a stock broker, and the `ledger` compares every acknowledgement with what a stock
 //! consumer reads over a direct connection.
 //!
-//! Run it with `./tests/run.sh conformance`. `./tests/run.sh --all` runs only 4.8.0 with DLedger.
+//! Run it with `./tests/run.sh conformance`. `./tests/run.sh --all` runs only 4.8.0 with DLedger,
+//! and `permissions`.
 //!
 //! Variables, each prefixed with `ROCKETMQ_TIMER_PROXY_TEST_`:
 //!
@@ -33,9 +34,13 @@ mod interop {
 mod ledger;
 mod matrix;
 mod page;
+mod permissions;
 mod proxy;
 mod results;
 mod stock;
+#[path = "../combination/wire.rs"]
+#[allow(dead_code, reason = "shared with the combination tests")]
+mod wire;
 
 use std::time::Duration;
 

@@ -58,6 +58,13 @@ impl Proxy {
         self.process.lock().unwrap().log()
     }
 
+    /// Restarts the proxy with the timeouts of a release.
+    pub(crate) fn use_short_timeouts(&self) {
+        let mut process = self.process.lock().unwrap();
+        process.settings.has_short_timeouts = true;
+        process.restart();
+    }
+
     /// Kills the proxy, and starts it again with an empty data directory.
     pub(crate) fn lose_disk(&mut self) {
         let process = self.process.get_mut().unwrap();

@@ -129,6 +129,11 @@ impl Stock {
         start_broker(&options(self.combination), &self.namesrv, name)
     }
 
+    /// Sends a signal to the master.
+    pub(crate) fn signal(&self, name: &str) {
+        self.brokers[0].process.as_ref().unwrap().signal(name);
+    }
+
     pub(crate) fn kill_namesrv(&self) {
         self.namesrv_process.signal("KILL");
     }

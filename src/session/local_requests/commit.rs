@@ -259,9 +259,10 @@ impl LocalRequests {
         address: &str,
         timeout: Duration,
     ) -> Result<(), CommitError> {
-        let client = self.parts.pool.client(address).await.map_err(CommitError::retry)?;
         let request = &commit.request;
         let admission = &commit.admission;
+        let client = admission.connection(&self.parts.pool, address, request).await;
+        let client = client.map_err(CommitError::retry)?;
         let key = &commit.key;
         let grant = admission.read_grant(request);
         let half = fetch_half(&client, commit, grant, timeout).await?;

@@ -47,6 +47,7 @@ impl LocalRequests {
     pub(super) async fn fetch_delivered(
         &self,
         history: &HistoryRecord,
+        origin: &RequestOrigin,
         grant: Option<Grant>,
     ) -> Option<Delivered> {
         let details = history.details.as_ref()?;
@@ -61,7 +62,8 @@ impl LocalRequests {
         let pull = [&position[..], &IMMEDIATE_PULL_FIELDS].concat();
         let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
         let broker = self.parts.cluster.master(text(&details.broker)?)?;
-        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
+        let response =
+            self.call_broker(origin, &broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
         let message = BrokerMessage::read(&response.body)?;
         (response.header.code == SUCCESS && is_delivery_of(history, &message))
             .then_some(Delivered { broker, message })
@@ -104,6 +106,7 @@ impl LocalRequests {
     pub(super) async fn consume_directly(
         &self,
         request: &Command,
+        origin: &RequestOrigin,
         grant: Option<Grant>,
     ) -> Command {
         let error_response = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
@@ -119,7 +122,7 @@ impl LocalRequests {
             ));
         }
         let delivered = match &timer.history {
-            Some(history) => self.fetch_delivered(history, grant).await,
+            Some(history) => self.fetch_delivered(history, origin, grant).await,
             None => None,
         };
         let Some(Delivered { broker, message }) = delivered else {
@@ -129,7 +132,7 @@ impl LocalRequests {
         push.header.ext.set(MESSAGE_ID_FIELD.into(), id.clone().into());
         // Never signed with the proxy's account: the broker passes all fields on to the consumer,
         // which would get that account's signature of values that the client chose.
-        match self.call_broker(&broker, push, None, QUERY_TIMEOUT.get()).await {
+        match self.call_broker(origin, &broker, push, None, QUERY_TIMEOUT.get()).await {
             Some(response) if is_denial(response.header.code, &response.remark()) => {
                 error_response(&format!(
                     "ACL is enabled, so the request must be signed with the broker's id for the \

@@ -51,7 +51,7 @@ impl LocalRequests {
         };
         let body = match &timer.history {
             Some(history) => {
-                self.fetch_delivered(history, grant).await.and_then(|it| it.encode(origin))
+                self.fetch_delivered(history, origin, grant).await.and_then(|it| it.encode(origin))
             }
             None => self.encode_held(&timer, origin).await.ok().flatten(),
         };
@@ -86,7 +86,7 @@ impl LocalRequests {
     ) -> Command {
         let held = timeout(HELD_SEARCH_TIMEOUT.get(), self.held_messages(request, origin));
         let response =
-            self.call_broker(&origin.address, request.clone(), None, QUERY_TIMEOUT.get());
+            self.call_broker(origin, &origin.address, request.clone(), None, QUERY_TIMEOUT.get());
         let (response, held) = tokio::join!(response, held);
         let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));
         let held = held.ok().and_then(Result::ok);
