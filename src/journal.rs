@@ -48,6 +48,7 @@ mod service;
 mod setup;
 mod status;
 mod store_adapter;
+mod superseded;
 mod supervisor;
 mod tail;
 mod topic_routes;

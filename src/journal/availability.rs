@@ -13,8 +13,9 @@ use crate::net::fence::Fence;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A send arrived after all of this proxy's leases had expired. A standby may be confirming
-/// changes, and the journal would not show whether they came before or after the send.
+/// A send arrived after all of this proxy's leases had expired, or after a takeover of its queue. A
+/// standby may be confirming changes, and the journal would not show whether they came before or
+/// after the send.
 pub(crate) struct CutOff;
 
 impl Journal {
@@ -29,7 +30,7 @@ impl Journal {
         if queue.outbox.lock().is_writable() {
             return Ok(());
         }
-        let is_cut_off = self.is_cut_off();
+        let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
         let deadline = since_boot() + self.context.settings.wait;
         while queue.outbox.lock().expects_lease(deadline) {
             sleep(POLL_INTERVAL).await;
@@ -38,9 +39,32 @@ impl Journal {
         if is_cut_off && !is_writable { Err(CutOff) } else { Ok(()) }
     }
 
-    /// Whether this proxy has lost all its leases while a peer can serve its clients.
+    /// Whether this proxy should leave its clients to a peer that can serve them.
     pub(crate) fn is_cut_off_while_peer_serves(&self) -> bool {
-        self.context.parts.peers.serving_peer().is_some() && self.is_cut_off()
+        self.context.parts.peers.serving_peer().is_some() && self.is_cut_off_from_any()
+    }
+
+    /// Whether this proxy has lost all its leases, or cannot reach a broker that a peer can.
+    pub(crate) fn is_cut_off_from_any(&self) -> bool {
+        let queues = self.queues.of_journal(&self.context.settings.name);
+        self.is_cut_off() || queues.iter().any(|queue| self.is_cut_off_from(&queue.broker))
+    }
+
+    /// Whether a peer owns this proxy's queue on a broker that this proxy cannot reach.
+    fn is_cut_off_from(&self, broker: &str) -> bool {
+        let queue = self.queues.of_lane(broker);
+        queue.superseded.is_set() && queue.report.lock().problem.is_some()
+    }
+
+    pub(super) fn update_superseded(&self, queue: &Queue) {
+        let has_lost_lease = {
+            let outbox = queue.outbox.lock();
+            *outbox.mode() == Mode::Journaled && outbox.lease_period().is_none()
+        };
+        let peers = &self.context.parts.peers;
+        queue
+            .superseded
+            .set(has_lost_lease && peers.is_owned_by_peer(&queue.journal, queue.hash()));
     }
 
     /// Whether a standby may be confirming changes without this proxy.
@@ -55,7 +79,7 @@ impl Journal {
     }
 
     /// Whether this process has had leases on its own queues, and all of them have run out.
-    pub(crate) fn is_cut_off(&self) -> bool {
+    fn is_cut_off(&self) -> bool {
         let queues = self.queues.of_journal(&self.context.settings.name);
         let claimed = queues.iter().filter(|queue| queue.mode() == Mode::Journaled);
         let lease_end_ms = claimed.filter_map(|queue| queue.outbox.lock().lease_end_ms()).max();

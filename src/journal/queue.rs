@@ -10,6 +10,7 @@ use dashmap::DashMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::broker_facts::BrokerFacts;
 use super::connection::topic_of;
@@ -18,6 +19,7 @@ use super::header::{EntryHeader, EntryKind};
 use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
+use super::superseded::Superseded;
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
@@ -42,6 +44,7 @@ pub(super) struct Queue {
     /// Wakes the worker.
     pub(super) wakeup: Notify,
     pub(super) report: Mutex<Report>,
+    pub(super) superseded: Superseded,
     /// Set while this proxy follows or loads the queue.
     pub(super) copies: ArcSwapOption<Copies>,
     /// The copies from before the queue lost entries, while the worker keeps them.
@@ -108,7 +111,7 @@ pub(super) struct Report {
     pub(super) is_load_deferred: bool,
     /// The load did not finish, and the queue cannot be read to recover the remaining messages.
     pub(super) is_load_interrupted: bool,
-    /// Why a forced redirect cannot take the messages to its target's queue.
+    /// The result of the last attempt to take the messages to the target of a permanent redirect.
     pub(super) reassignment_problem: Option<String>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
@@ -178,6 +181,11 @@ impl Report {
 impl Queue {
     pub(super) fn topic(&self) -> String {
         topic_of(&self.journal)
+    }
+
+    /// Identifies the queue within its journal in a [`crate::api::journal::JournalScope`].
+    pub(super) fn hash(&self) -> u64 {
+        xxh3_64(self.broker.as_bytes())
     }
 
     pub(super) fn is_own(&self) -> bool {
@@ -313,6 +321,7 @@ impl Queues {
             outbox: Mutex::default(),
             wakeup: Notify::new(),
             report: Mutex::default(),
+            superseded: Superseded::default(),
             copies: ArcSwapOption::empty(),
             old_copies: Mutex::default(),
             saved_copies: Mutex::default(),
@@ -443,6 +452,10 @@ impl Replicator for Queues {
             })
         };
         self.all().iter().filter_map(of_queue).collect()
+    }
+
+    fn is_superseded(&self, lane: &LaneKey) -> bool {
+        self.by_lane.get(&lane.broker).is_some_and(|queue| queue.superseded.is_set())
     }
 
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {

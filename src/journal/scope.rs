@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_64;
-
 use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
@@ -37,7 +35,7 @@ struct Shares {
 
 impl Shares {
     fn add(&mut self, queue: &Queue, state: QueueState) {
-        let id = xxh3_64(queue.broker.as_bytes());
+        let id = queue.hash();
         match state {
             QueueState::Owned => self.queues.owned.insert(id),
             QueueState::Unused if !queue.is_own() => false,
@@ -68,11 +66,16 @@ impl Shares {
     }
 }
 
+/// Increases whenever the store may stop showing the queue's messages.
+fn changes_of(queue: &Queue) -> u64 {
+    queue.outbox.lock().mode_changes + queue.superseded.changes()
+}
+
 /// Builds a check for whether the queue has left `state` during a request.
 fn miss_check_for(
     queue: &Arc<Queue>,
     state: QueueState,
-    (lease_period, mode_changes): (Option<u64>, u64),
+    (lease_period, changes): (Option<u64>, u64),
 ) -> Option<MissCheck> {
     let queue = Arc::clone(queue);
     match state {
@@ -82,7 +85,7 @@ fn miss_check_for(
         })),
         // The worker may find another owner, and remove the messages.
         QueueState::Owned | QueueState::Stored => {
-            Some(Box::new(move || queue.outbox.lock().mode_changes != mode_changes))
+            Some(Box::new(move || changes_of(&queue) != changes))
         }
         _ => None,
     }
@@ -114,9 +117,10 @@ impl Journal {
             if extent == Extent::Names { self.queues.unreachable() } else { Vec::new() };
         for queue in queues {
             let journal = queue.journal.clone();
-            let (lease_period, has_lapsed, mode_changes) = {
+            let changes = changes_of(&queue);
+            let (lease_period, has_lapsed) = {
                 let outbox = queue.outbox.lock();
-                (outbox.lease_period(), outbox.has_lapsed(), outbox.mode_changes)
+                (outbox.lease_period(), outbox.has_lapsed())
             };
             let load = searchable.extract_if(.., |it| it.lane_broker() == queue.lane_broker).next();
             // The dispatcher cannot tell that an unloaded message is late.
@@ -139,7 +143,7 @@ impl Journal {
             {
                 checks.push((journal.clone(), Box::new(move || load.has_missed())));
             }
-            if let Some(check) = miss_check_for(&queue, state, (lease_period, mode_changes)) {
+            if let Some(check) = miss_check_for(&queue, state, (lease_period, changes)) {
                 checks.push((journal.clone(), check));
             }
             journals.entry(journal.clone()).or_default().add(&queue, state);
@@ -159,6 +163,8 @@ impl Journal {
         let mode = queue.mode();
         if self.lacks_acknowledged(queue) {
             return QueueState::Followed;
+        } else if queue.superseded.is_set() {
+            return QueueState::Changing;
         }
         let is_unused = self.is_unused(queue);
         let has_copies = queue.copies.load().is_some();

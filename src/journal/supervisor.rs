@@ -96,6 +96,7 @@ impl Supervisor {
             let queues = self.journal.queues.all();
             for queue in &queues {
                 queue.outbox.lock().expire_waiters(now);
+                self.journal.update_superseded(queue);
             }
             if now >= next_metrics {
                 next_metrics = now + METRICS_INTERVAL;

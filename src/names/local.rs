@@ -93,7 +93,14 @@ impl NameService {
         };
         result.include(running);
         if let Some(newest) = newest.filter(|_| search.wants_survivor) {
-            result.survivor = Box::pin(self.as_survivor(newest)).await;
+            let lane = &newest.held.hold.lane;
+            // Without the lease, a standby may have delivered or cancelled the message.
+            if self.journal.as_ref().is_some_and(|journal| journal.may_be_replaced(&lane.broker)) {
+                let broker = lane.broker_name();
+                result.undecided = Some(format!("the journal on {broker} cannot be written"));
+            } else {
+                result.survivor = Box::pin(self.as_survivor(newest)).await;
+            }
         }
         if let Some((journal, newest)) =
             self.journal.as_ref().zip(newest).filter(|_| search.wants_floor)

@@ -177,7 +177,8 @@ impl Store {
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
         let wanted = || LookupNames::new(ids.iter().flatten().copied(), names.iter().copied());
         self.load_matches(wanted).await;
-        self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await
+        let found = self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await?;
+        Ok(found.into_iter().filter(|(_, it)| self.is_current(&it.held)).collect())
     }
 
     /// Like [`Store::find_all`], but skips corrupt records, which are never delivered.
@@ -277,8 +278,8 @@ impl Store {
         while found.len() < limit {
             let wanted = limit - found.len();
             let page = self.scan(Scan::new(filter, cursor, wanted.max(losses.len()))).await?;
-            let messages = page.messages.into_iter().take(wanted);
-            found.extend(messages.map(|(lsn, held)| Found { lsn, held }));
+            let messages = page.messages.into_iter().filter(|(_, held)| self.is_current(held));
+            found.extend(messages.take(wanted).map(|(lsn, held)| Found { lsn, held }));
             losses.extend(page.losses);
             losses.truncate(MAX_LISTED_LOSSES);
             let Some(next) = page.next else { break };

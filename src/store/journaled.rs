@@ -47,6 +47,16 @@ impl Store {
         }
     }
 
+    /// False for a stale copy, which lookups for a user's request must skip.
+    pub(super) fn is_current(&self, held: &Held) -> bool {
+        !self.shared.replicator.as_ref().is_some_and(|it| it.is_superseded(&held.hold.lane))
+    }
+
+    pub(super) fn without_stale(&self, mut records: Vec<Found>) -> Vec<Found> {
+        records.retain(|it| self.is_current(&it.held));
+        records
+    }
+
     /// See [`super::Replicator::find_unreachable`].
     pub(crate) async fn find_unreachable(&self, names: impl Fn() -> LookupNames) -> HashSet<u64> {
         match self.shared.replicator.as_ref().and_then(|it| it.find_unreachable(&names)) {

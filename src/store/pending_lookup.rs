@@ -79,7 +79,7 @@ impl Store {
     ) -> Result<Vec<Found>, LookupError> {
         self.load_matches(|| query.names()).await;
         self.check_reachable(|| query.names()).await?;
-        self.shared.finder.lookup(query, limit).await
+        Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
     }
 
     /// Looks up messages by the hashes of their unique keys, which come from a local or remote
@@ -92,7 +92,7 @@ impl Store {
         let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
         self.load_matches(wanted).await;
         self.check_reachable(wanted).await?;
-        self.shared.finder.find_by_unique_key_hashes(hashes, limit).await
+        Ok(self.without_stale(self.shared.finder.find_by_unique_key_hashes(hashes, limit).await?))
     }
 
     /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
@@ -156,7 +156,8 @@ impl Store {
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
         let can_skip_probes = page.found.is_empty() || (is_one_message && !query.is_name());
         if page.is_last && progress.completed == 0 && can_skip_probes {
-            return Ok(Candidates { open: keep_latest(page.found), ..Candidates::default() });
+            let open = self.without_stale(keep_latest(page.found));
+            return Ok(Candidates { open, ..Candidates::default() });
         }
         let search =
             Search { store: self, query, limit, progress, open: Vec::new(), completed: Vec::new() };
@@ -216,7 +217,8 @@ impl Search<'_> {
     }
 
     fn finish(self) -> Candidates {
-        let Self { query, progress, mut open, mut completed, .. } = self;
+        let Self { store, query, progress, open, mut completed, .. } = self;
+        let mut open = store.without_stale(open);
         if progress.completed > max_completed(query) {
             query.prefer_id(&mut open);
             return Candidates { open, completed: Vec::new(), omitted: progress.completed };

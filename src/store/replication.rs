@@ -107,6 +107,9 @@ pub(crate) trait Replicator: Send + Sync {
 
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 
+    /// Whether another proxy has taken over the lane's messages, so that those here are stale.
+    fn is_superseded(&self, lane: &LaneKey) -> bool;
+
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;

@@ -119,7 +119,7 @@ impl StatusService {
         self.ready_with(&[]).ready
             && self.timers.store.rejection().is_none()
             && !broker_conditions::are_all_unreachable(&masters)
-            && !self.journal.iter().any(|journal| journal.is_cut_off())
+            && !self.journal.iter().any(|journal| journal.is_cut_off_from_any())
     }
 
     /// Whether no master has been reached yet, so that no send can be held. A later outage does not

@@ -17,13 +17,13 @@ mod store;
 mod workload;
 mod world;
 
-use self::faults::{Losses, run};
+use self::faults::{Losses, run, run_with};
 use self::ledger::{Outcome, Violation};
 use self::world::Defect;
 
 const SEEDS: u64 = 9;
 /// One for each event.
-const GROUP_SEEDS: u64 = 15;
+const GROUP_SEEDS: u64 = 16;
 /// The search for a defect ends at the first seed that shows it.
 const MAX_DEFECT_SEEDS: u64 = 60;
 /// Few freezes leave an unjournaled message whose retry is cancelled. This one does.
@@ -37,7 +37,7 @@ fn random_faults_keep_the_guarantees() {
     let mut failed = Vec::new();
     for seed in (0..seeds).map(|index| first_seed.wrapping_add(index)) {
         let losses = Losses::of_seed(seed);
-        let outcome = run(seed, losses, None);
+        let outcome = run_with(seed, losses, None, true);
         if let Some(violation) = &outcome.violation {
             println!("seed {seed}, {losses:?}: {violation:?}");
             failed.push(seed);

@@ -57,6 +57,10 @@ impl Replicator for BlockedJournal {
         None
     }
 
+    fn is_superseded(&self, _: &LaneKey) -> bool {
+        false
+    }
+
     fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
         None
     }

@@ -6,11 +6,12 @@ mod commands;
 mod expiry;
 mod heartbeats;
 mod modes;
+mod network;
 mod order;
 mod peers;
 mod saved_files;
 mod seeded;
-mod sender;
+pub(super) mod sender;
 mod transactions;
 mod upgrade;
 

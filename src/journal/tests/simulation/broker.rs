@@ -165,7 +165,9 @@ impl BrokerConnection {
     fn latency(&self) -> Duration {
         let state = &mut *self.shared.state.lock();
         let frozen_until = state.broker(&self.broker).frozen_until;
-        let cut_for = state.cut_until[self.machine].max(frozen_until).saturating_sub(state.now);
+        let link = state.link_cut_until.get(&(self.machine, self.broker.clone())).copied();
+        let cut_until = state.cut_until[self.machine].max(link.unwrap_or_default());
+        let cut_for = cut_until.max(frozen_until).saturating_sub(state.now);
         let millis = match state.rng.random_range(0..1_000) {
             0 if state.loses_packets => state.rng.random_range(0..5_000),
             1..=5 if state.loses_packets => state.rng.random_range(0..600),

@@ -33,6 +33,8 @@ pub(super) enum Losses {
 enum Fault {
     Freeze,
     Cut,
+    /// Between one machine and one broker.
+    LinkCut,
     Crash,
     Shutdown,
     FullDisk,
@@ -65,6 +67,7 @@ struct Run {
     world: World,
     rng: StdRng,
     losses: Losses,
+    cuts_links: bool,
     /// When each machine's process starts, if it is not running.
     start_at: [Duration; MACHINES],
     /// Earlier copies of the directories of `a` and `b`.
@@ -80,6 +83,16 @@ impl Losses {
 }
 
 pub(super) fn run(seed: u64, losses: Losses, defect: Option<Defect>) -> Outcome {
+    run_with(seed, losses, defect, false)
+}
+
+/// Link cuts are optional, so that the seeds that have found faults keep their meaning.
+pub(super) fn run_with(
+    seed: u64,
+    losses: Losses,
+    defect: Option<Defect>,
+    cuts_links: bool,
+) -> Outcome {
     let mut rng = StdRng::seed_from_u64(seed);
     let replication = if losses == Losses::Disks { Replication::Sync } else { Replication::None };
     let limit = LEASE * [0, 3, 60, 60][usize::try_from(seed / 3 % 4).unwrap()];
@@ -91,6 +104,7 @@ pub(super) fn run(seed: u64, losses: Losses, defect: Option<Defect>) -> Outcome 
         world,
         rng,
         losses,
+        cuts_links,
         start_at: Default::default(),
         backups: Default::default(),
         recovering_since: None,
@@ -120,6 +134,9 @@ impl Run {
         if self.rng.random_ratio(1, 45) {
             let fault = *FAULTS.choose(&mut self.rng).unwrap();
             self.inject(fault);
+        }
+        if self.cuts_links && self.rng.random_ratio(1, 200) {
+            self.inject(Fault::LinkCut);
         }
         if self.rng.random_ratio(1, 3) {
             self.make_request();
@@ -188,6 +205,9 @@ impl Run {
                 self.start_at[machine] = until;
             }
             (Fault::Cut, _) => shared.state.lock().cut_until[machine] = until,
+            (Fault::LinkCut, _) => {
+                shared.state.lock().link_cut_until.insert((machine, broker.to_owned()), until);
+            }
             (Fault::FullDisk, _) => shared.state.lock().full_until[machine] = until,
             (Fault::BrokerRestart, _) => shared.state.lock().broker(broker).restart(until),
             (Fault::BusyBroker, _) => {
@@ -248,7 +268,8 @@ impl Run {
             return;
         }
         let mut state = self.world.shared.state.lock();
-        if state.cut_until.iter().chain(&state.full_until).any(|until| *until > state.now) {
+        let cuts = state.cut_until.iter().chain(state.link_cut_until.values());
+        if cuts.chain(&state.full_until).any(|until| *until > state.now) {
             return;
         }
         let until = state.now + LEASE;

@@ -39,6 +39,8 @@ pub(super) enum Event {
     /// The machine drops all packets.
     Isolation,
     CutOffFromBrokers,
+    /// The machine loses its way to the first broker only.
+    CutOffFromOneBroker,
     FullDisk,
     /// The first broker responds with this code.
     Unreplicated(i32),
@@ -49,7 +51,7 @@ pub(super) enum Event {
     BrokerFreezeDuringStop,
 }
 
-const EVENTS: [Event; 15] = [
+const EVENTS: [Event; 16] = [
     Event::Restart,
     Event::RestartOnEmptyDisk,
     Event::Crash,
@@ -58,6 +60,7 @@ const EVENTS: [Event; 15] = [
     Event::Freeze,
     Event::Isolation,
     Event::CutOffFromBrokers,
+    Event::CutOffFromOneBroker,
     Event::FullDisk,
     Event::Unreplicated(10),
     Event::Unreplicated(11),
@@ -242,6 +245,9 @@ impl Run {
                 shared.state.lock().cut_until[machine] = until;
             }
             Event::CutOffFromBrokers => shared.state.lock().cut_until[machine] = until,
+            Event::CutOffFromOneBroker => {
+                shared.state.lock().link_cut_until.insert((machine, BROKERS[0].to_owned()), until);
+            }
             Event::FullDisk => shared.state.lock().full_until[machine] = until,
             Event::Unreplicated(code) => {
                 shared.state.lock().broker(BROKERS[0]).unreplicated = (code, until);

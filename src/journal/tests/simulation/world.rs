@@ -68,6 +68,8 @@ pub(super) struct State {
     pub(super) has_key_index: bool,
     /// By machine.
     pub(super) cut_until: [Duration; MACHINES],
+    /// Like `cut_until`, between one machine and one broker.
+    pub(super) link_cut_until: BTreeMap<(usize, String), Duration>,
     pub(super) full_until: [Duration; MACHINES],
 }
 
@@ -99,6 +101,7 @@ impl Shared {
             has_key_index: true,
             loses_packets: false,
             cut_until: Default::default(),
+            link_cut_until: BTreeMap::new(),
             full_until: Default::default(),
         };
         Self {

@@ -146,6 +146,7 @@ impl Proxy {
         let (scopes, decided): (Vec<_>, Vec<bool>) =
             remote.into_iter().flatten().chain([local]).unzip();
         *self.app.peer_scopes.lock() = scopes[..scopes.len() - 1].to_vec();
+        self.app.journal.context.parts.peers.set_last_scopes(self.app.peer_scopes.lock().clone());
         let missing =
             Owners { scopes: &scopes, members: &members, is_in_group: true }.missing(silent);
         tracing::debug!(key = change.key, ?missing, ?decided, "round");
@@ -185,14 +186,16 @@ impl Proxy {
 
     /// Returns whether every match has completed in time.
     async fn withdraw(&self, change: &Change) -> bool {
+        let queues = &self.app.journal.queues;
+        let selects = |hold: &Hold| change.selects(hold) && !queues.is_superseded(&hold.lane);
         let mut open = BTreeSet::new();
         {
             let directory = self.app.store.disk.directory.lock();
             let unconfirmed = directory.unconfirmed.values().map(|(held, _)| held);
             let all = directory.messages.values().map(|it| &it.held).chain(unconfirmed);
-            open.extend(all.filter(|held| change.selects(&held.hold)).map(|held| held.id));
+            open.extend(all.filter(|held| selects(&held.hold)).map(|held| held.id));
         }
-        for found in self.app.store.waiting(|hold| change.selects(hold)) {
+        for found in self.app.store.waiting(selects) {
             let message = index_of(&found.held.hold);
             if message >= change.first_later.load(Ordering::Relaxed) {
                 self.shared().ledger.lock().report(Violation::ChangedLaterMessage { message });
