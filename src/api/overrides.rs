@@ -29,8 +29,10 @@ pub(crate) struct RedirectQuery {
     pub(crate) from: String,
     /// The broker to deliver them to instead.
     pub(crate) to: String,
-    /// With `--journal`: reassign the messages to the journal on `to`. If `from` is down, deliver
-    /// them without a lease, which can duplicate them.
+    /// With `--journal`: reassign the messages to the journal on `to`, so that `from` can be removed.
+    pub(crate) permanent: Option<bool>,
+    /// Like `permanent`. If `from` is down, deliver its messages without a lease, which can duplicate
+    /// them.
     pub(crate) force: Option<bool>,
 }
 

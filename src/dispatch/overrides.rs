@@ -45,6 +45,9 @@ pub(crate) struct Overrides {
     /// The redirects that do not wait for a journal's lease: target broker by source broker.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) forced: BTreeMap<String, String>,
+    /// The redirects that move messages to the target's journal: target broker by source broker.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) permanent: BTreeMap<String, String>,
     /// The current name of each renamed broker, by its former name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) renamed: BTreeMap<String, String>,
@@ -91,6 +94,12 @@ impl Overrides {
     /// Whether an operator has redirected this broker's messages with `--force`.
     pub(crate) fn is_forced(&self, broker: &str) -> bool {
         self.forced.get(broker).is_some_and(|to| self.redirects.get(broker) == Some(to))
+    }
+
+    /// Whether an operator has redirected this broker's messages with `--permanent` or `--force`.
+    pub(crate) fn is_permanent(&self, broker: &str) -> bool {
+        let is_current = |to| self.redirects.get(broker) == Some(to);
+        self.permanent.get(broker).is_some_and(is_current) || self.is_forced(broker)
     }
 
     /// Drops expired pauses and old removal records.

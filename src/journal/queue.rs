@@ -112,7 +112,7 @@ pub(super) struct Report {
     /// The load did not finish, and the queue cannot be read to recover the remaining messages.
     pub(super) is_load_interrupted: bool,
     /// The result of the last attempt to take the messages to the target of a permanent redirect.
-    pub(super) reassignment_problem: Option<String>,
+    pub(super) reassignment: Option<Result<(), String>>,
     /// Why compaction or the backfill is paused.
     pub(super) rewrite_problem: Option<String>,
     /// The broker has deleted entries that a recovery would need.

@@ -1,4 +1,4 @@
-//! Finds the queues whose messages a forced redirect takes to another broker's queue.
+//! Finds the queues whose messages a permanent redirect takes to another broker's queue.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use super::outbox::Mode;
 use super::queue::Queue;
 use super::service::Journal;
 use crate::api::journal::Role;
-use crate::dispatch::overrides::Overrides;
+use crate::dispatch::overrides::{Listing, Overrides};
 use crate::shutdown::Stage;
 
 /// A move of messages from an owned queue to this proxy's queue on the target of a redirect.
@@ -23,7 +23,7 @@ impl Journal {
     pub(crate) fn reassignments(&self) -> Vec<Reassignment> {
         let overrides = self.context.parts.overrides.snapshot();
         let of_queue = |source: Arc<Queue>| {
-            let target = self.queues.of_lane(self.forced_target(&source, &overrides)?);
+            let target = self.queues.of_lane(self.permanent_target(&source, &overrides)?);
             let former = self.queues.get(&source.journal, &target.broker);
             let source_mode_changes = mode_changes(&source);
             let target_mode_changes = mode_changes(&target) + mode_changes(&former);
@@ -32,11 +32,29 @@ impl Journal {
         self.queues.all().into_iter().filter_map(of_queue).collect()
     }
 
-    fn forced_target<'a>(&self, queue: &Queue, overrides: &'a Overrides) -> Option<&'a String> {
-        let applies = overrides.is_forced(&queue.broker)
+    fn permanent_target<'a>(&self, queue: &Queue, overrides: &'a Overrides) -> Option<&'a String> {
+        let applies = overrides.is_permanent(&queue.broker)
             && queue.role() == Role::Owner
             && self.context.parts.cluster.master(&queue.broker).is_some();
         overrides.redirects.get(&queue.broker).filter(|_| applies)
+    }
+
+    /// Whether a pass has taken the queue's cancels to the target, and has left no message behind.
+    pub(super) fn is_reassigned(&self, queue: &Queue, overrides: &Overrides) -> bool {
+        self.permanent_target(queue, overrides).is_some()
+            && queue.outbox.lock().is_writable()
+            && queue.report.lock().reassignment == Some(Ok(()))
+    }
+
+    /// Whether the queue's broker may be stopped: its owner has emptied it for a permanent redirect.
+    pub(super) fn is_vacated(queue: &Queue, overrides: &Overrides) -> bool {
+        let is_empty = queue.report.lock().totals.messages == 0
+            && queue.copies.load().as_ref().is_none_or(|copies| copies.len() == 0);
+        let has_ended = match overrides.listing(&queue.journal, &queue.broker) {
+            Some(listing) => listing == Listing::Ended,
+            None => queue.report.lock().is_unused,
+        };
+        overrides.is_permanent(&queue.broker) && has_ended && is_empty
     }
 
     /// Fails with the cause unless messages can be reassigned now.
@@ -54,7 +72,7 @@ impl Journal {
         }
         if self.context.parts.stopping.stage() != Stage::Running {
             Err("the proxy is stopping".to_owned())
-        } else if self.forced_target(source, &overrides) != Some(&target.broker) {
+        } else if self.permanent_target(source, &overrides) != Some(&target.broker) {
             Err("the redirect has changed".to_owned())
         } else if reassignment.has_lost_source() || reassignment.has_lost_target() {
             Err("the journal was interrupted".to_owned())
@@ -71,11 +89,11 @@ impl Journal {
         let overrides = self.context.parts.overrides.snapshot();
         let to = overrides.redirects.get(broker)?;
         self.context.parts.cluster.master(broker).filter(|_| queue.mode() == Mode::Journaled)?;
-        let problem = queue.report.lock().reassignment_problem.clone();
-        Some(match (overrides.is_forced(broker), problem) {
+        let problem = queue.report.lock().reassignment.clone().and_then(Result::err);
+        Some(match (overrides.is_permanent(broker), problem) {
             (false, _) => format!(
                 "keep {broker} until these messages are delivered, or repeat the redirect with \
-                 --force, which reassigns them to the journal on {to}"
+                 --permanent, which reassigns them to the journal on {to}"
             ),
             (true, None) => format!("keep {broker} until these messages are reassigned to {to}"),
             (true, Some(cause)) => {
@@ -111,10 +129,10 @@ impl Reassignment {
         mode_changes(&self.target) + mode_changes(&self.former) != self.target_mode_changes
     }
 
-    pub(crate) fn report(&self, problem: Option<String>) {
+    pub(crate) fn report(&self, result: Result<(), String>) {
         let Queue { journal, broker, report, .. } = &*self.source;
-        let previous = std::mem::replace(&mut report.lock().reassignment_problem, problem.clone());
-        if let Some(cause) = problem.filter(|_| previous.is_none()) {
+        let previous = report.lock().reassignment.replace(result.clone());
+        if let Some(cause) = result.err().filter(|_| !matches!(previous, Some(Err(_)))) {
             tracing::warn!(journal, broker, cause, "cannot reassign messages to another broker");
         }
     }

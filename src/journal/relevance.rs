@@ -45,12 +45,14 @@ impl Journal {
         {
             return true;
         }
+        let is_down = matches!(queue.role(), Role::Waiting | Role::Forced);
+        if is_down && Self::is_vacated(queue, &brokers.overrides) {
+            return false;
+        }
         let is_unused = queue.report.lock().is_unused;
         let listing = brokers.overrides.listing(&queue.journal, &queue.broker);
         match (brokers.masters.get(&queue.broker), listing) {
-            (Some(_), Some(Listing::Dropped)) => {
-                !matches!(queue.role(), Role::Waiting | Role::Forced)
-            }
+            (Some(_), Some(Listing::Dropped)) => !is_down,
             (Some(_), Some(Listing::Ended)) if is_unused && !self.is_configured(&queue.journal) => {
                 false
             }

@@ -132,6 +132,7 @@ impl Journal {
             match overrides.listed_owner(&queue.journal, &queue.broker) {
                 Some(owner) if owner == self.context.settings.name => false,
                 Some(_) => role == Role::Owner && has_lease,
+                None if Self::is_vacated(queue, overrides) => false,
                 None => {
                     let is_claimed = matches!(queue.mode(), Mode::Journaled | Mode::Forced);
                     let left_ms = overrides.listing_ms(&queue.journal, &queue.broker);
@@ -146,8 +147,8 @@ impl Journal {
         queues
     }
 
-    /// The queues whose broker is gone. They may leave the roster if the next count finds them
-    /// empty. `unloaded` has the lanes whose load an earlier process did not finish.
+    /// The queues whose broker is gone or being removed. They may leave the roster if the next count
+    /// finds them empty. `unloaded` has the lanes whose load an earlier process did not finish.
     pub(super) fn abandoned_queues(&self, unloaded: &BTreeSet<String>) -> Vec<Arc<Queue>> {
         let masters = self.context.parts.cluster.masters();
         let overrides = self.context.parts.overrides.snapshot();
@@ -162,6 +163,7 @@ impl Journal {
                 Some(Listing::Ended | Listing::Dropped) => false,
                 None => queue.mode() != Mode::Local,
             };
+            let is_reassigned = self.is_reassigned(queue, &overrides);
             let mode = queue.mode();
             let has_changes = {
                 let outbox = queue.outbox.lock();
@@ -176,7 +178,8 @@ impl Journal {
                 Mode::Local => report.is_unused,
                 Mode::Removing(_) | Mode::Retired => false,
             };
-            is_gone && is_last_owner && has_all_messages && !has_changes && !report.role.is_owner()
+            let is_abandoned = is_reassigned || (is_gone && !report.role.is_owner());
+            is_abandoned && is_last_owner && has_all_messages && !has_changes
         });
         queues
     }
@@ -200,10 +203,14 @@ impl Journal {
     /// After an error, the next count tries again.
     pub(super) async fn unlist_empty(&self, queue: &Queue) {
         let Queue { journal, broker, .. } = queue;
-        // No message that arrives after the count reaches the queue.
+        // A message that has arrived since the count is not outdated.
         queue.report.lock().checked_until_ms = Some(EpochMs::MAX);
         if self.unlist(journal, broker, Listing::Ended).await.is_ok() {
-            tracing::info!(journal, broker, "dropped the empty journal queue of a removed broker");
+            tracing::info!(
+                journal,
+                broker,
+                "dropped the empty journal queue of a broker that is removed or redirected"
+            );
         }
     }
 }

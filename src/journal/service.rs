@@ -198,9 +198,10 @@ impl Journal {
 
     /// The broker whose queue should keep new floors: the most responsive one.
     pub(crate) fn broker_for_floors(&self) -> Option<String> {
+        let overrides = self.context.parts.overrides.snapshot();
         let rank = |queue: &Arc<Queue>| {
             let outbox = queue.outbox.lock();
-            (!outbox.is_writable(), outbox.lag())
+            (!outbox.is_writable(), overrides.is_permanent(&queue.broker), outbox.lag())
         };
         let own = self.queues.of_journal(&self.context.settings.name);
         own.into_iter().min_by_key(rank).map(|queue| queue.broker.clone())

@@ -17,8 +17,12 @@ const NOT_READ: &str = "no broker has a master, so the journal has not been read
 
 impl Journal {
     pub(crate) fn describe(&self) -> Vec<JournalQueue> {
-        let queues = self.reported_queues();
-        let mut rows: Vec<_> = queues.iter().map(|queue| self.describe_queue(queue)).collect();
+        let (queues, overrides) = (self.reported_queues(), self.context.parts.overrides.snapshot());
+        // After a forced redirect, scripts wait for a row without messages.
+        let is_listed =
+            |it: &&Arc<Queue>| !Self::is_vacated(it, &overrides) || overrides.is_forced(&it.broker);
+        let listed = queues.iter().filter(is_listed);
+        let mut rows: Vec<_> = listed.map(|queue| self.describe_queue(queue)).collect();
         if !queues.iter().any(|queue| queue.is_own()) {
             let name = &self.context.settings.name;
             rows.push(JournalQueue {

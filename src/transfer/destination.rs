@@ -21,12 +21,12 @@ pub(super) struct Destinations {
 }
 
 impl Destinations {
-    /// The redirect target of `broker`, if `broker` is missing or declared lost. The message is
+    /// The redirect target of `broker`, if `broker` is missing, lost or being removed. The message is
     /// reassigned permanently, so that the target's journal can protect it. Other redirects apply
     /// only at delivery, and can still be undone.
     pub(super) fn replacement(&self, broker: &str) -> Option<&String> {
         let to = self.overrides.redirects.get(broker)?;
-        let is_gone = !self.masters.contains_key(broker) || self.overrides.is_forced(broker);
+        let is_gone = !self.masters.contains_key(broker) || self.overrides.is_permanent(broker);
         (is_gone && self.masters.contains_key(to)).then_some(to)
     }
 

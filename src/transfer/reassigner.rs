@@ -1,5 +1,5 @@
-//! Moves the messages of a forced redirect to the target's journal, so that their original broker
-//! can be removed.
+//! Moves the messages of a permanent redirect to the target's journal, so that their original
+//! broker can be removed.
 //!
 //! ```text
 //! withdraw ─► hold a replacement for the target ─► its journal has it ─► complete the original
@@ -61,7 +61,7 @@ impl Reassigner {
             let started = Instant::now();
             for reassignment in self.journal.reassignments() {
                 let result = self.run_pass(&reassignment).await;
-                reassignment.report(result.err().map(|err| format!("{err:#}")));
+                reassignment.report(result.map_err(|err| format!("{err:#}")));
             }
             sleep((started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         }
@@ -260,7 +260,7 @@ impl Reassigner {
             && !reassignment.has_lost_source()
             && !reassignment.has_lost_target()
         {
-            reassignment.report(Some(cause));
+            reassignment.report(Err(cause));
             sleep(MIN_PAUSE).await;
         }
         if reassignment.has_lost_target() {

@@ -203,7 +203,7 @@ impl TargetClient {
         }
         for (from, to) in &own.redirects {
             if let Some(to) = missing_redirect(&brokers, from, to) {
-                let query = RedirectQuery { from: from.clone(), to: to.clone(), force: None };
+                let query = RedirectQuery { from: from.clone(), to: to.clone(), ..<_>::default() };
                 requests.push(Request::new(Method::PUT, path::REDIRECTS).query(&query));
             }
         }

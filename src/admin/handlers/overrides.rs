@@ -185,8 +185,12 @@ async fn set_rate(api: &AdminServices, limit: Option<u32>, call: &ApiCall) -> Re
 }
 
 pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSet> {
-    let RedirectQuery { from, to, force } = call.query()?;
-    let is_forced = force == Some(true);
+    let RedirectQuery { from, to, permanent, force } = call.query()?;
+    let value = match (force, permanent) {
+        (Some(true), _) => Override::ForcedRedirect(to.clone()),
+        (_, Some(true)) => Override::PermanentRedirect(to.clone()),
+        _ => Override::Redirect(Some(to.clone())),
+    };
     let from = check_length("from", from, MAX_NAME_BYTES)?;
     if from == to {
         return Err(Problem::of("to", "must differ from the source broker"));
@@ -216,11 +220,9 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
         .chain(api.status.journals().into_iter().map(|queue| queue.broker))
         .collect();
     let name_warning = unknown_source(&from, &to, &known, api.status.journal.is_some());
+    let journal_warning =
+        api.status.journal.as_ref().map(|_| explain_redirect(&from, &value, has_master));
     let local = async {
-        let value = match is_forced {
-            true => Override::ForcedRedirect(to.clone()),
-            false => Override::Redirect(Some(to.clone())),
-        };
         let source = from.clone();
         let target = to.clone();
         let now_ms = api.timers.now_ms();
@@ -234,27 +236,29 @@ pub(crate) async fn redirect(State(api): Api, call: ApiCall) -> Reply<RedirectSe
         Ok(RedirectSet { from: from.clone(), to: Some(to), overdue, warning: None })
     };
     let mut all = call.run_on_owners(local).await?;
-    let journal_warning =
-        api.status.journal.as_ref().map(|_| explain_redirect(&from, is_forced, has_master));
     all.body.warning = name_warning.filter(|_| all.body.overdue == Some(0)).or(journal_warning);
     Ok(all)
 }
 
 /// What a redirect means with a journal.
-fn explain_redirect(from: &str, is_forced: bool, has_master: bool) -> String {
-    match is_forced {
-        true => format!(
+fn explain_redirect(from: &str, redirect: &Override, has_master: bool) -> String {
+    match redirect {
+        Override::ForcedRedirect(_) => format!(
             "while the journal on {from} can be written, its messages are reassigned to the \
              target for good: keep {from} until `journal` shows none there. Otherwise they are \
              delivered without a lease, and are only on their proxy's disk. A standby that still \
              reaches {from} can deliver them again, and cancels report `maybe`"
         ),
-        false if has_master => format!(
-            "messages stay in the journal on {from}, and are redirected only while it can be \
-             written. To remove {from}, or if it is down, add --force, which can duplicate \
-             messages"
+        Override::PermanentRedirect(_) if has_master => format!(
+            "the messages of {from} are reassigned to the target for good: keep {from} until \
+             `journal` no longer lists it"
         ),
-        false => format!(
+        _ if has_master => format!(
+            "messages stay in the journal on {from}, and are redirected only while it can be \
+             written. To remove {from}, add --permanent. If it is down, add --force, which can \
+             duplicate messages"
+        ),
+        _ => format!(
             "held messages are redirected only if the target has the store of {from}, and so its \
              journal. Otherwise add --force, which can duplicate messages"
         ),

@@ -27,6 +27,8 @@ impl Overrides {
                 Override::Redirect(None)
             } else if self.is_forced(&from) {
                 Override::ForcedRedirect(new.to_owned())
+            } else if self.is_permanent(&from) {
+                Override::PermanentRedirect(new.to_owned())
             } else {
                 Override::Redirect(Some(new.to_owned()))
             };

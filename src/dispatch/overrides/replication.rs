@@ -24,6 +24,8 @@ pub(crate) struct Versions {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     forced: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    permanent: BTreeMap<String, i64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     renamed: BTreeMap<String, i64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     name_targets: BTreeMap<String, i64>,
@@ -34,7 +36,9 @@ pub(crate) enum Override {
     Pause(Option<Pause>),
     Rate(Option<u32>),
     Redirect(Option<String>),
-    /// A redirect that does not wait for a journal's lease.
+    /// A redirect that moves the messages to the target's journal.
+    PermanentRedirect(String),
+    /// A permanent redirect that does not wait for a journal's lease.
     ForcedRedirect(String),
     /// The current name of a renamed broker.
     Renamed(Option<String>),
@@ -44,7 +48,7 @@ pub(crate) enum Override {
 
 impl Overrides {
     pub(crate) fn set(&mut self, name: &str, value: Override, now_ms: EpochMs) {
-        let Self { paused, rates, redirects, forced, renamed, name_targets, versions, .. } = self;
+        let Self { paused, rates, renamed, name_targets, versions, .. } = self;
         match value {
             Override::Pause(value) => set((paused, &mut versions.paused), name, value, now_ms),
             Override::Rate(value) => set((rates, &mut versions.rates), name, value, now_ms),
@@ -52,17 +56,32 @@ impl Overrides {
             Override::NameTarget(value) => {
                 set((name_targets, &mut versions.name_targets), name, value, now_ms)
             }
-            Override::Redirect(value) => {
-                if forced.contains_key(name) {
-                    set((forced, &mut versions.forced), name, None, now_ms);
-                }
-                set((redirects, &mut versions.redirects), name, value, now_ms)
+            Override::Redirect(to) => self.set_redirect(name, to, [false, false], now_ms),
+            Override::PermanentRedirect(to) => {
+                self.set_redirect(name, Some(to), [true, false], now_ms)
             }
             Override::ForcedRedirect(to) => {
-                set((forced, &mut versions.forced), name, Some(to.clone()), now_ms);
-                set((redirects, &mut versions.redirects), name, Some(to), now_ms)
+                self.set_redirect(name, Some(to), [false, true], now_ms)
             }
         }
+    }
+
+    fn set_redirect(
+        &mut self,
+        from: &str,
+        to: Option<String>,
+        [is_permanent, is_forced]: [bool; 2],
+        now_ms: EpochMs,
+    ) {
+        let Self { redirects, permanent, forced, versions, .. } = self;
+        if is_permanent || permanent.contains_key(from) {
+            let to = to.clone().filter(|_| is_permanent);
+            set((permanent, &mut versions.permanent), from, to, now_ms);
+        }
+        if is_forced || forced.contains_key(from) {
+            set((forced, &mut versions.forced), from, to.clone().filter(|_| is_forced), now_ms);
+        }
+        set((redirects, &mut versions.redirects), from, to, now_ms);
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
@@ -71,6 +90,7 @@ impl Overrides {
         merge((&mut self.rates, &mut own.rates), &other.rates, &versions.rates);
         merge((&mut self.redirects, &mut own.redirects), &other.redirects, &versions.redirects);
         merge((&mut self.forced, &mut own.forced), &other.forced, &versions.forced);
+        merge((&mut self.permanent, &mut own.permanent), &other.permanent, &versions.permanent);
         merge((&mut self.renamed, &mut own.renamed), &other.renamed, &versions.renamed);
         let name_targets = (&mut self.name_targets, &mut own.name_targets);
         merge(name_targets, &other.name_targets, &versions.name_targets);
@@ -126,6 +146,7 @@ impl Overrides {
         forget_removals((&self.rates, &mut versions.rates), oldest_ms);
         forget_removals((&self.redirects, &mut versions.redirects), oldest_ms);
         forget_removals((&self.forced, &mut versions.forced), oldest_ms);
+        forget_removals((&self.permanent, &mut versions.permanent), oldest_ms);
         forget_removals((&self.renamed, &mut versions.renamed), oldest_ms);
         forget_removals((&self.name_targets, &mut versions.name_targets), oldest_ms);
         self.forget_queues_that_left_before(oldest_ms);

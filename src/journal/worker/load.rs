@@ -117,16 +117,16 @@ impl Worker {
             || self.location.is_some()
             || self.queue.wants_compaction.load(Ordering::Acquire)
             || self.is_base_outdated(connection, header)
-            || self.is_in_forced_redirect();
+            || self.is_in_permanent_redirect();
         if is_needed {
             claim.load_all();
         }
     }
 
-    fn is_in_forced_redirect(&self) -> bool {
+    fn is_in_permanent_redirect(&self) -> bool {
         let overrides = self.context.parts.overrides.snapshot();
-        let mut forced = overrides.redirects.iter().filter(|(from, _)| overrides.is_forced(from));
-        forced.any(|(from, to)| [from, to].contains(&&self.queue.broker))
+        let mut all = overrides.redirects.iter().filter(|(from, _)| overrides.is_permanent(from));
+        all.any(|(from, to)| [from, to].contains(&&self.queue.broker))
     }
 
     /// Tells the store if the queue lacks cancels, because an earlier release wrote its base. That

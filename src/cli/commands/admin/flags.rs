@@ -271,7 +271,10 @@ pub(crate) enum AdminSubcommand {
         /// Name of the broker to deliver them to, or "off" to remove the redirect.
         to: String,
         /// With --journal: reassign the messages to the journal on TO, so that FROM can be removed.
-        /// If FROM is down, deliver them without a lease; a standby may then deliver them again.
+        #[arg(long)]
+        permanent: bool,
+        /// Like --permanent, for a lost broker. While FROM is down, deliver its messages without a
+        /// lease; a standby may then deliver them again.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! A forced redirect away from a running broker takes its messages to the target's journal.
+//! A permanent or forced redirect away from a running broker takes its messages to the target's journal.
 
 use super::Test;
 use super::bad_input::set_aside;
@@ -187,4 +187,33 @@ fn a_cancel_follows_a_message_that_was_reassigned_after_its_preview() {
         assert_eq!(response["messages"][0]["outcome"], "never", "{history}: {response}");
         test.await_counts(0, 0);
     }
+}
+
+#[test]
+fn a_removed_broker_does_not_block_a_later_takeover() {
+    let mut test = Test::quick();
+    let other = Model::start(Setup::default());
+    other.create_topic(TOPIC);
+    test.broker.add_broker(&other);
+    test.group.start_pair();
+    test.await_messages(A, "broker-b", 0);
+    let kept = test.hold();
+    test.producer.broker = Some("broker-b".into());
+    let moved = test.hold();
+    let path = "redirects?from=broker-b&to=broker-a&permanent=true";
+    let response = test.group.api(A, "PUT", path, "");
+    assert!(response.status == 200 && response.body.contains("reassigned"), "{response:?}");
+    let journal = || test.group.api(A, "GET", "journal", "").body;
+    poll_until(TIMEOUT, journal, || (!journal().contains("broker-b")).then_some(()));
+
+    // The broker table still has the broker for 40 s.
+    test.broker.remove_other_broker();
+    other.crash();
+    test.producer.broker = None;
+    test.group.crash(A);
+    test.group.await_owner(B, A);
+    for message in [kept, moved] {
+        assert_eq!(test.producer.cancel(B, By::UniqueKey, message), "never");
+    }
+    test.await_not_found(B);
 }

@@ -126,18 +126,22 @@ fn add_and_remove(disk: Disk) {
         site.roll(disk);
     });
     site.event(&format!("remove an empty broker, {disk:?}"), |site| {
+        site.command(A, &["redirect", BROKER_C, BROKER_A, "--permanent"]);
         remove(site, added);
         site.restart_both(disk);
     });
-    site.event(&format!("redirect --force from a live broker, and remove it, {disk:?}"), |site| {
-        drain(site, 1);
-        site.command(A, &["redirect", BROKER_B, BROKER_A, "--force"]);
-        // The broker's open transactions must end before it stops.
-        site.quiesce();
-        site.start_traffic();
-        remove(site, 1);
-        site.restart_both(disk);
-    });
+    site.event(
+        &format!("redirect --permanent from a live broker, and remove it, {disk:?}"),
+        |site| {
+            drain(site, 1);
+            site.command(A, &["redirect", BROKER_B, BROKER_A, "--permanent"]);
+            // The broker's open transactions must end before it stops.
+            site.quiesce();
+            site.start_traffic();
+            remove(site, 1);
+            site.restart_both(disk);
+        },
+    );
 }
 
 fn drain(site: &Site, id: NodeId) {
@@ -147,14 +151,13 @@ fn drain(site: &Site, id: NodeId) {
     site.await_traffic();
 }
 
-/// Stops a broker once `journal` shows no messages on it, and waits until its rows have left.
+/// Stops a broker once `journal` no longer lists it.
 fn remove(site: &mut Site, id: NodeId) {
     let name = site.servers.nodes[id].name.clone();
     let rows = |site: &Site| site.queues(A).into_iter().filter(|it| it["broker"] == name);
-    site.await_that("empty queues", || rows(site).all(|it| it["messages"] == 0));
+    site.await_that("the rows to leave", || rows(site).count() == 0);
     site.servers.consumer.unsubscribe(&name);
     site.servers.stop(id);
-    site.await_that("the rows to leave", || rows(site).count() == 0);
 }
 
 #[test]

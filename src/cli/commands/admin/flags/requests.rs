@@ -71,7 +71,10 @@ impl AdminSubcommand {
                 let request = rate.map_or_else(|| delete(path::RATES), set);
                 reach.send::<RateSet>(request.query(&TopicQuery { topic }))
             }
-            Self::Redirect { from, to, force, common } => common.redirect(from, to, force),
+            Self::Redirect { from, to, permanent, force, common } => {
+                let [permanent, force] = [permanent, force].map(|it| it.then_some(true));
+                common.redirect(RedirectQuery { from, to, permanent, force })
+            }
             Self::Redrive { topic, common: reach } => {
                 reach.send::<Redriven>(post(path::REDRIVE).query(&OptionalTopicQuery { topic }))
             }
@@ -127,14 +130,10 @@ impl CommonArgs {
         (proxy, command)
     }
 
-    fn redirect(self, from: String, to: String, force: bool) -> Prepared {
-        self.send::<RedirectSet>(match to.as_str() {
-            "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from }),
-            _ => put(path::REDIRECTS).query(&RedirectQuery {
-                from,
-                to,
-                force: force.then_some(true),
-            }),
+    fn redirect(self, query: RedirectQuery) -> Prepared {
+        self.send::<RedirectSet>(match query.to.as_str() {
+            "off" => delete(path::REDIRECTS).query(&UndoRedirectQuery { from: query.from }),
+            _ => put(path::REDIRECTS).query(&query),
         })
     }
 
