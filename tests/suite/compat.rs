@@ -24,7 +24,7 @@ mod openapi;
 
 use std::path::{Path, PathBuf};
 
-const RELEASES: [&str; 3] = ["89519ed", "0cd96f6", "bbe34d13"];
+const RELEASES: [&str; 4] = ["89519ed", "0cd96f6", "bbe34d13", "7d84e73d"];
 
 /// The directory with the recordings of one release.
 pub(crate) struct Release(PathBuf);
@@ -53,7 +53,7 @@ impl Release {
 
     /// The format of the directories that it writes without a journal.
     fn format(&self) -> u64 {
-        if self.0.ends_with("bbe34d13") { 4 } else { 2 }
+        if self.0.ends_with("89519ed") || self.0.ends_with("0cd96f6") { 2 } else { 4 }
     }
 
     fn path(&self, file: &str) -> PathBuf {

@@ -34,7 +34,7 @@ use crate::wire::response::OK;
 use crate::wire::{Fields, Record};
 
 /// Each with the format of its directories.
-const RELEASES: [(&str, u64); 2] = [("0cd96f6", 3), ("bbe34d13", 4)];
+const RELEASES: [(&str, u64); 3] = [("0cd96f6", 3), ("bbe34d13", 4), ("7d84e73d", 4)];
 const MANIFEST: &str = "journal.manifest.json";
 /// Has the directory `data` of `b`, and a file with the broker's messages for each journal topic.
 const ARCHIVE: &str = "journal.tar.gz";

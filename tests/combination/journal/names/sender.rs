@@ -31,7 +31,7 @@ pub(super) fn unnamed(delay_ms: i64) -> Record {
 }
 
 /// An empty `mode` is left out.
-pub(super) fn named(name: &str, mode: &str, delay_ms: i64) -> Record {
+pub(in crate::journal) fn named(name: &str, mode: &str, delay_ms: i64) -> Record {
     let mut record = unnamed(if mode == "cancel" { 0 } else { delay_ms });
     record.set("SCHEDULE_NAME", name);
     if !mode.is_empty() {
@@ -45,7 +45,7 @@ pub(super) fn with_expiry(mut record: Record, lateness_ms: i64) -> Record {
     record
 }
 
-pub(super) struct NamedSender {
+pub(in crate::journal) struct NamedSender {
     endpoints: Vec<Endpoint>,
     timeout: Duration,
     clients: BTreeMap<Side, Client>,
@@ -54,7 +54,7 @@ pub(super) struct NamedSender {
 }
 
 impl NamedSender {
-    pub(super) fn new(group: &Group) -> Self {
+    pub(in crate::journal) fn new(group: &Group) -> Self {
         Self {
             endpoints: group.members.iter().map(|member| member.endpoint.clone()).collect(),
             clients: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl NamedSender {
     }
 
     /// Renews the born time, as Java does for each attempt.
-    pub(super) fn send(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
+    pub(in crate::journal) fn send(&mut self, at: Side, kind: Kind, messages: &[Record]) -> Packet {
         let mut messages = messages.to_vec();
         for message in &mut messages {
             message.born_ms = now_ms();

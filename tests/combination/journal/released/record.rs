@@ -11,6 +11,7 @@ use super::{
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::cluster::Cluster;
+use crate::journal::names::sender::{NamedSender, named};
 use crate::journal::producer::{By, Index, Producer};
 use crate::journal::{A, B, Group, NAMES, Side, journal_topic};
 use crate::runner::TIMEOUT;
@@ -78,6 +79,16 @@ impl Recorder {
         let half = self.send(side, Kind::Half, NEAR);
         self.producer.end(Some(side), half, Decision::Commit);
         self.pending.push(("committed", side, half));
+
+        // These leave a transient record and a floor.
+        let mut sender = NamedSender::new(&self.group);
+        for mode in ["replace", "replace", "cancel"] {
+            let mut message = named("job", mode, FAR);
+            message.set("UNIQ_KEY", format!("named-{}", message.key()));
+            let response = sender.send(side, Kind::Single, &[message]);
+            assert_eq!(response.code, OK, "{response:?}");
+        }
+        drop(sender);
 
         let delivered = self.send(side, Kind::Single, 500);
         let id = &self.producer.messages[delivered].id;
