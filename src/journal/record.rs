@@ -51,7 +51,7 @@ pub(super) enum Record {
     Hold(MessageKey, Hold),
     Tombstone(MessageKey, HistoryRecord),
     Change(KeyChange),
-    Overrides(Overrides),
+    Overrides(Box<Overrides>),
     LastHolds(LastHolds),
 }
 

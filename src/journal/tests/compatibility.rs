@@ -23,7 +23,7 @@ fn records() -> Vec<Record> {
     overrides.set("broker-b", Override::ForcedRedirect("broker-c".to_owned()), NOW_MS + 2);
     let mut records = vec![Record::Hold(KEY, hold(1))];
     records.extend(completions().map(|it| Record::Tombstone(KEY, it)));
-    records.push(Record::Overrides(overrides));
+    records.push(Record::Overrides(Box::new(overrides)));
     records
 }
 

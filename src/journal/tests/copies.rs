@@ -102,7 +102,7 @@ fn the_last_record_of_a_key_wins_however_the_records_are_batched() {
         cancelled(2),
         cancelled(2),
         cancelled(9),
-        Record::Overrides(Overrides::default()),
+        Record::Overrides(Box::default()),
         cancelled(4),
         due(4, 500),
         due(5, 50),

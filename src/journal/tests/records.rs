@@ -9,7 +9,7 @@ fn one_of_each_kind() -> [Record; 3] {
     [
         Record::Hold(key(1), hold(1)),
         Record::Tombstone(key(2), completion(Completion::Delivered)),
-        Record::Overrides(overrides),
+        Record::Overrides(Box::new(overrides)),
     ]
 }
 
