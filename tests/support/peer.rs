@@ -154,6 +154,8 @@ pub struct ScriptedPeer {
     address: SocketAddr,
     shared: Arc<Shared>,
     listening: Option<JoinHandle<()>>,
+    /// Keeps the kernel from assigning the port to another socket while the peer is stopped.
+    _reservation: TcpSocket,
 }
 
 struct Shared {
@@ -183,8 +185,9 @@ impl ScriptedPeer {
         address: SocketAddr,
         script: impl Fn(&ReceivedRequest) -> Act + Send + Sync + 'static,
     ) -> Self {
+        let reservation = bind(address);
+        let address = reservation.local_addr().unwrap();
         let listener = listen(address);
-        let address = listener.local_addr().unwrap();
         let shared = Arc::new(Shared {
             script: Mutex::new(Arc::new(script)),
             log: watch::Sender::new(PeerLog::default()),
@@ -192,7 +195,7 @@ impl ScriptedPeer {
             clock: SystemClock::new(),
         });
         let listening = tokio::spawn(accept(listener, Arc::clone(&shared)));
-        Self { address, shared, listening: Some(listening) }
+        Self { address, shared, listening: Some(listening), _reservation: reservation }
     }
 
     /// Starts a broker that responds to every request with success.
@@ -350,11 +353,15 @@ impl Shared {
 }
 
 /// Binds with `SO_REUSEADDR`, so that the port can be reused immediately.
-pub(super) fn listen(address: SocketAddr) -> TcpListener {
+fn bind(address: SocketAddr) -> TcpSocket {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
     socket.bind(address).unwrap();
-    socket.listen(1024).unwrap()
+    socket
+}
+
+pub(super) fn listen(address: SocketAddr) -> TcpListener {
+    bind(address).listen(1024).unwrap()
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
