@@ -31,10 +31,12 @@ use self::sends::Receipt;
 use self::step::Step;
 use crate::child_guard::now_ms;
 use crate::ledger::Ledger;
+use crate::model::Model;
 use crate::process::Settings;
 use crate::raw_http::{self, Response};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
+use crate::scenario::Setup;
 use crate::timeouts::Timeouts;
 
 /// An index into [`Pair::nodes`].
@@ -62,6 +64,8 @@ enum Peers {
 
 struct Pair {
     nodes: [Node; 2],
+    /// Each node has its own master. Both list this broker, which makes them one cluster.
+    _slave: Model,
     peers: Peers,
     ledger: Ledger,
     /// Indexed like the ledger.
@@ -85,8 +89,9 @@ impl Pair {
     fn start(peers: Peers, configure: impl Fn(Side, &mut Settings)) -> Self {
         let relays = [A, B].map(|side| (side, Relay::start()));
         let addresses = relays.each_ref().map(|(_, relay)| relay.address.clone());
+        let slave = Model::start(Setup::default());
         let nodes = relays.map(|(side, relay)| {
-            Node::new(relay, |settings| {
+            Node::new(relay, &slave, |settings| {
                 let list = match peers {
                     Peers::None => None,
                     Peers::Other => Some(addresses[other(side)].clone()),
@@ -98,6 +103,7 @@ impl Pair {
         });
         Self {
             nodes,
+            _slave: slave,
             peers,
             // Two proxies promise no order between them.
             ledger: Ledger { deliveries_rejected: true, ..Ledger::default() },

@@ -34,9 +34,10 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(relay: Relay, configure: impl FnOnce(&mut Settings)) -> Self {
+    pub(super) fn new(relay: Relay, slave: &Model, configure: impl FnOnce(&mut Settings)) -> Self {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let broker = Model::start(Setup::default());
+        broker.add_slave(slave);
         broker.create_topic(TOPIC);
         broker.create_topic(crate::timeouts::TOPIC);
         let mut settings =

@@ -160,7 +160,7 @@ fn another_broker_at_the_listed_address_grants_no_lease() {
     test.broker.remove_other_broker();
     test.await_only_queue(A, "broker-a");
     assert_eq!(test.await_problem(A, "broker-a", "is now broker")["role"], "waiting");
-    test.broker.configure(|it| it.reported_name = None);
+    test.broker.configure(|it| it.reported_name = Some("broker-a"));
     test.await_messages(A, "broker-a", 1);
     test.deliver(A, message);
 }

@@ -204,6 +204,7 @@ fn the_queue_of_a_lost_broker_is_dropped_alone() {
     assert_eq!(test.group.api(A, "POST", DROP, "").status, 409);
     test.remove_first_broker();
     test.await_messages(A, "broker-c", 0);
+    test.await_queue(A, "broker-a", |it| it["role"] == "waiting");
     let refused = test.group.api(A, "POST", DROP, "");
     assert!(refused.status == 409 && refused.body.contains("--force"), "{refused:?}");
     let kept = test.hold();
