@@ -1,7 +1,7 @@
 //! Resolves host names in the background, and connects to any of their addresses.
 //!
-//! The last answer for a name stays in use while DNS is slow, silent or has no answer. It may be
-//! outdated, so the caller must identify the server that it reaches.
+//! The last answer for a name stays in use while DNS is slow, silent or failing. It may be outdated,
+//! so the caller must identify the server that it reaches.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind};
@@ -23,8 +23,9 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_LOOKUP_WAIT: Duration = Duration::from_secs(3);
 /// Enough for a healthy DNS server to replace the last answer.
 pub(crate) const REFRESH_WAIT: Duration = Duration::from_millis(50);
-/// A lookup that fails more slowly has got no response from the DNS server.
-const SLOW_FAILURE: Duration = Duration::from_secs(1);
+/// How glibc and musl say that a name has no address. The standard library hides the error code.
+const NOT_FOUND_TEXTS: [&str; 4] =
+    ["not known", "No address associated", "does not resolve", "no usable address"];
 /// How long a connection attempt runs before the next address is tried too (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Beyond this number, the name that was looked up longest ago is forgotten.
@@ -54,7 +55,7 @@ impl Host {
         is_due
     }
 
-    fn finish_lookup(&mut self, result: io::Result<Vec<SocketAddr>>, now: Duration) {
+    fn finish_lookup(&mut self, result: io::Result<Vec<SocketAddr>>) {
         self.is_running = false;
         self.error = None;
         match result {
@@ -64,9 +65,12 @@ impl Host {
                 self.addresses.extend(found);
             }
             Err(err) => {
-                let is_slow = self.started.is_some_and(|at| now >= at + SLOW_FAILURE);
-                let kind = if is_slow { ErrorKind::TimedOut } else { ErrorKind::NotFound };
-                self.error = Some((kind, err.to_string()));
+                let cause = err.to_string();
+                let is_gone = NOT_FOUND_TEXTS.iter().any(|text| cause.contains(text));
+                // The former address of a pod may already belong to another one.
+                self.addresses.retain(|_| !is_gone);
+                let kind = if is_gone { ErrorKind::NotFound } else { ErrorKind::TimedOut };
+                self.error = Some((kind, cause));
             }
         }
     }
@@ -123,10 +127,10 @@ fn refresh(host: &str) -> watch::Receiver<Host> {
         // Not a task of the runtime, whose shutdown would wait for a silent DNS server.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
             let found = (host, 0).to_socket_addrs().map(Vec::from_iter);
-            sender.send_modify(|it| it.finish_lookup(found, since_boot()));
+            sender.send_modify(|it| it.finish_lookup(found));
         });
         if let Err(err) = spawned {
-            state.send_modify(|it| it.finish_lookup(Err(err), since_boot()));
+            state.send_modify(|it| it.finish_lookup(Err(err)));
         }
     }
     state.subscribe()
@@ -191,33 +195,35 @@ mod tests {
         let mut host = Host::default();
         assert!(host.start_lookup(secs(10)));
         assert!(!host.start_lookup(secs(20)));
-        host.finish_lookup(Ok(addresses(&[1], 0)), secs(20));
+        host.finish_lookup(Ok(addresses(&[1], 0)));
         assert!(host.start_lookup(secs(20)));
-        host.finish_lookup(Ok(addresses(&[1], 0)), secs(20));
+        host.finish_lookup(Ok(addresses(&[1], 0)));
         assert!(!host.start_lookup(secs(20) + REFRESH_WAIT));
     }
 
     #[test]
     fn the_last_answer_survives_a_failure_and_keeps_its_order() {
         let mut host = Host::default();
-        host.finish_lookup(Ok(addresses(&[1, 2, 3], 0)), secs(0));
-        host.finish_lookup(Err(io::Error::other("no answer")), secs(1));
+        host.finish_lookup(Ok(addresses(&[1, 2, 3], 0)));
+        host.finish_lookup(Err(io::Error::other("no answer")));
         assert_eq!(host.answer(80).unwrap(), addresses(&[1, 2, 3], 80));
-        host.finish_lookup(Ok(addresses(&[4, 3, 2], 0)), secs(2));
+        host.finish_lookup(Ok(addresses(&[4, 3, 2], 0)));
         assert_eq!(host.answer(80).unwrap(), addresses(&[2, 3, 4], 80));
+        host.finish_lookup(Err(io::Error::other("Name does not resolve")));
+        assert_eq!(host.answer(80).unwrap_err().kind(), ErrorKind::NotFound);
     }
 
     #[test]
-    fn only_the_first_lookup_delays_callers_and_a_slow_failure_is_a_timeout() {
+    fn only_the_first_lookup_delays_callers_and_no_answer_is_a_timeout() {
         let mut host = Host::default();
         host.start_lookup(secs(10));
         assert_eq!(host.first_lookup_wait(secs(11)), secs(2));
         assert_eq!(host.first_lookup_wait(secs(14)), Duration::ZERO);
-        host.finish_lookup(Err(io::Error::other("no answer")), secs(20));
+        host.finish_lookup(Err(io::Error::other("no answer")));
         assert_eq!(host.answer(80).unwrap_err().kind(), ErrorKind::TimedOut);
         host.start_lookup(secs(21));
         assert_eq!(host.first_lookup_wait(secs(21)), Duration::ZERO);
-        host.finish_lookup(Err(io::Error::other("no such name")), secs(21));
+        host.finish_lookup(Err(io::Error::other("Name or service not known")));
         assert_eq!(host.answer(80).unwrap_err().kind(), ErrorKind::NotFound);
     }
 }

@@ -21,28 +21,31 @@ use crate::util::slowdown::RequestTimeout;
 /// Shorter than the shortest ping, which must not fail because of the peer's name server.
 const OLDER_PEER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(300);
 
-/// Releases up to 7d84e73d do not report their brokers, so their first name server is asked. The
-/// result is empty if that fails, or if this proxy has the same name server.
+/// Releases up to 7d84e73d do not report their brokers, so their first name server is asked.
+/// `None` if that fails.
 pub(super) async fn brokers_of_older_peer(
     peer: &AdminClient,
     own: &PeerNetwork,
-) -> BTreeSet<String> {
+) -> Option<BTreeSet<String>> {
     let limit = OLDER_PEER_TIMEOUT.get();
     let ask = async {
         let request = Request::get("/api/v1/stats").max_response_bytes(1 << 20);
         let stats = peer.clone().with_check(None).send(&request, limit).await.ok()?;
         let stats: serde_json::Value = stats.json().ok()?;
-        let name = stats["config"]["namesrv"].as_str()?.split([';', ',']).next()?;
+        let mut names = stats["config"]["namesrv"].as_str()?.split([';', ',']);
+        if names.clone().any(|name| own.namesrv.iter().any(|it| it == name)) {
+            return Some(own.brokers.last_listed());
+        }
+        let name = names.next()?;
         let address = dns::resolve(name, Duration::ZERO).await.ok()?.pop()?;
         // A loopback address means the peer's machine.
-        let is_reachable = !address.ip().is_loopback() || peer.address.ip().is_loopback();
-        if !is_reachable || own.namesrv.iter().any(|it| it == name) {
+        if address.ip().is_loopback() && !peer.address.ip().is_loopback() {
             return None;
         }
         let client = Client::connect_with(name, limit, &Metrics::new(), &own.namesrv_options).await;
         Some(list_brokers(&client.ok()?, limit).await.ok()?.into_values().collect())
     };
-    timeout(limit, ask).await.ok().flatten().unwrap_or_default()
+    timeout(limit, ask).await.ok().flatten().filter(|it| !it.is_empty())
 }
 
 /// Release bbe34d13 waits for an address that it has never reached, unless an owner lists it.

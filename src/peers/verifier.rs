@@ -92,19 +92,20 @@ impl PeerVerifier {
             _ => {}
         }
         let (ours, theirs) = (self.own_hashes(), live.header(header::BROKERS));
+        let members = self.members.as_ref().map(|it| it.all()).unwrap_or_default();
+        let is_member = live.header(header::STORE).is_some_and(|it| members.contains_key(&it));
         if ours.is_empty() || theirs.as_deref() == Some("") {
-            let store = live.header(header::STORE).zip(self.members.as_ref());
-            let is_member = store.is_some_and(|(store, all)| all.all().contains_key(&store));
             return is_member.then_some(()).ok_or(WrongServer::UnknownCluster);
         }
         let is_ours = match theirs {
             Some(theirs) if theirs.split(',').any(|hash| ours.contains(hash)) => true,
             // This is not remembered: the next poll corrects a list that is outdated.
             Some(_) => return Err(WrongServer::OtherCluster),
-            None => {
-                let theirs = brokers_of_older_peer(client, &self.network).await;
-                theirs.is_empty() || !theirs.is_disjoint(&self.network.brokers.last_listed())
-            }
+            None => match brokers_of_older_peer(client, &self.network).await {
+                Some(theirs) => !theirs.is_disjoint(&self.network.brokers.last_listed()),
+                // A proxy on a new disk must still be able to join during a rolling upgrade.
+                None => is_member || members.is_empty(),
+            },
         };
         self.remember(process, is_ours);
         is_ours.then_some(()).ok_or(WrongServer::OtherCluster)

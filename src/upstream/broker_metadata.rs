@@ -145,11 +145,17 @@ impl BrokerRegistry {
             let metadata =
                 self.get(&BrokerId { cluster: cluster.clone(), name: name.clone(), id: 0 });
             let config = metadata.config.peek().value().cloned().unwrap_or_default();
+            let mut warnings = config.warnings(own_levels);
+            let rejection = |it: String| self.cluster.known_brokers().recent_rejection(&it);
+            let rejection = self.cluster.master(&name).and_then(rejection);
+            warnings.extend(
+                rejection.map(|why| format!("new connections to its address are rejected: {why}")),
+            );
             let health = MasterHealth {
                 cluster,
                 reachability: metadata.reachability.lock().clone(),
                 has_clients: metadata.has_clients.load(Ordering::Relaxed),
-                warnings: config.warnings(own_levels),
+                warnings,
             };
             masters.insert(name, health);
         }

@@ -37,17 +37,19 @@ impl Fingerprint {
         self.process.is_some() && self.process == other.process
     }
 
-    /// Why this broker cannot have made the registration of `earlier` at `listed`.
-    pub(super) fn contradiction(
-        &self,
-        earlier: &Self,
-        listed: &str,
-        ours: &[String],
-    ) -> Option<String> {
-        let was_direct = earlier.address.as_deref() == Some(listed);
-        if let Some(address) = self.address.as_ref().filter(|it| was_direct && *it != listed) {
-            return Some(format!("it is another broker, which registers as {address}"));
-        }
+    /// Whether the name servers list this broker at its own address. A proxy lists other ones.
+    pub(super) fn registers_as(&self, listed: &str) -> bool {
+        self.address.as_deref() == Some(listed)
+    }
+
+    /// Why this broker has not registered `listed`.
+    pub(super) fn other_address(&self, listed: &str) -> Option<String> {
+        let address = self.address.as_ref().filter(|it| *it != listed)?;
+        Some(format!("it is another broker, which registers as {address}"))
+    }
+
+    /// Why this broker has not registered where `earlier` did.
+    pub(super) fn other_name_server(&self, earlier: &Self, ours: &[String]) -> Option<String> {
         let is_expected = |it: &String| earlier.name_servers.contains(it) || ours.contains(it);
         let first = self.name_servers.first().filter(|_| !earlier.name_servers.is_empty())?;
         (!self.name_servers.iter().any(is_expected))

@@ -1,6 +1,7 @@
 //! Which broker process was last seen at each address, and which addresses the name servers list.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use crate::sync::Mutex;
 
 /// A name server lists a silent broker for 120 s, and checks that every 10 s.
 const MAX_STALE_LISTING: Duration = Duration::from_secs(130);
+const REJECTION_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct KnownBroker {
@@ -20,6 +22,8 @@ pub(super) struct KnownBroker {
     pub(super) connection: Option<Client>,
     /// Since when a broker with a contradicting fingerprint has been at its address.
     contradicted_since: Option<Instant>,
+    /// When a new connection was last rejected, and why.
+    rejection: Option<(Instant, String)>,
 }
 
 /// The result of the latest poll of the name servers.
@@ -40,6 +44,8 @@ struct State {
     /// The addresses in the latest response that had any.
     last_listed: BTreeSet<String>,
     brokers: BTreeMap<String, KnownBroker>,
+    /// A broker has been listed at its own address, so the name servers do not rewrite addresses.
+    lists_own_addresses: bool,
 }
 
 #[derive(Debug, Default)]
@@ -51,10 +57,10 @@ impl KnownBrokers {
         let state = &mut *self.0.lock();
         let Some(brokers) = brokers else { return state.listing = Listing::Failed };
         let listed: BTreeSet<_> = brokers.values().cloned().collect();
-        for (_, known) in state.brokers.iter_mut().filter(|(at, _)| !listed.contains(*at)) {
-            // A later listing of this address is a new registration, so it cannot be stale.
-            let process = known.fingerprint.process.take();
-            known.fingerprint = Fingerprint { process, ..Fingerprint::default() };
+        // A later listing of such an address is a new registration. That of a name proves less.
+        let is_unlisted_ip = |at: &String| !listed.contains(at) && at.parse::<SocketAddr>().is_ok();
+        for (_, known) in state.brokers.iter_mut().filter(|(at, _)| is_unlisted_ip(at)) {
+            known.fingerprint.name_servers.clear();
         }
         state.listing = if listed.is_empty() { Listing::Blank } else { Listing::Current };
         if !listed.is_empty() {
@@ -83,9 +89,19 @@ impl KnownBrokers {
     pub(super) fn record(&self, address: &str, fingerprint: &Fingerprint) {
         if fingerprint.process.is_some() {
             let mut state = self.0.lock();
+            state.lists_own_addresses |= fingerprint.registers_as(address);
             let known = state.brokers.entry(address.to_owned()).or_default();
-            (known.fingerprint, known.contradicted_since) = (fingerprint.clone(), None);
+            if !known.fingerprint.is_same_process(fingerprint) {
+                (known.contradicted_since, known.rejection) = (None, None);
+            }
+            known.fingerprint = fingerprint.clone();
         }
+    }
+
+    /// Why new connections to `address` are rejected. Older ones may still reach our broker.
+    pub(super) fn recent_rejection(&self, address: &str) -> Option<String> {
+        let (at, why) = self.0.lock().brokers.get(address)?.rejection.clone()?;
+        (at.elapsed() < REJECTION_REPORT_PERIOD).then_some(why)
     }
 
     pub(super) fn set_connection(&self, address: &str, client: &Client) {
@@ -112,20 +128,26 @@ impl KnownBrokers {
         ours: &[String],
     ) -> Option<String> {
         let state = &mut *self.0.lock();
-        let known = state.brokers.get_mut(address);
         let is_unlisted = match state.listing {
             Listing::NotPolled | Listing::Failed => false,
             // Without an earlier broker to compare with, a restart of the name server is likelier.
-            Listing::Blank => known.is_some(),
+            Listing::Blank => state.brokers.contains_key(address),
             Listing::Current => !state.last_listed.contains(address),
         };
         if is_unlisted {
             return Some("the name servers list no broker at this address now".to_owned());
         }
-        let known = known?;
-        let why = found.contradiction(&known.fingerprint, address, ours)?;
+        // A listed host name can lead elsewhere, also right after a registration.
+        let other_address = found.other_address(address).filter(|_| state.lists_own_addresses);
+        let earlier = state.brokers.get(address).map(|it| &it.fingerprint);
+        let is_certain =
+            other_address.is_some() && earlier.is_some_and(|it| it.registers_as(address));
+        let why = other_address.or_else(|| found.other_name_server(earlier?, ours))?;
+        let known = state.brokers.entry(address.to_owned()).or_default();
         let since = known.contradicted_since.get_or_insert_with(Instant::now);
-        (since.elapsed() < MAX_STALE_LISTING).then_some(why)
+        let why = (is_certain || since.elapsed() < MAX_STALE_LISTING).then_some(why)?;
+        known.rejection = Some((Instant::now(), why.clone()));
+        Some(why)
     }
 }
 
@@ -186,6 +208,19 @@ mod tests {
         assert!(accepts(&known, &broker("2", ADDRESS, "own:9876")));
         tokio::time::advance(MAX_STALE_LISTING).await;
         assert!(accepts(&known, &foreign), "the name server would have dropped it by now");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_listing_covers_a_broker_that_registers_another_address() {
+        const NEW: &str = "broker-b.example:10911";
+        let (known, foreign) = (listed_broker(), broker("2", "192.0.2.9:10911", "ns:9876"));
+        poll(&known, &[]);
+        poll(&known, &[ADDRESS, NEW]);
+        assert!(known.objection(NEW, &foreign, &[]).is_some());
+        assert!(!accepts(&known, &foreign));
+        tokio::time::advance(MAX_STALE_LISTING).await;
+        assert!(!accepts(&known, &foreign));
+        assert!(known.recent_rejection(ADDRESS).is_some());
     }
 
     #[tokio::test]

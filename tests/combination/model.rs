@@ -37,7 +37,7 @@ struct State {
     name: &'static str,
     address: SocketAddr,
     /// The address in routes.
-    advertised: SocketAddr,
+    advertised: String,
     is_registered: bool,
     /// The address of `broker-b`.
     other_broker: Option<SocketAddr>,
@@ -78,7 +78,7 @@ impl Model {
             setup,
             name: "broker-a",
             address,
-            advertised: address,
+            advertised: address.to_string(),
             is_registered: true,
             other_broker: None,
             other_role: OtherRole::Master,
@@ -172,14 +172,14 @@ impl Model {
     }
 
     /// Lists the broker under the address of a relay.
-    pub(crate) fn advertise(&self, address: SocketAddr) {
-        self.state().advertised = address;
+    pub(crate) fn advertise(&self, address: impl ToString) {
+        self.state().advertised = address.to_string();
     }
 
     /// Makes the name server list only `broker-b`.
     pub(crate) fn leave_only_other_broker(&self) {
         let mut state = self.state();
-        state.advertised = state.other_broker.take().unwrap();
+        state.advertised = state.other_broker.take().unwrap().to_string();
         state.name = "broker-b";
     }
 
@@ -406,7 +406,7 @@ impl State {
             Role::NameServer => {
                 return namesrv::handle(
                     request,
-                    (self.name, self.advertised),
+                    (self.name, &self.advertised),
                     self.other_broker,
                     &self.broker.topics,
                     self.other_role,

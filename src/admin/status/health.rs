@@ -81,7 +81,10 @@ impl StatusService {
         all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));
-        let masters = self.broker_registry.health(self.settings.own_levels());
+        let mut masters = self.broker_registry.health(self.settings.own_levels());
+        // A removed broker stays in the broker table for a while.
+        let overrides = self.overrides.snapshot();
+        masters.retain(|name, _| !overrides.is_permanent(name));
         broker_conditions::add(&mut all, &masters, causes);
         self.health_history.lock().last_outages.carry_over(&mut all, &masters);
         self.health_history.lock().demote_transient(&mut all, since_boot());
@@ -140,11 +143,15 @@ impl StatusService {
         let mut all = present([
             (ConditionCode::Starting, !has(Latch::Ports) || !has(Latch::Recovered)),
             (ConditionCode::Stopping, self.stopping.stage() > Stage::Running),
-            (ConditionCode::NoNameServer, !has(Latch::NameServer)),
             (ConditionCode::ObserveMode, self.settings.adoption.mode == Mode::Observe),
             (ConditionCode::JournalStarting, self.journal.iter().any(|it| it.is_starting())),
             (ConditionCode::TooManyClients, has_rejected_clients),
         ]);
+        if !has(Latch::NameServer) {
+            all.push(
+                ConditionCode::NoNameServer.condition().with_detail(self.nameservers.describe()),
+            );
+        }
         if let Some(problem) = self.nameservers.list_problem() {
             all.push(ConditionCode::AddressServer.condition().with_detail(problem));
         }

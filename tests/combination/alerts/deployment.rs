@@ -60,7 +60,7 @@ impl Deployment {
         let namesrv_link = runtime.block_on(FaultRelay::start(broker.namesrv()));
         let address = broker_address(&broker.namesrv(), TOPICS[0]).unwrap();
         let broker_link = runtime.block_on(FaultRelay::start(address));
-        broker.advertise(broker_link.address().parse().unwrap());
+        broker.advertise(broker_link.address());
         let dirs = NAMES.map(|_| tempfile::Builder::new().prefix("alerts").tempdir().unwrap());
         let binary: PathBuf = crate::variable("BINARY").unwrap_or_else(|| crate::BINARY.into());
         let admin_ports = NAMES.map(|_| ReservedPorts::new(1));

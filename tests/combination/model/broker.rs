@@ -44,6 +44,8 @@ pub(crate) struct BrokerOptions {
     pub(crate) reported_name: Option<&'static str>,
     /// Its `namesrvAddr`. With one, it also reports a data version, as a stock broker does.
     pub(crate) name_server: Option<&'static str>,
+    /// Its `brokerIP1` and `listenPort`.
+    pub(crate) own_address: Option<(&'static str, u16)>,
 }
 
 const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
@@ -55,6 +57,7 @@ const DEFAULT_OPTIONS: BrokerOptions = BrokerOptions {
     rejected_text: None,
     reported_name: None,
     name_server: None,
+    own_address: None,
 };
 
 pub(super) struct Broker {
@@ -99,6 +102,11 @@ impl Broker {
         );
         text.extend(reported_name.map(|it| format!("brokerName={it}\n")));
         text.extend(name_server.map(|it| format!("namesrvAddr={it}\n")));
+        text.extend(
+            self.options
+                .own_address
+                .map(|(ip, port)| format!("brokerIP1={ip}\nlistenPort={port}\n")),
+        );
         // Two models may start in the same millisecond.
         let version = json!({"counter": 0, "timestamp": self.started_ms + i64::from(self.port)});
         let version = version.to_string();

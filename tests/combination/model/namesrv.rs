@@ -35,7 +35,7 @@ pub(super) fn handle_blank(request: &Packet) -> Option<Packet> {
 
 pub(super) fn handle(
     request: &Packet,
-    master: (&str, SocketAddr),
+    master: (&str, &str),
     other: Option<SocketAddr>,
     topics: &BTreeSet<String>,
     other_role: OtherRole,
@@ -48,14 +48,15 @@ pub(super) fn handle(
         OtherRole::MasterWithoutTopics | OtherRole::OtherCluster => !is_route || is_own_topic,
         OtherRole::Slave => !is_route,
     });
-    let masters = || [master].into_iter().chain(other.map(|address| (OTHER, address)));
+    let other = other.map(|address| address.to_string());
+    let masters = || [master].into_iter().chain(other.as_deref().map(|address| (OTHER, address)));
     let cluster_of = |name: &str| match other_role {
         OtherRole::OtherCluster if name == OTHER => "other",
         _ => CLUSTER,
     };
     let mut clusters = BTreeMap::<_, Vec<_>>::new();
     masters().for_each(|(name, _)| clusters.entry(cluster_of(name)).or_default().push(name));
-    let broker = |(name, address): (&str, SocketAddr)| {
+    let broker = |(name, address): (&str, &str)| {
         let id = if name == OTHER && other_role == OtherRole::Slave { "1" } else { "0" };
         let addresses = json!({id: address});
         json!({"brokerAddrs": addresses, "brokerName": name, "cluster": cluster_of(name)})

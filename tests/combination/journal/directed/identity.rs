@@ -1,7 +1,7 @@
 //! An address leads to another cluster's server with the same names, or to another program.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::process::Command;
 use std::sync::mpsc::channel;
 
@@ -10,10 +10,12 @@ use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address};
 use crate::cluster::from_env;
+use crate::dns::Dns;
 use crate::forwarder::Forwarder;
 use crate::journal::producer::By;
 use crate::journal::{A, B, GROUP, Side, TOPIC};
 use crate::model::Model;
+use crate::ports::ReservedPorts;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
 use crate::scenario::{Kind, Setup};
@@ -107,6 +109,36 @@ fn a_stale_listing_does_not_cover_another_clusters_broker_even_after_a_restart()
 }
 
 #[test]
+fn a_new_registration_of_a_name_does_not_cover_its_former_address() {
+    let (old_ip, new_ip) = (Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2));
+    // The record is either removed, or outdated in a cache.
+    for (has_record, problem) in [(false, "lookup address"), (true, "registers as staging.test")] {
+        let (mut test, dns) = (Test::with_fingerprint(), Dns::start());
+        let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
+        let port = pod.address.port();
+        other.configure(|it| it.own_address = has_record.then_some(("staging.test", port)));
+        test.broker.configure(|it| it.own_address = Some(("broker.test", port)));
+        test.broker.advertise(format!("broker.test:{port}"));
+        dns.zone().hosts.insert("broker.test", vec![old_ip]);
+        dns.install(&mut test.group.members[A].settings);
+        test.start_owner();
+        test.assert_unused(&other, problem, |test| {
+            test.broker.unregister();
+            dns.zone().hosts.retain(|_, _| has_record);
+            pod.switch(Some(other.address().to_string()));
+            let is_unlisted =
+                || test.group.logs().contains("journal is not available").then_some(());
+            poll_until(TIMEOUT, || "a failed connection".into(), is_unlisted);
+            test.broker.register();
+        });
+        let _moved = Forwarder::at(&format!("{new_ip}:{port}"), test.broker.address());
+        dns.zone().hosts.insert("broker.test", vec![new_ip]);
+        test.await_delivery();
+        assert!(other.commit_log().is_empty());
+    }
+}
+
+#[test]
 fn a_restarted_name_server_does_not_keep_clients_from_a_running_broker() {
     for is_fingerprinted in [true, false] {
         let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
@@ -156,6 +188,22 @@ fn proxies_of_two_clusters_do_not_become_peers() {
         assert!(test.check(B).contains(OTHER_CLUSTER), "{}", test.check(B));
         assert!(!test.status(A).contains(&test.group.members[B].endpoint.admin));
     }
+}
+
+#[test]
+fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
+    let mut test = Test::pair();
+    let (staging, namesrv) = (other_cluster(), ReservedPorts::new(1));
+    let pod = Forwarder::at(&namesrv.address(), staging.namesrv());
+    test.group.lose(B);
+    pod.switch(None);
+    let stranger = &mut test.group.members[B].settings;
+    stranger.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    stranger.upstream = namesrv.address();
+    test.group.start(B);
+    test.await_status(A, OTHER_CLUSTER);
+    test.group.api(A, "PUT", "pauses?topic=Orders", r#"{"reason": "production"}"#);
+    assert!(!test.group.logs().contains("forwarded=true"), "{}", test.group.logs());
 }
 
 #[test]
