@@ -36,6 +36,7 @@ pub mod request {
     pub const GET_BROKER_RUNTIME_INFO: i32 = 28;
     /// END_TRANSACTION.
     pub const END_TRANSACTION: i32 = 37;
+    pub(crate) const GET_CONSUMER_LIST_BY_GROUP: i32 = 38;
     /// PUT_KV_CONFIG: forwarded to every name server.
     pub const PUT_KV_CONFIG: i32 = 100;
     /// DELETE_KV_CONFIG: forwarded to every name server.

@@ -15,7 +15,7 @@ use crate::intercept::schedule::Schedule;
 use crate::intercept::validate;
 use crate::metrics::{Why, why};
 use crate::names::NamedSend;
-use crate::remoting::code::request::{END_TRANSACTION, RECALL_MESSAGE};
+use crate::remoting::code::request::{END_TRANSACTION, GET_CONSUMER_LIST_BY_GROUP, RECALL_MESSAGE};
 use crate::remoting::code::response::MESSAGE_ILLEGAL;
 use crate::remoting::command::Command;
 use crate::remoting::scan::may_have_schedule;
@@ -54,6 +54,8 @@ pub(super) enum RequestClass {
     Admit(Intent),
     /// Admitted later, once its half message has been fetched.
     EndTransaction,
+    /// Forwarded, so the broker checks it.
+    ConsumerList,
 }
 
 impl RequestContext {
@@ -90,6 +92,8 @@ impl RequestContext {
                 && requests.must_inspect(request, &broker.name)
             {
                 return Ok(RequestClass::EndTransaction);
+            } else if request.header.code == GET_CONSUMER_LIST_BY_GROUP && requests.has_peers() {
+                return Ok(RequestClass::ConsumerList);
             }
         }
         self.classify_send(request, scope, arrival)

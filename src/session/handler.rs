@@ -19,6 +19,7 @@ use crate::metrics::why;
 use crate::remoting::code::response::SYSTEM_BUSY;
 use crate::remoting::command::Command;
 use crate::remoting::send::Send as SendView;
+use crate::session::local_requests::consumer_list::without_repeated_consumers;
 use crate::session::local_requests::{LocalRequests, RequestOrigin};
 use crate::timers::NOTHING_STORED;
 use crate::upstream::capabilities::Capability;
@@ -53,6 +54,12 @@ impl RequestContext {
             Ok(RequestClass::Relay) => return Some(Forward::Unchanged),
             Ok(RequestClass::EndTransaction) => {
                 self.end_transaction(request, reservation);
+                return None;
+            }
+            Ok(RequestClass::ConsumerList) => {
+                self.respond_later(request, reservation, |requests, request, origin| async move {
+                    (requests.forward(request, &origin).await.map(without_repeated_consumers), None)
+                });
                 return None;
             }
             Err(rejection) => {

@@ -5,11 +5,13 @@
 //! 370 RECALL_MESSAGE  ─► recall: cancels held messages
 //!  12 QUERY_MESSAGE, 33 VIEW_MESSAGE_BY_ID ─► query: adds held messages to the broker's results
 //! 309 CONSUME_MESSAGE_DIRECTLY ─► delivered: replaces a held message's id with the broker's
+//!  38 GET_CONSUMER_LIST_BY_GROUP ─► consumer_list: lists each consumer once
 //! ```
 //!
 //! Other requests with these codes go to the broker. The session keeps relaying meanwhile.
 
 mod commit;
+pub(crate) mod consumer_list;
 mod delivered;
 mod query;
 pub(crate) mod recall;
@@ -56,13 +58,14 @@ const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// Longer, because the broker searches its index. Clients also wait longer for queries.
 const QUERY_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(15);
 
-/// Codes of requests that may concern held messages.
-pub(crate) const CODES: [i32; 5] = [
+/// Codes of the requests that may be handled here.
+pub(crate) const CODES: [i32; 6] = [
     request::END_TRANSACTION,
     request::RECALL_MESSAGE,
     request::QUERY_MESSAGE,
     request::VIEW_MESSAGE_BY_ID,
     request::CONSUME_MESSAGE_DIRECTLY,
+    request::GET_CONSUMER_LIST_BY_GROUP,
 ];
 
 /// Whether the request is a lookup by key or by id, for the client or for a consumer.
@@ -150,6 +153,11 @@ impl LocalRequests {
 
     pub(crate) fn timers(&self) -> &TimerService {
         &self.parts.timers
+    }
+
+    /// Whether a consumer may have moved here from another proxy.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.parts.peers.is_enabled()
     }
 
     pub(crate) fn names(&self) -> &Arc<NameService> {

@@ -24,6 +24,7 @@ pub(crate) mod request {
     pub(crate) const VIEW: i32 = 33;
     pub(crate) const HEARTBEAT: i32 = 34;
     pub(crate) const END_TRANSACTION: i32 = 37;
+    pub(crate) const CONSUMER_LIST: i32 = 38;
     pub(crate) const CHECK_BACK: i32 = 39;
     pub(crate) const ROUTE: i32 = 105;
     pub(crate) const CLUSTER_INFO: i32 = 106;

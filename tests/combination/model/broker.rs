@@ -134,6 +134,10 @@ impl Broker {
                 Packet::new(OK, &[])
             }
             request::CONFIG => self.config(),
+            // One consumer is registered on two connections.
+            request::CONSUMER_LIST => {
+                Packet::new(OK, &[]).with_body(r#"{"consumerIdList":["a@1","b@2","a@1"]}"#)
+            }
             ALL_TOPICS => {
                 let topics = Map::from_iter(self.topics.iter().map(|it| (it.clone(), json!({}))));
                 Packet::new(OK, &[]).with_body(json!({"topicConfigTable": topics}).to_string())
