@@ -4,7 +4,6 @@
 //! components are connected only here.
 
 mod admin_server;
-mod client_routing;
 mod credentials;
 mod data_dir;
 mod descriptor_monitor;
@@ -12,6 +11,7 @@ mod descriptor_plan;
 mod discovery;
 mod disk_monitor;
 mod journal;
+mod peer_state;
 mod ready_notification;
 mod services;
 mod sessions;
@@ -350,7 +350,7 @@ impl App {
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
         self.spawn_setup_monitor(endpoints.clone(), context);
-        let routing = client_routing::start(status, endpoints.clone(), &mut self.tasks);
+        let routing = peer_state::start(status, endpoints.clone(), &mut self.tasks);
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),

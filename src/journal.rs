@@ -20,6 +20,7 @@ mod copies;
 mod coverage;
 mod database;
 mod directory;
+mod encryption;
 mod entry;
 mod first_start;
 #[cfg(any(test, fuzzing))]

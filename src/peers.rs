@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use dashmap::DashMap;
 use hyper::Method;
 use rand::Rng;
@@ -45,8 +46,7 @@ use crate::api::client::{
     AdminClient, ClientError, ConnectionPool, Request, Response, WrongServer,
 };
 use crate::api::journal::JournalScope;
-use crate::api::peers::PeerState;
-use crate::api::peers::{PeerRemoved, RemovePeerQuery};
+use crate::api::peers::{PeerRemoved, PeerState, PeerStates, RemovePeerQuery};
 use crate::api::{header, path};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::Disk;
@@ -54,7 +54,6 @@ use crate::sync::Mutex;
 use crate::util::log_limit::LogLimiter;
 use crate::util::random::new_rng;
 use crate::util::slowdown::RequestTimeout;
-use arc_swap::{ArcSwap, ArcSwapOption};
 
 /// The timeout for requests that a peer handles within a second.
 pub(crate) const SHORT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_400);
@@ -89,7 +88,7 @@ pub(crate) struct Peers {
     handover: Handover,
     /// What this proxy tells its peers.
     pub(crate) own_state: ArcSwap<PeerState>,
-    serving_peer: ArcSwapOption<PeerState>,
+    states: ArcSwap<PeerStates>,
     log: LogLimiter,
     clock: SystemClock,
 }
@@ -129,7 +128,7 @@ impl Peers {
             last_scopes: ArcSwap::default(),
             handover: Handover::default(),
             own_state: ArcSwap::default(),
-            serving_peer: ArcSwapOption::empty(),
+            states: ArcSwap::default(),
             log: LogLimiter::default(),
             clock: SystemClock::new(),
         })

@@ -95,6 +95,31 @@ pub(crate) struct PeerState {
     /// Its `--advertise`.
     pub(crate) host: String,
     pub(crate) ports: Vec<BrokerPort>,
+    /// Missing if it has no journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) encryption: Option<Encryption>,
+}
+
+/// How far a proxy has come in the change to an encrypted journal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Encryption {
+    /// It has no account.
+    Off,
+    /// It does not encrypt yet, because a peer has no account.
+    Deferred,
+    /// It encrypts, and still reads unencrypted entries.
+    Started,
+    #[default]
+    Required,
+}
+
+/// What the peers have said in the last round of introductions.
+#[derive(Debug, Default)]
+pub(crate) struct PeerStates {
+    pub(crate) responses: Vec<PeerState>,
+    /// Whether every peer has responded.
+    pub(crate) is_complete: bool,
 }
 
 /// The proxy's port for one broker.

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::Journal;
 use super::outbox::Mode;
 use super::queue::Queue;
+use crate::api::peers::{Encryption, PeerStates};
 use crate::clock::{EpochMs, since_boot};
 use crate::net::fence::Fence;
 
@@ -21,6 +22,16 @@ pub(crate) struct CutOff;
 impl Journal {
     pub(crate) fn fence(&self) -> &Fence {
         &self.context.fence
+    }
+
+    pub(crate) fn encryption(&self) -> Encryption {
+        self.context.keys.encryption()
+    }
+
+    pub(crate) fn update_encryption(&self, peers: &PeerStates) {
+        if self.context.keys.has_account() {
+            self.context.keys.transition.update(peers);
+        }
     }
 
     /// Waits up to `--journal-wait` for a lease, so that a send during a handback gets code 0.
@@ -41,7 +52,7 @@ impl Journal {
 
     /// Whether this proxy should leave its clients to a peer that can serve them.
     pub(crate) fn is_cut_off_while_peer_serves(&self) -> bool {
-        self.context.parts.peers.serving_peer().is_some() && self.is_cut_off_from_any()
+        self.context.parts.peers.has_serving_peer() && self.is_cut_off_from_any()
     }
 
     /// Whether this proxy has lost all its leases, or cannot reach a broker that a peer can.

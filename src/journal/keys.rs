@@ -8,7 +8,9 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use aws_lc_rs::hmac;
 
+use super::encryption::EncryptionTransition;
 use crate::acl::{ProxyAccount, Signer, derive_key};
+use crate::api::peers::Encryption;
 use crate::config::Invalid;
 use crate::store::Hold;
 use crate::sync::Mutex;
@@ -28,6 +30,8 @@ pub(super) struct JournalKey {
 }
 
 impl JournalKey {
+    const PLAINTEXT: Self = Self { id: PLAINTEXT, master: None };
+
     fn new(material: &str) -> Self {
         let master = hmac::Key::new(hmac::HMAC_SHA256, material.as_bytes());
         let id = hmac::sign(&master, b"id").as_ref().first_chunk().copied().unwrap_or_default();
@@ -41,13 +45,15 @@ impl JournalKey {
     }
 }
 
-/// With an account, plaintext entries count as entries with an unknown key.
+/// With an account, plaintext entries count as entries with an unknown key, except while the group
+/// gets its first account.
 #[derive(Default)]
 pub(super) struct Keyring {
     account: Option<Arc<ProxyAccount>>,
     old_secrets: Option<Reloadable<Vec<JournalKey>>>,
     /// The keys of the account's secrets since startup.
     used: Mutex<BTreeMap<u32, JournalKey>>,
+    pub(super) transition: EncryptionTransition,
 }
 
 impl Keyring {
@@ -62,7 +68,7 @@ impl Keyring {
             Reloadable::read("--journal-old-secrets", paths, move || read_secrets(&file))
         };
         let old_secrets = old_secrets_file.map(read).transpose()?;
-        Ok(Self { account, old_secrets, used: Mutex::default() })
+        Ok(Self { account, old_secrets, ..Self::default() })
     }
 
     pub(super) fn has_file(&self) -> bool {
@@ -74,32 +80,44 @@ impl Keyring {
         self.old_secrets.iter().for_each(|secrets| _ = secrets.reload_if_changed());
     }
 
-    pub(super) fn is_encrypting(&self) -> bool {
+    pub(super) fn has_account(&self) -> bool {
         self.account.is_some()
     }
 
-    /// Removes the right to the proxy's signature from a message of an unencrypted journal: anyone
-    /// could have written it, and the proxy may get an account later.
+    pub(super) fn encryption(&self) -> Encryption {
+        if self.has_account() { self.transition.state() } else { Encryption::Off }
+    }
+
+    /// Removes the right to the proxy's signature from a copy that an earlier release has saved
+    /// from an unencrypted journal.
     pub(super) fn authenticated(&self, mut hold: Hold) -> Hold {
-        if !self.is_encrypting() {
+        if !self.has_account() {
             hold.header = Signer::without_grant(hold.header);
         }
         hold
     }
 
     pub(super) fn current(&self) -> JournalKey {
-        let Some(account) = &self.account else {
-            return JournalKey { id: PLAINTEXT, master: None };
-        };
+        match self.encryption() {
+            Encryption::Deferred => JournalKey::PLAINTEXT,
+            _ => self.own(),
+        }
+    }
+
+    fn own(&self) -> JournalKey {
+        let Some(account) = &self.account else { return JournalKey::PLAINTEXT };
         let key = JournalKey::new(&account.derive_key(PURPOSE));
         self.used.lock().entry(key.id).or_insert_with(|| key.clone());
         key
     }
 
     pub(super) fn get(&self, id: u32) -> Option<JournalKey> {
+        if id == PLAINTEXT {
+            return (self.encryption() != Encryption::Required).then_some(JournalKey::PLAINTEXT);
+        }
         let used = self.used.lock().get(&id).cloned();
         let old = || self.old_secrets.as_ref()?.load().iter().find(|key| key.id == id).cloned();
-        used.or_else(|| Some(self.current()).filter(|key| key.id == id)).or_else(old)
+        used.or_else(|| Some(self.own()).filter(|key| key.id == id)).or_else(old)
     }
 }
 

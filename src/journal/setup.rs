@@ -107,7 +107,7 @@ impl JournalSetup {
         pool: Pool,
         clock: Arc<dyn Clock>,
     ) -> anyhow::Result<()> {
-        let masters = Masters::new(pool, cluster, clock, self.keys.is_encrypting());
+        let masters = Masters::new(pool, cluster, clock, self.keys.has_account());
         ensure_unused(&self.settings.name, &masters, nameservers, &self.keys).await
     }
 
@@ -144,7 +144,7 @@ impl JournalSetup {
         };
         let first_start = FirstStart::open(store.disk(), data_dir, earlier, clock.wall_ms())
             .context("cannot write journal/first-start.json in the data directory")?;
-        let masters = Masters::new(pool, parts.cluster.clone(), clock, keys.is_encrypting());
+        let masters = Masters::new(pool, parts.cluster.clone(), clock, keys.has_account());
         let host = Host {
             store: Box::new(StoreAdapter(store.clone())),
             files: Box::new(files),

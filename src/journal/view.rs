@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{Entry, Unreadable, ValidEntry};
 use super::header::EntryHeader;
+use super::keys::PLAINTEXT;
+use super::record::{Record, decode_all, put_hold};
+use crate::acl::Signer;
 
 /// Above the largest commit of the store, and the largest set of overrides.
 const MAX_RECORDS_BYTES: usize = 512 << 20;
@@ -37,6 +40,25 @@ pub(super) struct Observed {
     pub(super) follows_gap: bool,
     /// Empty until the last part.
     pub(super) records: Bytes,
+    pub(super) is_plaintext: bool,
+}
+
+impl Observed {
+    /// Returns each record with its encoding, or `None` if any is malformed. A message of an
+    /// unencrypted entry has no right to the proxy's signature, because anyone could have written it.
+    pub(super) fn decode(self) -> Option<Vec<(Record, Bytes)>> {
+        let mut records = decode_all(self.records)?;
+        for (record, encoded) in records.iter_mut().filter(|_| self.is_plaintext) {
+            let Record::Hold(key, hold) = record else { continue };
+            let header = Signer::without_grant(hold.header.clone());
+            if std::mem::replace(&mut hold.header, header) != hold.header {
+                let mut out = Vec::new();
+                put_hold(&mut out, *key, hold);
+                *encoded = out.into();
+            }
+        }
+        Some(records)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +122,7 @@ impl QueueView {
         self.last = Some(LastEntry { offset: self.next - 1, digest, key_id, header });
         self.unreadable = None;
         self.silent_since = now;
-        Observed { follows_gap, records }
+        Observed { follows_gap, records, is_plaintext: key_id == PLAINTEXT }
     }
 
     /// Starts the takeover timeout again, because the broker may have been down for the owner too.

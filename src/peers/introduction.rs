@@ -10,8 +10,8 @@ use hyper::{Method, StatusCode};
 use super::members::Member;
 use super::resolution::Resolution;
 use super::{PING_TIMEOUT, Peers};
-use crate::api::client::{Request, WrongServer};
-use crate::api::peers::{Introduction, PeerState};
+use crate::api::client::{Request, Response, WrongServer};
+use crate::api::peers::{Introduction, PeerState, PeerStates};
 use crate::api::{header, path};
 use crate::net::dns;
 
@@ -19,7 +19,7 @@ use crate::net::dns;
 pub(super) type OutdatedPeers = HashMap<String, Option<String>>;
 
 impl Peers {
-    /// Updates [`Self::serving_peer`].
+    /// Updates [`Self::states`].
     pub(super) async fn introduce(
         self: &Arc<Self>,
         introduction: &Introduction,
@@ -29,7 +29,8 @@ impl Peers {
             true => Request::get(path::LIVE),
             false => Request::new(Method::POST, path::INTRODUCTION).query(introduction),
         };
-        let responses = self.fan_out().send(request).await;
+        let mut fan_out = self.fan_out();
+        let responses = fan_out.send(request).await;
         for (address, response) in &responses {
             let process = response.header(header::PROCESS);
             if response.0.status() == StatusCode::NOT_FOUND {
@@ -38,16 +39,27 @@ impl Peers {
                 outdated.remove(address);
             }
         }
-        let states = responses.iter().filter_map(|(_, response)| response.json().ok());
-        let serving = states.filter(|state: &PeerState| state.serving);
-        // Pick the next peer in store id order, so that no proxy gets the clients of all others.
-        let next = serving.min_by_key(|state| (state.store < self.store, state.store.clone()));
-        self.serving_peer.store(next.map(Arc::new));
+        let state_of = |(address, response): &(String, Response)| {
+            let mut state: PeerState = response.json().ok()?;
+            // A sidecar on another machine serves only its own applications.
+            if is_loopback(&state.host) && !is_loopback(address) {
+                state.ports.clear();
+            }
+            Some(state)
+        };
+        self.states.store(Arc::new(PeerStates {
+            responses: responses.iter().filter_map(state_of).collect(),
+            is_complete: fan_out.unanswered().is_empty(),
+        }));
     }
 
-    /// A peer that could accept and relay sends a moment ago.
-    pub(crate) fn serving_peer(&self) -> Option<Arc<PeerState>> {
-        self.serving_peer.load_full()
+    pub(crate) fn states(&self) -> Arc<PeerStates> {
+        self.states.load_full()
+    }
+
+    /// Whether a peer could accept and relay sends a moment ago.
+    pub(crate) fn has_serving_peer(&self) -> bool {
+        self.states.load().responses.iter().any(|it| it.serving)
     }
 
     /// Remembers a proxy that has the group's token, unless it is found through `--peers`.
@@ -83,4 +95,9 @@ impl Peers {
         Resolution::of(&self.names, dns::REFRESH_WAIT).await;
         self.fan_out().send(|_| Request::get(path::LIVE)).await;
     }
+}
+
+/// `host` may have a port.
+fn is_loopback(host: &str) -> bool {
+    ["127.", "[::1]", "localhost"].iter().any(|prefix| host.starts_with(prefix))
 }

@@ -112,6 +112,11 @@ impl Header {
         matches!(&self.language[..], b"CPP" | b"PYTHON")
     }
 
+    /// The Go client asks its next name server for each route.
+    pub(crate) fn rotates_name_servers(&self) -> bool {
+        self.language == "GO"
+    }
+
     /// Decodes a header. JSON values may be strings, numbers, booleans or null, which is treated as
     /// absent. Keys and strings may use any quoting that fastjson accepts.
     pub fn decode(serialize: SerializeType, bytes: &[u8]) -> Result<Self, HeaderError> {

@@ -65,6 +65,19 @@ pub(crate) fn broker_address(namesrv: &str, topic: &str) -> Option<String> {
     route(namesrv, topic)?["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
 }
 
+/// The same for a client of another language than Java.
+pub(crate) fn broker_address_for(
+    language: &'static str,
+    namesrv: &str,
+    topic: &str,
+) -> Option<String> {
+    let query =
+        Packet { language: Some(language), ..Packet::new(request::ROUTE, &[("topic", topic)]) };
+    let route = Client::connect(namesrv, Transactions::default())?.call(query, CLIENT_TIMEOUT)?;
+    let route: Value = serde_json::from_slice(&route.body).ok()?;
+    route["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
+}
+
 /// A broker in the route of a topic.
 #[derive(Debug)]
 pub(crate) struct RoutedBroker {

@@ -37,7 +37,7 @@ fn a_key_hides_the_header_and_the_records() {
     for keys in keyrings() {
         for text in [RECORDS, header().writer.as_bytes()] {
             let is_visible = memchr::memmem::find(&entry(&keys), text).is_some();
-            assert_eq!(is_visible, !keys.is_encrypting());
+            assert_eq!(is_visible, !keys.has_account());
         }
     }
 }

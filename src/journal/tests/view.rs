@@ -23,7 +23,7 @@ fn whole(sequence: u64, records: &'static str) -> Entry {
 /// The records of each valid entry, with "gap:" in front if it follows one.
 fn observe_all<const N: usize>(entries: [Entry; N]) -> Vec<String> {
     let mut view = QueueView::default();
-    let describe = |Observed { follows_gap, records }| {
+    let describe = |Observed { follows_gap, records, .. }| {
         format!("{}{}", if follows_gap { "gap:" } else { "" }, records.escape_ascii())
     };
     entries.into_iter().filter_map(|it| view.observe(it, Duration::ZERO)).map(describe).collect()

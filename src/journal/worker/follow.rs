@@ -23,7 +23,6 @@ use crate::journal::coverage::Coverage;
 use crate::journal::entry::{Entry, PROBE};
 use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
-use crate::journal::record::decode_all;
 use crate::journal::view::{QueueView, takeover_timeout};
 use crate::shutdown::Stage;
 use crate::store::TimerId;
@@ -246,7 +245,7 @@ impl Worker {
                 ensure!(self.view.unreadable.is_none(), "an entry is unreadable");
                 ensure!(!observed.follows_gap, "an entry is missing");
                 bytes += observed.records.len();
-                records.extend(decode_all(observed.records).context("an entry is corrupt")?);
+                records.extend(observed.decode().context("an entry is corrupt")?);
             }
             if page.is_last {
                 return changed.apply(records).await;

@@ -14,7 +14,7 @@ use super::read::QueueTail;
 use super::{Claim, Worker};
 use crate::clock::{EpochMs, since_boot};
 use crate::journal::host::Connection;
-use crate::journal::record::{Record, decode_all};
+use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::remoting::stored;
 use crate::store::{Completion, Found, Held, Identity, KeyChange, KeyRequest, PageOrder, TimerId};
@@ -201,8 +201,8 @@ impl Worker {
                 // The proxies' clocks differ by less than a lease.
                 let written_after_ms = header.wall_ms.saturating_sub(header.lease_ms.into());
                 let covers_until_ms = owned_until_ms.max(written_after_ms);
-                let records = decode_all(observed.records);
-                pass.is_incomplete |= observed.follows_gap || lacks_changes || records.is_none();
+                let (follows_gap, records) = (observed.follows_gap, observed.decode());
+                pass.is_incomplete |= follows_gap || lacks_changes || records.is_none();
                 for (record, _) in records.into_iter().flatten() {
                     if let Record::Change(change) = record {
                         missed.select(change, covers_until_ms, &mut pass.actions);

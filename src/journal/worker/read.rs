@@ -226,7 +226,7 @@ impl Worker {
             Unreadable::Key(PLAINTEXT) => "are not encrypted, and so are not trusted with \
                 --access-key: start their writer with the same account, which rewrites them"
                 .to_owned(),
-            Unreadable::Key(_) if !self.context.keys.is_encrypting() => {
+            Unreadable::Key(_) if !self.context.keys.has_account() => {
                 "are encrypted: set the --access-key and --secret-key-file of their writer"
                     .to_owned()
             }

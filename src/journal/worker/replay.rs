@@ -16,9 +16,10 @@ use crate::journal::copies::{Copies, ReplayPosition, ReplayUpdate, SavedCopies};
 use crate::journal::entry::{Entry, Unreadable};
 use crate::journal::header::EntryHeader;
 use crate::journal::host::{Connection, OnOpenError};
+use crate::journal::keys::PLAINTEXT;
 use crate::journal::last_holds::LastHolds;
 use crate::journal::owner_state::file_stem;
-use crate::journal::record::{Record, decode_all};
+use crate::journal::record::Record;
 use crate::journal::view::QueueView;
 
 /// The copies, and how far they can be trusted.
@@ -173,7 +174,10 @@ impl Worker {
         Ok(saved.filter(|saved| {
             let last = &saved.position.last;
             let key_ids = [last.key_id, last.header.base.key_id];
-            key_ids.into_iter().all(|id| self.context.keys.get(id).is_some())
+            let keys = &self.context.keys;
+            key_ids
+                .into_iter()
+                .all(|id| keys.get(id).is_some() && (id != PLAINTEXT || !keys.has_account()))
         }))
     }
 
@@ -272,8 +276,8 @@ impl Worker {
                 && self.view.header().is_some_and(|it| !it.is_refilling);
             let Some(observed) = self.view.observe(entry, since_boot()) else { continue };
             let is_expiry = is_first && skipped.is_none() && replay.expired_before.is_some();
-            let decoded = decode_all(observed.records);
-            if starts_refill || (observed.follows_gap && !is_expiry) {
+            let (follows_gap, decoded) = (observed.follows_gap, observed.decode());
+            if starts_refill || (follows_gap && !is_expiry) {
                 replay.gap = Some((self.view.next - 1, skipped));
             } else if decoded.is_none() {
                 replay.gap = Some((self.view.next, None));

@@ -19,7 +19,7 @@ use crate::journal::header::{EntryHeader, EntryKind};
 use crate::journal::host::Connection;
 use crate::journal::outbox::Mode;
 use crate::journal::queue::Queue;
-use crate::journal::record::{Record, decode_all};
+use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::store::{HistoryRecord, LookupError, MessageKey, TimerId};
 
@@ -283,7 +283,7 @@ impl Worker {
                 claim.state.needs_reset = true;
             }
             last_entry_cancel_ms = None;
-            for (record, _) in decode_all(observed.records).into_iter().flatten() {
+            for (record, _) in observed.decode().into_iter().flatten() {
                 let Record::Tombstone(key, record) = record else { continue };
                 claim.journaled_completions.insert(record.ending.id);
                 if is_earlier_process {

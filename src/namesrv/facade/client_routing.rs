@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
 
+use crate::api::peers::{BrokerPort, PeerState};
 use crate::namesrv::endpoints::Endpoints;
 use crate::remoting::route::{AddressMapper, BrokerId};
 
@@ -12,7 +14,36 @@ pub(crate) struct ClientRouting {
     /// Clients are disconnected, so that they use their next name server address.
     pub(crate) should_leave: bool,
     /// A peer's addresses, to advertise in routes instead of this proxy's.
-    pub(crate) addresses: BTreeMap<BrokerId, String>,
+    addresses: BTreeMap<BrokerId, String>,
+    /// The addresses that every proxy gives a client which asks them in turn.
+    common_addresses: BTreeMap<BrokerId, String>,
+}
+
+impl ClientRouting {
+    pub(crate) fn new(own: &PeerState, peers: &[PeerState], routes_to_peer: bool) -> Self {
+        let serving = || peers.iter().filter(|it| it.serving);
+        // Pick the next peer in store id order, so that no proxy gets the clients of all others.
+        let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
+        let target = next.filter(|_| routes_to_peer || !own.serving);
+        let all = serving().chain(own.serving.then_some(own));
+        // Rendezvous hashing: a proxy that comes or goes moves only its own brokers.
+        let mut ranked: Vec<_> =
+            all.flat_map(|proxy| addresses_of(proxy).map(move |it| (proxy, it))).collect();
+        ranked.sort_by_cached_key(|(proxy, (broker, _))| {
+            xxh3_64(format!("{}/{}", proxy.store, broker.name).as_bytes())
+        });
+        Self {
+            should_leave: !own.serving && next.is_some(),
+            addresses: target.into_iter().flat_map(addresses_of).collect(),
+            common_addresses: ranked.into_iter().map(|(_, address)| address).collect(),
+        }
+    }
+}
+
+fn addresses_of(proxy: &PeerState) -> impl Iterator<Item = (BrokerId, String)> {
+    proxy.ports.iter().cloned().map(|BrokerPort { cluster, name, id, port }| {
+        (BrokerId { cluster, name, id }, format!("{}:{port}", proxy.host))
+    })
 }
 
 /// Returns true once clients should leave, and false if they never will.
@@ -20,17 +51,23 @@ pub(super) async fn should_leave(routing: &mut watch::Receiver<ClientRouting>) -
     routing.wait_for(|routing| routing.should_leave).await.is_ok()
 }
 
-/// The addresses to advertise in routes.
+/// The addresses to advertise in one client's routes.
 pub(super) struct AdvertisedPorts<'a> {
     pub(super) endpoints: &'a Endpoints,
     pub(super) routing: &'a watch::Receiver<ClientRouting>,
+    pub(super) rotates_name_servers: bool,
 }
 
 impl AddressMapper for AdvertisedPorts<'_> {
     fn by_id(&self, broker: &BrokerId) -> Option<String> {
         // Keeps this proxy's port in use, because a peer's routes may name it.
         let own = self.endpoints.by_id(broker)?;
-        Some(self.routing.borrow().addresses.get(broker).cloned().unwrap_or(own))
+        let routing = self.routing.borrow();
+        let addresses = match self.rotates_name_servers {
+            true => &routing.common_addresses,
+            false => &routing.addresses,
+        };
+        Some(addresses.get(broker).cloned().unwrap_or(own))
     }
 
     fn by_address(&self, address: &str) -> Option<String> {

@@ -115,7 +115,7 @@ impl Responder {
             }
             GET_SYSTEM_TOPIC_LIST_FROM_NS => match self.nameservers.ask(request).await {
                 Ok(response) if response.header.code == SUCCESS => {
-                    self.rewrite_response(&response).await
+                    self.rewrite_response(command, &response).await
                 }
                 response => self.relay_result(response),
             },
@@ -158,7 +158,7 @@ impl Responder {
                     return Ok(relay(&response)?.into());
                 }
                 self.register_brokers(&response).await?;
-                Ok(self.rewrite_response(&response).await?.into())
+                Ok(self.rewrite_response(command, &response).await?.into())
             }
             Err(err) => match self.cached_response(command).await? {
                 Some(cached) => Ok(Some(cached).into()),
@@ -217,9 +217,9 @@ impl Responder {
         let needed: BTreeSet<_> = brokers.keys().chain(current.iter().copied()).collect();
         let ensured = self.endpoints.ensure(needed).await;
         ensured.map_err(|err| (SYSTEM_ERROR, proxy_remark(&err.to_string())))?;
-        let ports =
-            current.into_iter().filter_map(|id| Some((id.clone(), self.ports().by_id(id)?)));
-        let body = rewrite(&body, &self.ports()).map_err(rewrite_error)?;
+        let advertised = self.ports(command);
+        let ports = current.into_iter().filter_map(|id| Some((id.clone(), advertised.by_id(id)?)));
+        let body = rewrite(&body, &advertised).map_err(rewrite_error)?;
         let mut response = command.reply(SUCCESS, None);
         response.body = replicas::replace(&body, &ports.collect()).map_err(rewrite_error)?.into();
         self.routes.served();
@@ -251,13 +251,14 @@ impl Responder {
 
     async fn rewrite_response(
         &self,
+        command: &Command,
         response: &UpstreamResponse,
     ) -> Result<Option<Bytes>, ErrorReply> {
         let body = response.frame.body();
         if body.is_empty() {
             return relay(response);
         }
-        let ports = RoutePorts::new(self.ports(), &body, &self.cluster.watch().borrow());
+        let ports = RoutePorts::new(self.ports(command), &body, &self.cluster.watch().borrow());
         let body = match rewrite(&body, &ports) {
             Ok(body) => body,
             Err(_) => {
@@ -302,8 +303,9 @@ impl Responder {
         }
     }
 
-    fn ports(&self) -> AdvertisedPorts<'_> {
-        AdvertisedPorts { endpoints: &self.endpoints, routing: &self.routing }
+    fn ports(&self, command: &Command) -> AdvertisedPorts<'_> {
+        let rotates_name_servers = command.header.rotates_name_servers();
+        AdvertisedPorts { endpoints: &self.endpoints, routing: &self.routing, rotates_name_servers }
     }
 
     fn no_response_error(&self, err: &UpstreamError) -> ErrorReply {

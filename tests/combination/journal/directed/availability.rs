@@ -3,17 +3,20 @@
 use std::io::Read;
 use std::net::TcpStream;
 
+use rocketmq_timer_proxy::config::times::stamp;
 use rustix::process::Signal;
 
 use super::Test;
+use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
-use crate::client::broker_address;
+use crate::client::{Client, Transactions, broker_address, broker_address_for};
 use crate::journal::producer::By;
 use crate::journal::{A, B, Member, SHORT_LEASE, Side, TOPIC, Timeouts};
 use crate::runner::TIMEOUT;
 use crate::scenario::Setup;
 use crate::wire::response::OK;
+use crate::wire::{Packet, request, text};
 
 const C: Side = 2;
 
@@ -21,6 +24,10 @@ impl Test {
     fn await_status_of_unknown_key(&self, at: Side, status: u16) {
         let cancel = || self.group.api(at, "DELETE", "timers?topic=Orders&key=unknown", "");
         poll_until(TIMEOUT, || cancel().body, || (cancel().status == status).then_some(()));
+    }
+
+    fn route_for_go(&self, at: Side) -> Option<String> {
+        broker_address_for("GO", &self.group.members[at].endpoint.namesrv, TOPIC)
     }
 
     fn route_at(&self, at: Side) -> Option<String> {
@@ -127,7 +134,70 @@ fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     let read = connection.read(&mut [0]).map_err(|err| err.kind());
     assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
-    assert!(test.route_at(A).is_some(), "a client without another address still gets routes");
+    // C++ and Python clients connect to the same name server again.
+    let of_b = test.route_at(B);
+    assert!(of_b.is_some());
+    assert_eq!(test.route_at(A), of_b);
+    for side in [A, B] {
+        assert_eq!(test.route_for_go(side), of_b);
+    }
+}
+
+#[test]
+fn all_proxies_give_a_go_client_the_same_serving_proxy() {
+    for flag in ["--route-to-peer=false", "--route-to-peer"] {
+        let mut test = Test::new(Setup::default());
+        [A, B].into_iter().for_each(|side| test.group.flags(side).push(flag.into()));
+        test.group.start_pair();
+        let common = || test.route_for_go(A).filter(|it| test.route_for_go(B).as_ref() == Some(it));
+        let route = poll_until(TIMEOUT, || "a common route".into(), common);
+        let is_of_a = (test.route_at(A) == Some(route.clone())) == flag.ends_with("false");
+        let (named, other) = if is_of_a { (A, B) } else { (B, A) };
+        test.group.crash(named);
+        let own =
+            || test.route_for_go(other).filter(|it| Some(it) == test.route_at(other).as_ref());
+        poll_until(TIMEOUT, || "the survivor's route".into(), own);
+    }
+}
+
+#[test]
+fn a_group_lists_a_consumer_that_has_moved_once() {
+    let list = |test: &Test| {
+        let mut client =
+            Client::connect(&test.route_at(A).unwrap(), Transactions::default()).unwrap();
+        let request = Packet::new(request::CONSUMER_LIST, &[("consumerGroup", "shop")]);
+        text(&client.call(request, TIMEOUT).unwrap().body)
+    };
+    assert_eq!(list(&Test::pair()), r#"{"consumerIdList":["a@1","b@2"]}"#);
+    assert_eq!(list(&Test::single()), r#"{"consumerIdList":["a@1","b@2","a@1"]}"#);
+}
+
+#[test]
+fn a_group_gets_its_first_account_one_proxy_at_a_time() {
+    let mut test = Test::pair();
+    for side in [A, B] {
+        test.send(side, OK);
+        test.group.stop(side);
+        test.group.await_owner(1 - side, side);
+        test.group.use_account(side, Account::Proxy);
+        test.group.start(side);
+        test.group.await_pair();
+        test.send(side, OK);
+    }
+    // Only encrypted entries remain for a proxy that has no peer to ask.
+    for side in [A, B] {
+        let is_encrypted = |body: &[u8]| body.get(14..18).is_some_and(|id| id != [0; 4]);
+        let topic = ["RTP_JOURNAL_a", "RTP_JOURNAL_b"][side];
+        let first = || test.broker.read_topic(topic).into_iter().find(|it| is_encrypted(&it.body));
+        let since = stamp(poll_until(TIMEOUT, || "an encrypted entry".into(), first).stored_ms);
+        test.group.await_journal(side, side, |it| it["compacted"].as_str() >= Some(&since));
+    }
+    test.group.lose(A);
+    test.group.lose(B);
+    [A, B].into_iter().for_each(|side| test.group.start(side));
+    test.group.await_pair();
+    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 4);
+    test.finish();
 }
 
 #[test]

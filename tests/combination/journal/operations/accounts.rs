@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::procedures::run;
 use super::servers::Servers;
-use super::{A, B, BROKER_A, BROKER_B, Disk, Site};
+use super::{A, B, BROKER_A, Disk, Site};
 use crate::accounts::{Account, acl_file};
 use crate::journal::producer::By;
 use crate::journal::{Side, TOPIC};
@@ -37,40 +37,14 @@ fn another_cluster_with_acl_shares_the_name_server() {
 #[test]
 #[ignore = "./tests/run.sh operations"]
 fn an_account_is_added() {
-    let mut site = Site::start();
-    site.event("a rolling update adds --access-key, Empty", |site| {
-        let flags = site.group.flags(B).clone();
-        site.stop(&[B], Disk::Empty);
-        site.group.use_account(B, Account::Proxy);
-        site.group.start(B);
-        site.await_takeover(A, B);
-        site.await_that("the reason", || {
-            assert!(!site.is_ready(B), "the update would go on: {}", site.describe());
-            let problems = |broker| site.queue(B, B, broker)["problems"].to_string();
-            [BROKER_A, BROKER_B].into_iter().all(|it| problems(it).contains("are not encrypted"))
+    for disk in [Disk::Empty, Disk::Kept] {
+        let mut site = Site::start();
+        site.event(&format!("a rolling update adds --access-key, {disk:?}"), |site| {
+            [A, B].into_iter().for_each(|side| use_acl(site, side));
+            site.roll(disk);
+            site.await_standbys();
         });
-        site.await_traffic();
-        assert!(!site.is_ready(B), "the update would go on: {}", site.describe());
-        // The rollback loses a disk with commits that b could not journal, so they are still open.
-        site.group.may_repeat_commits = true;
-        site.stop(&[B], Disk::Empty);
-        *site.group.flags(B) = flags;
-        site.group.start(B);
-        site.await_standbys();
-    });
-    site.event("a rolling update adds --access-key, Kept", |site| {
-        site.stop(&[B], Disk::Kept);
-        // The harder case: the standby writes without an account before the proxy is back.
-        site.await_takeover(A, B);
-        use_acl(site, B);
-        site.group.start(B);
-        let remedy = "start their writer with the same account";
-        site.await_that("the remedy", || site.status(B).to_string().contains(remedy));
-        site.stop(&[A], Disk::Kept);
-        use_acl(site, A);
-        site.group.start(A);
-        site.await_standbys();
-    });
+    }
 }
 
 #[test]

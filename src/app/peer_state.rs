@@ -1,4 +1,4 @@
-//! Sends the clients to a peer if this proxy cannot serve them, or if `--route-to-peer` is set.
+//! Tells the peers this proxy's state, and acts on theirs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,15 +35,13 @@ async fn run(
     routing: watch::Sender<ClientRouting>,
 ) {
     loop {
+        let peers = status.peers.states();
+        status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
         let own = own_state(&status, &endpoints);
-        let peer = status.peers.serving_peer();
-        let should_leave = !own.serving && peer.is_some();
+        let next = ClientRouting::new(&own, &peers.responses, status.settings.routes_to_peer);
         status.peers.own_state.store(Arc::new(own));
-        let target = peer.filter(|_| status.settings.routes_to_peer);
-        let addresses = target.iter().flat_map(|peer| addresses_of(peer)).collect();
-        let next = ClientRouting { should_leave, addresses };
         routing.send_if_modified(|current| {
-            if should_leave && !current.should_leave {
+            if next.should_leave && !current.should_leave {
                 tracing::info!("this proxy cannot serve sends now; its clients move to a peer");
             }
             std::mem::replace(current, next.clone()) != next
@@ -59,11 +57,6 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
         serving: status.can_serve(),
         host: status.settings.config.advertise.clone(),
         ports: endpoints.ports().into_iter().map(port).collect(),
+        encryption: status.journal.as_ref().map(|journal| journal.encryption()),
     }
-}
-
-fn addresses_of(peer: &PeerState) -> impl Iterator<Item = (BrokerId, String)> {
-    peer.ports.iter().cloned().map(|BrokerPort { cluster, name, id, port }| {
-        (BrokerId { cluster, name, id }, format!("{}:{port}", peer.host))
-    })
 }
