@@ -6,6 +6,7 @@
 pub(crate) mod batch;
 pub mod decide;
 pub mod delay;
+pub(crate) mod early_dates;
 pub(crate) mod half_message;
 pub mod hold;
 mod java_number;

@@ -49,6 +49,7 @@ use crate::admission::{Admission, PrivateConnection};
 use crate::clock::{Clock, EpochMs};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
+use crate::intercept::early_dates::EarlyDates;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -140,6 +141,7 @@ pub struct SessionShared {
     /// The brokers whose proxy ports are closed because they refuse connections.
     closed_brokers: watch::Sender<BTreeSet<String>>,
     last_failed_send: watch::Sender<Option<FailedSend>>,
+    pub(crate) early_dates: Arc<EarlyDates>,
     tls: Tls,
     acl: Acl,
     adoption: Arc<Adoption>,
@@ -223,6 +225,7 @@ impl SessionShared {
             level_warnings: TopicLogLimiter::default(),
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
+            early_dates: Arc::default(),
             tls,
             acl,
             adoption: Arc::new(adoption),

@@ -287,6 +287,12 @@ groups:
           description: >-
             They were later than SCHEDULE_EXPIRE_MS or --expire-after allows. Deliver the files in
             expired/ with `send --from`, or delete them.
+      - alert: TimerProxyDurationAsTime
+        expr: rocketmq_timer_proxy:cause{code="duration-as-time"}
+        annotations:
+          summary: "{{ $labels.instance }}: a producer gives a duration as the due time"
+          description: >-
+            Its messages arrive at once. `rocketmq-timer-proxy status` names the topic and the client.
       - alert: TimerProxyHandoffInDoubt
         expr: rocketmq_timer_proxy:cause{code="handoff-in-doubt"}
         for: 1m

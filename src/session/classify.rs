@@ -118,6 +118,7 @@ impl RequestContext {
         let unheld_names = self.unheld_names(send, &decision, scope, arrival, policy);
         let relayed = match (decision, scope) {
             (Decision::Relay { why: Some(why::PAST) }, HoldScope::Held) => {
+                self.shared.early_dates.check(send, topic_of(send), &self.admission.client);
                 if let Some(messages) = self.overtaken_messages(send, arrival, policy) {
                     return Ok(RequestClass::Admit(Intent::Hold(messages)));
                 }

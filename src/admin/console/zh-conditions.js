@@ -50,6 +50,10 @@ export const zhConditions = {
     title: "最近有合法的延迟消息发送失败",
     remedy: "请排除最近一次失败的原因；其他失败见日志。",
   },
+  "duration-as-time": {
+    title: "主题 {topic} 的消息被立即投递，因为其到期时间在几十年前",
+    remedy: "生产者必须在延迟时长上加上当前时间，或改用 TIMER_DELAY_MS。",
+  },
   "overrides-not-writable": {
     title: "暂停、限速和重定向无法保存到 steering.json",
     remedy: "请修复数据目录的权限或磁盘，然后重新执行失败的命令。在此之前，接管以及重启后的投递可能会等待。",

@@ -7,7 +7,9 @@ use super::broker_conditions::LastOutages;
 use super::send_conditions::SendHistory;
 use super::{StatusService, broker_conditions, causality, delivery_conditions};
 use crate::admin::readiness::{Latch, Readiness};
-use crate::api::status::{Cause, Condition, ConditionCode, Ready, Severity, consolidate};
+use crate::api::status::{
+    Cause, Condition, ConditionCode, ConditionParams, Ready, Severity, consolidate,
+};
 use crate::clock::since_boot;
 use crate::config::adoption::Mode;
 use crate::config::times::stamp;
@@ -78,6 +80,10 @@ impl StatusService {
         all.extend(self.store_conditions());
         let failed_send = self.last_failed_send.borrow().clone();
         all.extend(self.send_condition(failed_send.as_ref()));
+        all.extend(self.early_dates.recent().into_iter().map(|(topic, detail)| {
+            let params = ConditionParams { topic: Some(topic), ..ConditionParams::default() };
+            ConditionCode::DurationAsTime.about(params).with_detail(detail)
+        }));
         all.extend(self.setup_conditions.borrow().iter().cloned());
         all.extend(self.peers.conditions());
         all.extend(self.journal.iter().flat_map(|journal| journal.conditions()));

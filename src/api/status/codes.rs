@@ -136,6 +136,11 @@ condition_codes! {
         title: "Valid delayed sends have failed recently",
         remedy: "Fix the cause of the latest failure; the log has the others.",
     }
+    DurationAsTime = "duration-as-time" {
+        severity: Ticket,
+        title: "Messages of topic {topic} arrive at once, because their due time is decades ago",
+        remedy: "The producer must add the current time to its delay, or use TIMER_DELAY_MS.",
+    }
     KeyIndexFailed = "key-index-failed" {
         severity: Page,
         title: "The key index has failed, so lookups, cancels and delayed transactions are \

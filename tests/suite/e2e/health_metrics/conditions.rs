@@ -142,3 +142,29 @@ async fn a_cached_master_makes_a_restart_ready_and_a_later_outage_keeps_it_so() 
     assert_eq!(proxy.get("/ready").await.0, 200);
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duration_as_the_due_time_is_relayed_and_its_sender_is_named() {
+    let broker = ScriptedPeer::broker().await;
+    let clock = TestClock::new();
+    let mut proxy = Proxy::for_broker(&broker.address(), clock.clone()).await;
+    proxy.ready().await;
+    let mut client = proxy.client().await;
+    for (value, expected) in [(0, 0), (clock.now() - 60_000, 0), (1_800_000, 1)] {
+        assert_eq!(client.call(delayed("__STARTDELIVERTIME", value), 1).await.header.code, 0);
+        let status = proxy.json(STATUS).await.1;
+        let all = status["conditions"].as_array().into_iter().flatten();
+        let found: Vec<_> = all.filter(|it| it["code"] == "duration-as-time").collect();
+        assert_eq!(found.len(), expected, "{status}");
+        for condition in found {
+            assert!(condition["params"]["topic"].is_string(), "{condition}");
+            let detail = condition["detail"].as_str().unwrap();
+            assert!(
+                detail.starts_with("client 127.0.0.1:") && detail.ends_with("=1800000"),
+                "{detail}"
+            );
+        }
+    }
+    assert_eq!(broker.requests_of(310).len(), 3);
+    proxy.stop().await;
+}
