@@ -116,6 +116,5 @@ async fn held_messages_wait_for_a_cluster_that_is_down() {
     harness.await_all_delivered().await;
     harness.ledger.verdict().assert_clean();
     // The name server is still down.
-    poll_until("the broker", async || failed_ready_checks(&harness.proxy).await == ["nameServer"])
-        .await;
+    poll_until("readiness", async || get(&harness.proxy.admin, "/ready").await.0 == 200).await;
 }

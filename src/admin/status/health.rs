@@ -119,6 +119,10 @@ impl StatusService {
         {
             missing.push("broker");
         }
+        // The last known routes serve the clients. An outage concerns all proxies alike.
+        if self.broker_registry.has_reached_a_master() {
+            missing.retain(|it| *it != Latch::NameServer.name());
+        }
         ready(&missing, conditions)
     }
 
@@ -241,19 +245,21 @@ fn unmet_latches(readiness: &Readiness, stopping: &Stopping) -> Vec<&'static str
 }
 
 fn ready(missing: &[&str], conditions: &[Condition]) -> Ready {
+    let warnings = conditions.iter().filter(|it| is_warning(it, missing));
     Ready {
         ready: missing.is_empty(),
         missing: missing.iter().map(|name| (*name).to_owned()).collect(),
-        warnings: conditions.iter().filter(|it| is_warning(it)).map(Condition::sentence).collect(),
+        warnings: warnings.map(Condition::sentence).collect(),
     }
 }
 
 /// Whether the condition belongs in `warnings`. Other response fields report the rest.
-fn is_warning(condition: &Condition) -> bool {
+fn is_warning(condition: &Condition, missing: &[&str]) -> bool {
     use ConditionCode as Code;
     match condition.code {
         // Reported in `missing`.
-        Code::Starting | Code::JournalStarting | Code::NoNameServer | Code::WrongCluster => false,
+        Code::Starting | Code::JournalStarting | Code::WrongCluster => false,
+        Code::NoNameServer => !missing.contains(&Latch::NameServer.name()),
         Code::StoreFailed | Code::DiskFull => false,
         // Usual for a while after a start or a fault.
         Code::NoBroker | Code::SendsRejected => false,

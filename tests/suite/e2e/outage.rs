@@ -53,9 +53,9 @@ async fn a_restart_without_name_servers_serves_routes_relays_and_holds() {
     clock.set(due);
     proxy.delivered(1).await;
     assert_eq!(recorder.bodies().len(), 2);
-    // The readiness endpoint reports the missing name server.
+    // A load balancer keeps the proxy.
     let (status, ready) = proxy.get("/ready").await;
-    assert_eq!((status, ready.contains("nameServer")), (503, true), "{ready}");
+    assert_eq!((status, ready.contains("No name server responds")), (200, true), "{ready}");
     drop(client);
     proxy.stop().await;
 }
