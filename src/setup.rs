@@ -10,7 +10,7 @@ mod monitor;
 mod peers;
 mod proxy_stats;
 
-pub(crate) use self::advertise::check_advertise;
+pub(crate) use self::advertise::AdvertiseCheck;
 pub(crate) use self::brokers::{check_broker_flags, check_clock};
 pub(crate) use self::findings::{Findings, REQUEST_TIMEOUT, Verdict};
 pub(crate) use self::monitor::SetupMonitor;

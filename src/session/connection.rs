@@ -113,6 +113,13 @@ impl Session {
         self.last_read_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
+    /// Called at the first frame, because a health check only connects.
+    pub(super) fn record_client(&self) {
+        if let Some(brokers) = &self.shared.brokers {
+            brokers.get(&self.port.broker).has_clients.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Tracks a client frame that is relayed unchanged.
     pub(super) fn track_relayed(&self, peek: Option<HeaderPeek>, header: &[u8]) {
         if let Some(peek) = peek {

@@ -242,7 +242,9 @@ impl<'a> Inbound<'a> {
                 return oversized_step(bytes).ok_or_else(|| self.protocol_error(err, bytes));
             }
         };
-        self.has_valid_prefix = true;
+        if !std::mem::replace(&mut self.has_valid_prefix, true) {
+            self.session.record_client();
+        }
         let header_end = PREFIX_LEN + prefix.header_len;
         if header_end > CHUNK_BYTES {
             return Ok(InboundStep::Buffer(prefix));

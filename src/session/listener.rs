@@ -5,7 +5,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -142,9 +141,6 @@ fn admit(
     shared: &Arc<SessionShared>,
 ) {
     let Some(permit) = shared.gate.admit(peer) else { return };
-    if let Some(brokers) = &shared.brokers {
-        brokers.get(&port.broker).has_clients.store(true, Ordering::Relaxed);
-    }
     shared.metrics.session_opened.inc();
     shared.metrics.session_open.inc();
     let in_use = port.lease.connected();

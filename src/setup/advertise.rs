@@ -1,42 +1,76 @@
 //! Connects to `--advertise`, as a client does once it has a route.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::findings::{Findings, REQUEST_TIMEOUT, Verdict};
 use crate::config::Config;
 use crate::net::dns;
 use crate::net::local_address::reaches_directly;
+use crate::remoting::route::BrokerId;
 
-/// The proxy listens on all `ports`. NAT may forward only some of them, so one is enough.
-pub(crate) async fn check_advertise(config: &Config, ports: &[u16]) -> Findings {
-    let mut findings = Findings::default();
-    let host = config.advertise.trim_matches(['[', ']']);
-    let subject = format!("--advertise {}", config.advertise);
-    let mut problem = None;
-    for port in ports {
-        match connect(host, SocketAddr::new(config.listen.ip(), *port)).await {
-            Ok(()) => {
-                findings.add(Verdict::Passed, &subject, "it accepts connections");
-                return findings;
-            }
-            Err(err) => {
-                problem = problem.or(Some(format!("cannot connect to its port {port} ({err})")))
+#[derive(Default)]
+pub(crate) struct AdvertiseCheck {
+    /// The ports that have accepted a connection. They are not tried again.
+    open_ports: BTreeSet<u16>,
+    /// A client has connected. This machine may then just not reach its own NAT address.
+    pub(super) has_clients: bool,
+}
+
+impl AdvertiseCheck {
+    /// The proxy listens on all these ports. Clients may reach `listen_port` at another address.
+    pub(crate) async fn run(
+        &mut self,
+        config: &Config,
+        listen_port: u16,
+        brokers: &[(BrokerId, u16)],
+    ) -> Findings {
+        let host = config.advertise.trim_matches(['[', ']']);
+        let mut ports: BTreeSet<_> = brokers.iter().map(|(_, port)| *port).collect();
+        ports.extend(self.open_ports.is_empty().then_some(listen_port));
+        let attempt = async |port| (port, connect(host, (config.listen.ip(), port).into()).await);
+        let mut error = None;
+        for (port, result) in join_all((&ports - &self.open_ports).into_iter().map(attempt)).await {
+            match result {
+                Ok(()) => drop(self.open_ports.insert(port)),
+                Err(err) => error = error.or(Some(format!("its port {port} ({err})"))),
             }
         }
+        let mut findings = Findings::default();
+        let subject = format!("--advertise {}", config.advertise);
+        let closed = brokers.iter().filter(|(_, port)| !self.open_ports.contains(port));
+        let closed: Vec<_> =
+            closed.map(|(it, port)| format!("{}:{}={port}", it.name, it.id)).collect();
+        if let Some(error) = error.filter(|_| self.open_ports.is_empty()) {
+            let problem = format!(
+                "cannot connect to {error}; routes send clients to this address, so it must lead to --listen {}",
+                config.listen
+            );
+            findings.add(
+                if self.has_clients { Verdict::Note } else { Verdict::Warning },
+                &subject,
+                problem,
+            );
+        } else if closed.is_empty() {
+            findings.add(Verdict::Passed, &subject, "it accepts connections");
+        } else {
+            let problem = format!(
+                "it does not forward the ports of {}; forward all of --broker-ports, or give each \
+                 broker a forwarded port in --broker-map",
+                closed.join(", ")
+            );
+            findings.add(Verdict::Warning, &subject, problem);
+        }
+        findings
     }
-    if let Some(problem) = problem {
-        let remedy = "routes send clients to this address, so it must lead to --listen";
-        findings.add(Verdict::Warning, &subject, format!("{problem}; {remedy} {}", config.listen));
-    }
-    findings
 }
 
 async fn connect(host: &str, listener: SocketAddr) -> anyhow::Result<()> {
     let name = format!("{host}:{}", listener.port());
     let addresses = dns::resolve(&name, dns::REFRESH_WAIT).await?;
-    // Avoid connecting if possible, because the proxy would count that as a client.
     if addresses.iter().any(|address| reaches_directly(*address, listener)) {
         return Ok(());
     }

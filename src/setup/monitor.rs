@@ -9,20 +9,20 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::advertise::check_advertise;
+use super::advertise::AdvertiseCheck;
 use super::brokers::{check_broker_flags, check_clock};
 use super::findings::{Findings, REQUEST_TIMEOUT};
 use super::peers::PeerCheck;
 use crate::acl::Grant;
 use crate::admin::tokens::Tokens;
 use crate::api::status::Condition;
-use crate::clock::Clock;
+use crate::clock::{Clock, since_boot};
 use crate::config::Settings;
 use crate::namesrv::endpoints::Endpoints;
 use crate::peers::PeerVerifier;
 use crate::remoting::code::request::GET_BROKER_RUNTIME_INFO;
 use crate::remoting::command::Command;
-use crate::upstream::broker_metadata::BrokerRegistry;
+use crate::upstream::broker_metadata::{BrokerRegistry, MasterHealth};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
 
@@ -50,6 +50,7 @@ impl SetupMonitor {
         // Includes the brokers that are down now, so that their flags are not reported as unused.
         let mut seen_brokers = BTreeSet::new();
         let mut clocks = Findings::default();
+        let mut check = AdvertiseCheck::default();
         let mut next_clock_check = Instant::now() + INTERVAL;
         loop {
             if Instant::now() >= next_clock_check {
@@ -58,7 +59,8 @@ impl SetupMonitor {
             }
             seen_brokers.extend(self.cluster.watch().borrow().keys().cloned());
             let mut findings = check_broker_flags(&self.settings.config, &seen_brokers);
-            let (advertise, peers) = tokio::join!(self.check_advertise(), self.check_peers());
+            let (advertise, peers) =
+                tokio::join!(self.check_advertise(&mut check), self.check_peers());
             findings.extend(advertise);
             findings.extend(peers);
             self.publish([findings.conditions(), clocks.conditions()].concat());
@@ -73,14 +75,24 @@ impl SetupMonitor {
         }
     }
 
-    /// Skipped once a client has connected, because this machine may not reach its own NAT address.
-    async fn check_advertise(&self) -> Findings {
-        if self.brokers.health(None).values().any(|master| master.has_clients) {
+    /// Covers the masters without clients. The port of one that is down is closed.
+    async fn check_advertise(&self, check: &mut AdvertiseCheck) -> Findings {
+        let health = self.brokers.health(None);
+        // The name servers may also list other teams' clusters.
+        let used: BTreeSet<_> =
+            health.values().filter(|it| it.has_clients).map(|it| &it.cluster).collect();
+        let is_unproven = |master: &MasterHealth| {
+            !master.has_clients
+                && master.reachability.problem(since_boot()).is_none()
+                && (used.is_empty() || used.contains(&master.cluster))
+        };
+        let mut ports = Vec::from_iter(self.endpoints.ports());
+        ports.retain(|(it, _)| it.id == 0 && health.get(&it.name).is_some_and(is_unproven));
+        check.has_clients = !used.is_empty();
+        if check.has_clients && ports.is_empty() {
             return Findings::default();
         }
-        let broker_port = self.endpoints.ports().into_values().next();
-        let ports: Vec<_> = [self.listen_port].into_iter().chain(broker_port).collect();
-        check_advertise(&self.settings.config, &ports).await
+        check.run(&self.settings.config, self.listen_port, &ports).await
     }
 
     async fn check_peers(&self) -> Findings {

@@ -143,7 +143,7 @@ impl PeerCheck<'_> {
 
     /// Returns the name of the peer's journal.
     fn check_flags(&self, findings: &mut Findings, peer: SocketAddr, stats: &ProxyStats) -> String {
-        let Settings { journal, tls, .. } = self.settings;
+        let Settings { journal, tls, config, .. } = self.settings;
         let mut add = |verdict, problem: &str| findings.add_for_peer(verdict, peer, problem);
         if stats.flag("peers").is_empty() {
             add(Warning, "it has no --peers, so its cancels miss this proxy's messages");
@@ -151,6 +151,12 @@ impl PeerCheck<'_> {
             add(Failed, "it needs --admin-ca, because this proxy has --admin-tls required");
         } else if tls.admin == ClientTls::Off && !stats.flag("admin-ca").is_empty() {
             add(Failed, "it has --admin-ca and uses HTTPS, so this proxy needs --admin-tls");
+        }
+        let shares_address = stats.flag("advertise") == config.advertise
+            && config.listen.port() != 0
+            && stats.flag("listen").ends_with(&format!(":{}", config.listen.port()));
+        if shares_address && stats.flag("broker-map") != config.broker_map.to_string() {
+            add(Warning, "it has the same --advertise, so it needs the same --broker-map");
         }
         let name = if stats.flag("journal") == "true" { stats.flag("name") } else { "" };
         if journal.is_enabled && name == journal.name {

@@ -138,7 +138,7 @@ pub(crate) async fn check(settings: &Settings, sources: &Sources) -> anyhow::Res
     };
     report.add(&peers.run().await);
     machine::check_ports(report, config, cluster.brokers.len(), running.as_ref()).await;
-    machine::check_advertised_address(report, config).await;
+    machine::check_advertised_address(report, config, cluster.brokers.keys()).await;
     // The unit sets its own limit.
     if !sources.is_packaged() {
         machine::check_open_files(report);

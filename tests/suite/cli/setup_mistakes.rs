@@ -9,6 +9,7 @@ use super::text;
 use crate::e2e::harness::until;
 use crate::support::http::blocking_request;
 use crate::support::peer::{Act, Reply};
+use crate::support::ports::ReservedPorts;
 
 /// Passes two connections to each backend in turn. With one, two proxies that sample at the same
 /// interval could each reach the same backend every time.
@@ -113,6 +114,25 @@ fn a_proxy_that_is_not_listed_introduces_itself() {
 }
 
 #[test]
+fn a_broker_port_that_the_load_balancer_lacks_is_named() {
+    const PROBLEM: &str = "it does not forward the ports of broker-a:0=";
+    let (host, ports) = (Host::new(), ReservedPorts::new(4));
+    let forward = |port| std::net::TcpListener::bind(("127.0.0.3", port)).unwrap();
+    let _forwarded = [forward(ports.first), forward(ports.first + 3)];
+    host.set("ADVERTISE", "127.0.0.3");
+    host.set("LISTEN", &ports.address());
+    host.expect("check", 0, PROBLEM);
+    host.expect(
+        &format!("check --broker-map broker-a:0={}", ports.first + 3),
+        0,
+        "ok    --advertise",
+    );
+    let proxy = host.start();
+    let _forwarded = forward(proxy.namesrv.rsplit_once(':').unwrap().1.parse().unwrap());
+    await_status(&host, |status| status.contains(PROBLEM));
+}
+
+#[test]
 fn an_advertised_address_without_a_listener_is_named() {
     const PROBLEM: &str = "--advertise 127.0.0.2: cannot connect";
     let host = Host::new();
@@ -128,7 +148,7 @@ fn an_advertised_address_without_a_listener_is_named() {
 #[test]
 fn a_running_proxy_reports_flags_that_match_no_broker_and_a_wrong_clock() {
     let host = Host::new();
-    let port = crate::support::ports::ReservedPorts::new(3);
+    let port = ReservedPorts::new(3);
     host.broker.script(|seen| match seen.code() {
         26 => Act::Reply(Reply::body("brokerName=broker-a\nmessageDelayLevel=1s\n")),
         _ => Act::Reply(Reply::body(

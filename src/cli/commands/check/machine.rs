@@ -17,7 +17,8 @@ use crate::config::units::{Bytes, approximate_size};
 use crate::config::{BrokerPorts, Config};
 use crate::disk::Disk;
 use crate::disk::filesystem_type::FilesystemType;
-use crate::setup::check_advertise;
+use crate::remoting::route::BrokerId;
+use crate::setup::AdvertiseCheck;
 use crate::util::text::plural;
 
 const SYNC_SAMPLES: u32 = 20;
@@ -80,21 +81,29 @@ pub(super) async fn check_ports(
 }
 
 /// Binds the proxy's ports for the test, unless they are already in use.
-pub(super) async fn check_advertised_address(report: &CheckReport, config: &Config) {
-    let ip = config.listen.ip();
-    let mut ports = vec![config.listen.port()];
-    ports.extend(config.broker_map.entries().map(|(_, _, port)| port).next());
-    if let BrokerPorts::Range(_, last) = config.broker_ports {
-        ports.push(last);
-    }
+pub(super) async fn check_advertised_address(
+    report: &CheckReport,
+    config: &Config,
+    brokers: impl Iterator<Item = &BrokerId>,
+) {
     let mut listeners = Vec::new();
-    for port in &mut ports {
-        if let Ok(listener) = TcpListener::bind((ip, *port)).await {
-            *port = listener.local_addr().map_or(*port, |address| address.port());
-            listeners.push(listener);
-        }
-    }
-    report.add(&check_advertise(config, &ports).await);
+    let mut bind = |port| {
+        let Ok(listener) = std::net::TcpListener::bind((config.listen.ip(), port)) else {
+            return port;
+        };
+        let bound = listener.local_addr().map_or(port, |address| address.port());
+        listeners.push(listener);
+        bound
+    };
+    let listen_port = bind(config.listen.port());
+    let unmapped = bind(match config.broker_ports {
+        BrokerPorts::Range(_, last) => last,
+        BrokerPorts::Any => 0,
+    });
+    let mut port_of =
+        |it: &BrokerId| config.broker_map.port(&it.name, it.id).map_or(unmapped, &mut bind);
+    let ports: Vec<_> = brokers.map(|it| (it.clone(), port_of(it))).collect();
+    report.add(&AdvertiseCheck::default().run(config, listen_port, &ports).await);
 }
 
 pub(super) fn check_disk(report: &CheckReport, config: &Config) {
