@@ -66,6 +66,12 @@ impl Browser {
         self.post("/url", &json!({ "url": url }));
     }
 
+    pub(crate) fn set_zone(&self, zone: &str) {
+        let command =
+            json!({"cmd": "Emulation.setTimezoneOverride", "params": {"timezoneId": zone}});
+        self.post("/goog/cdp/execute", &command);
+    }
+
     pub(crate) fn reload(&self) {
         self.post("/refresh", &json!({}));
     }

@@ -26,6 +26,14 @@ export function formatExactTime(at) {
   return Number.isNaN(shifted.getTime()) ? "" : shifted.toISOString().slice(0, -1).replace("T", " ");
 }
 
+/** With the offset from UTC, because daylight saving repeats an hour. @param {number | string | null | undefined} at */
+export function formatEditableTime(at) {
+  const minutes = isUtc() ? 0 : -new Date(at ?? NaN).getTimezoneOffset();
+  if (!formatExactTime(at)) return "";
+  const offset = new Date(Math.abs(minutes) * MINUTE).toISOString().slice(11, 16);
+  return `${formatExactTime(at).replace(/\.000$/, "")} ${minutes < 0 ? "-" : "+"}${offset}`;
+}
+
 /** Without the milliseconds. @param {number | string | null | undefined} at */
 export const formatTime = (at) => formatExactTime(at).slice(0, -4);
 

@@ -7,7 +7,7 @@
 import { ApiError, bulkCancel, changeButton, request } from "./api.js";
 import { errorText, notifyChanged, openDialog } from "./dialog.js";
 import { badge, dim, field, html, input, notice, prose, table } from "./dom.js";
-import { formatExactTime, formatRelative, formatTime, localizeTimes } from "./format.js";
+import { formatEditableTime, formatRelative, formatTime, localizeTimes } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { messageLabel, messagePath } from "./message-search.js";
 import { missingProxies } from "./panel.js";
@@ -149,13 +149,13 @@ function confirmChange(messages, onDone, { title, label, content, isDestructive,
 
 /** @param {Message[]} messages @param {(failed: Message[]) => void} onDone */
 function reschedule(messages, onDone) {
-  const due = input("due", (messages.length === 1 && formatExactTime(messages[0]?.dueMs)) || "30m", { required: true });
+  const due = input("due", (messages.length === 1 && formatEditableTime(messages[0]?.dueMs)) || "30m", { required: true });
   const parsed = html("p", { id: "new-due", "aria-live": "polite" });
   const update = () => {
     try {
       const { atMs } = parseTime(due.value);
       if (atMs < Date.now() - 1_000) throw new Error(t("This time is in the past."));
-      parsed.textContent = `${t("New due time")}: ${formatTime(atMs)} (${formatRelative(atMs)})`;
+      parsed.textContent = `${t("New due time")}: ${formatEditableTime(atMs)} (${formatRelative(atMs)})`;
     } catch (error) {
       parsed.replaceChildren(prose(errorText(error)));
     }

@@ -7,7 +7,7 @@
 import { access, get } from "./api.js";
 import { errorText } from "./dialog.js";
 import { button, dim, field, html, input, select, shortName, table, toolbar } from "./dom.js";
-import { formatExactTime, formatProxy, formatTime } from "./format.js";
+import { formatEditableTime, formatProxy, formatTime } from "./format.js";
 import { messageCount, t } from "./i18n.js";
 import { actionButtons } from "./message-actions.js";
 import { endingNote, openDetail } from "./message-detail.js";
@@ -43,7 +43,7 @@ const hrefOf = (filter, id) =>
 
 /** The URL has times in UTC, so that a link means the same in every zone. @param {string} name @param {string} value */
 function timeInput(name, value) {
-  const shown = (value.endsWith("Z") && formatExactTime(value).replace(/\.000$/, "")) || value;
+  const shown = (value.endsWith("Z") && formatEditableTime(value)) || value;
   const element = input(name, shown, { placeholder: name === "from" ? "2027-01-05 10:00" : "2h" });
   element.addEventListener("input", () => element.setCustomValidity(""));
   return element;

@@ -1,6 +1,6 @@
 // Reads the times that operators type, including every form that the page displays.
 
-import { DAY, HOUR, MINUTE, SECOND, formatExactTime, isUtc } from "./format.js";
+import { DAY, HOUR, MINUTE, SECOND, formatEditableTime, formatExactTime, isUtc } from "./format.js";
 import { t } from "./i18n.js";
 
 /** @type {[names: string, ms: number][]} */
@@ -39,7 +39,11 @@ function parseDate(text) {
   if (new Date(`${local}Z`).toJSON() !== `${local}Z`) return NaN;
   if (zone) return Date.parse(local + (/^[ZU]/i.test(zone) ? "Z" : `${zone.slice(0, 3)}:${zone.slice(-2)}`));
   const atMs = Date.parse(isUtc() ? `${local}Z` : local);
-  return formatExactTime(atMs) === local.replace("T", " ") ? atMs : NaN;
+  if (formatExactTime(atMs) !== local.replace("T", " ")) return NaN;
+  const repeatedMs = [HOUR / 2, HOUR].map((ms) => atMs + ms).find((it) => formatExactTime(it) === formatExactTime(atMs));
+  if (repeatedMs === undefined) return atMs;
+  const [first, last] = [atMs, repeatedMs].map(formatEditableTime);
+  throw new Error(t("Daylight saving repeats this time. Write {first} or {last}.", { first, last }));
 }
 
 /** Throws an error that lists the accepted forms. @param {string} typed @returns {Time} */

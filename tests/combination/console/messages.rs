@@ -126,6 +126,34 @@ fn detail_shows_contents_and_timeline_as_text() {
 }
 
 #[test]
+fn a_reschedule_in_the_repeated_hour_keeps_its_offset() {
+    let console = Console::start(1, &["--max-delay=800d"]);
+    let page = &console.page;
+    console.hold(0, ORDERS, &keys(1), HOUR);
+    // New York has 01:30 twice on the first Sunday of November.
+    let day = page.run(
+        "const day = new Date(Date.UTC(new Date().getUTCFullYear() + 1, 10, 7));
+         return new Date(day - day.getUTCDay() * 864e5).toISOString().slice(0, 10)",
+    );
+    let day = day.as_str().unwrap();
+    let due = json!({"due": format!("{day}T06:30:00Z")}).to_string();
+    assert_eq!(console.api("PATCH", "timers/unique-order-0", &due).status, 200);
+    page.set_zone("America/New_York");
+    console.open("messages");
+    page.click("#selection input");
+    console.press("#selection", "reschedule");
+    page.wait_for_text("#new-due", &format!("{day} 01:30:00"));
+    let shown = page.run("return document.querySelector('[name=due]').value");
+    page.type_into("[name=due]", &format!("{day} 01:45"));
+    page.wait_for_text("#new-due", &format!("01:45:00 -04:00 or {day} 01:45:00 -05:00"));
+    page.type_into("[name=due]", &shown.as_str().unwrap().replace("01:30", "01:45"));
+    console.submit();
+    console.expect_result("Rescheduled");
+    assert_eq!(console.find("order-0")["due"], format!("{day}T06:45:00.000Z"));
+    console.finish();
+}
+
+#[test]
 fn search_by_name_shows_the_pending_message_and_the_replaced_one() {
     const NAME: &str = "<b>payment-4711</b>";
     let console = Console::start(1, &[]);
