@@ -73,7 +73,7 @@ pub(crate) enum TimerError {
         "no such message is known: it was never held, or it has completed and is not in the history"
     )]
     NotFound,
-    #[error("{0:?} is a message key, not an id: give the topic as well")]
+    #[error("{0:?} is a message key or name, not an id: give the topic as well")]
     KeyWithoutTopic(String),
     #[error(
         "several messages have this id, after an import into a restored directory: use the unique key"

@@ -287,6 +287,9 @@ pub(crate) struct Changed {
     /// More messages match than one request handles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) more: Option<bool>,
+    /// The new due time, if a message was rescheduled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) due: Option<String>,
     /// The backup file of a cancel by time range, in each proxy's data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) saved: Option<String>,
@@ -297,7 +300,15 @@ pub(crate) struct Changed {
 
 impl Changed {
     pub(crate) fn new(by: MatchedBy, results: Results) -> Self {
-        Self { by, results, complete: false, more: None, saved: None, confirmed: Vec::new() }
+        Self {
+            by,
+            results,
+            complete: false,
+            more: None,
+            due: None,
+            saved: None,
+            confirmed: Vec::new(),
+        }
     }
 
     pub(crate) fn is_decided(&self) -> bool {

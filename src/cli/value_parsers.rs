@@ -8,6 +8,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use crate::config::times::parse_time;
 use crate::config::units::{Bytes, Millis, parse_duration, parse_size};
 use crate::config::{Invalid, is_address};
+use crate::intercept::early_dates::EARLY_MS;
 use crate::intercept::schedule::check_name;
 
 /// Parses `IP:PORT`. `localhost` always means 127.0.0.1 and is not resolved.
@@ -75,6 +76,8 @@ pub(super) fn time(text: &str) -> Result<String, Invalid> {
 pub(super) fn delay(text: &str) -> Result<String, Invalid> {
     if text.trim_start().starts_with('-') {
         Err(Invalid("a delay cannot be negative".to_owned()))
+    } else if time(text).is_ok() && text.parse().is_ok_and(|ms| EARLY_MS.contains(&ms)) {
+        Err(Invalid(format!("{text} is a time before 2001; for a delay, write {text}ms")))
     } else {
         time(text)
     }

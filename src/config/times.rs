@@ -11,6 +11,9 @@ use crate::clock::EpochMs;
 /// Unix seconds for the years 2001 to 2286. As milliseconds, these values would be in early 1970.
 const UNIX_SECONDS_RANGE: std::ops::Range<EpochMs> = 1_000_000_000..10_000_000_000;
 
+/// The lengths of dates such as 202701051000. As milliseconds, they would be in 1976 or after 2600.
+const COMPACT_DATE_LENGTHS: [usize; 3] = [12, 14, 17];
+
 /// Formats a time as RFC 3339 in UTC, or as milliseconds if it is out of range.
 pub fn utc(at_ms: EpochMs) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000);
@@ -48,6 +51,12 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
             ))),
             Ok(at_ms) if (1..UNIX_SECONDS_RANGE.start).contains(&at_ms) => {
                 Err(Invalid(format!("{text} has no unit; for seconds from now, write {text}s")))
+            }
+            Ok(at_ms) if text.starts_with("20") && COMPACT_DATE_LENGTHS.contains(&text.len()) => {
+                Err(Invalid(format!(
+                    "{text} is {} as milliseconds since 1970; write a date as 2026-12-20T03:30:00+08:00",
+                    utc(at_ms)
+                )))
             }
             Ok(at_ms) => Ok(at_ms),
             Err(_) => Err(invalid()),

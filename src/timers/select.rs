@@ -176,9 +176,11 @@ impl TimerService {
         }
         if let Selector::Name { unique_key: name, scope, .. } = selector {
             let limit = if scope.is_limited() { MAX_UNCONFIRMED } else { 1 };
-            let by_key = self.store.lookup_key(None, name.as_bytes(), limit).await?;
-            if by_key.iter().any(|it| scope.has_record(it) && it.held.hold.unique_key != name) {
-                return Err(TimerError::KeyWithoutTopic(name.clone()));
+            for key in [name.clone(), Mark::Name(name).to_string()] {
+                let by_key = self.store.lookup_key(None, key.as_bytes(), limit).await?;
+                if by_key.iter().any(|it| scope.has_record(it) && it.held.hold.unique_key != name) {
+                    return Err(TimerError::KeyWithoutTopic(name.clone()));
+                }
             }
         }
         Err(self.not_found(selector).await)

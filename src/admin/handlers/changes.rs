@@ -18,7 +18,7 @@ use crate::api::messages::{MatchedBy, Messages};
 use crate::api::problem::{Preview, Problem};
 use crate::api::recall::RecallStep;
 use crate::api::{Merged, NoQuery, header, path};
-use crate::config::times::parse_time;
+use crate::config::times::{parse_time, stamp};
 use crate::config::units::Millis;
 use crate::peers::Extent;
 use crate::store::Filter;
@@ -48,7 +48,7 @@ pub(crate) async fn reschedule_one(
 ) -> Reply<Changed> {
     call.query::<NoQuery>()?;
     let operation = new_due_time(&api, &body, &mut call)?;
-    change_by_id(&api, &name, operation, call).await
+    Ok(with_due_time(change_by_id(&api, &name, operation, call).await?, operation))
 }
 
 pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
@@ -60,7 +60,17 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {
-    change_by_key(&api, new_due_time(&api, &body, &mut call)?, call).await
+    let operation = new_due_time(&api, &body, &mut call)?;
+    Ok(with_due_time(change_by_key(&api, operation, call).await?, operation))
+}
+
+fn with_due_time(mut reply: Json<Merged<Changed>>, operation: Operation) -> Json<Merged<Changed>> {
+    if let Operation::Reschedule(due_ms) = operation
+        && reply.body.results.messages.iter().any(|it| it.outcome == Outcome::Rescheduled)
+    {
+        reply.body.due = Some(stamp(due_ms));
+    }
+    reply
 }
 
 fn new_due_time(

@@ -18,6 +18,8 @@ use crate::api::client::{Request, Response};
 use crate::api::messages::Messages;
 use crate::api::problem::Problem;
 use crate::cli::text::Text;
+use crate::clock::{Clock, SystemClock};
+use crate::config::times::parse_time;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -36,28 +38,64 @@ type Rendered = Result<(String, Exit), Problem>;
 #[derive(Debug)]
 pub(crate) struct AdminCommand {
     request: Request,
-    /// Sent if the first request finds nothing.
-    pub(crate) fallback: Option<Request>,
+    /// Sent in turn, as long as nothing is found.
+    pub(crate) fallbacks: Vec<Request>,
     pub(crate) is_lookup_by_id: bool,
+    /// A lookup of the messages, and a delay from now that must not make any of them earlier.
+    pub(crate) postponement: Option<Box<(Self, String)>>,
     render: fn(&Response, &Method) -> Rendered,
 }
 
 impl AdminCommand {
     pub(crate) fn new<T: Render>(request: Request) -> Self {
-        Self { request, fallback: None, is_lookup_by_id: false, render: render::<T> }
+        Self {
+            request,
+            fallbacks: Vec::new(),
+            is_lookup_by_id: false,
+            postponement: None,
+            render: render::<T>,
+        }
+    }
+
+    async fn send(&self, proxy: &AdminOptions) -> anyhow::Result<Response> {
+        let mut response = proxy.send(self.request.clone()).await?;
+        for fallback in &self.fallbacks {
+            // 503 means that a peer did not respond. The argument may still match as a key or name.
+            let may_match =
+                response.0.status() == StatusCode::SERVICE_UNAVAILABLE && self.is_lookup_by_id;
+            if response.0.status() == StatusCode::NOT_FOUND || may_match {
+                response = proxy.send(fallback.clone()).await?;
+            }
+        }
+        Ok(response)
+    }
+
+    /// People read `+15m` as "later than now planned", but it counts from now.
+    async fn check_postponement(
+        &self,
+        proxy: &AdminOptions,
+    ) -> anyhow::Result<Result<(), Problem>> {
+        let Some((lookup, delay)) = self.postponement.as_deref() else { return Ok(Ok(())) };
+        let due_ms = parse_time(delay, SystemClock::new().wall_ms())?;
+        let found = lookup.send(proxy).await?.json::<Messages>().unwrap_or_default();
+        let later = found.messages.iter().find(|it| it.ended.is_none() && it.due_ms > Some(due_ms));
+        Ok(later.and_then(|it| it.due.as_ref()).map_or(Ok(()), |due| {
+            let plain = delay.trim_start_matches('+');
+            let cause = format!(
+                "{delay} counts from now, so it would move a message that is due at {} earlier; \
+                 give a date, or write {plain} if that is intended",
+                Text::date(due)
+            );
+            Err(Problem::of("--due", cause))
+        }))
     }
 }
 
 pub(crate) async fn run(proxy: &AdminOptions, command: &AdminCommand) -> anyhow::Result<ExitCode> {
-    let mut response = proxy.send(command.request.clone()).await?;
-    // 503 means that a peer did not respond. The argument may still match as a key.
-    let may_be_key =
-        response.0.status() == StatusCode::SERVICE_UNAVAILABLE && command.is_lookup_by_id;
-    if let Some(fallback) = &command.fallback
-        && (response.0.status() == StatusCode::NOT_FOUND || may_be_key)
-    {
-        response = proxy.send(fallback.clone()).await?;
+    if let Err(problem) = command.check_postponement(proxy).await? {
+        return Ok(ExitCode::from(report(problem, false) as u8));
     }
+    let response = command.send(proxy).await?;
     let json: serde_json::Value = serde_json::from_slice(response.0.body())
         .context("the server is not a timer proxy")
         .with_context(|| proxy.no_response())?;

@@ -65,3 +65,67 @@ fn send_points_to_status_if_the_proxy_cannot_reach_the_broker() {
     let output = host.expect("send --topic Orders", 1, "run `rocketmq-timer-proxy status`");
     assert!(!output.to_lowercase().contains("tls"), "{output}");
 }
+
+#[test]
+fn a_name_without_a_topic_is_found_and_a_change_asks_for_the_topic() {
+    let host = Host::new();
+    let _proxy = host.start();
+    host.expect("send --topic Orders --delay 1h --name timeout:7", 0, "held");
+    host.expect("find timeout:7", 0, "pending");
+    host.expect("cancel timeout:7", 64, "give the topic as well");
+    host.expect("find timeout:8", 4, "never held");
+}
+
+#[test]
+fn a_reschedule_prints_the_due_time_and_a_plus_sign_only_postpones() {
+    let host = Host::new();
+    let _proxy = host.start();
+    host.expect("send --topic Orders --delay 1h --keys order-7", 0, "held");
+    let due = || {
+        host.expect("find order-7", 0, "due ").split("\ndue ").nth(1).unwrap().trim()[..24]
+            .to_owned()
+    };
+    let before = due();
+    host.expect("reschedule --topic Orders order-7 --due +15m", 64, &before);
+    assert_eq!(due(), before);
+    for delay in ["+2h", "15m"] {
+        let printed =
+            host.expect(&format!("reschedule --topic Orders order-7 --due {delay}"), 0, "due: ");
+        assert!(printed.contains(&due()), "{printed}");
+    }
+    assert!(due() < before);
+}
+
+#[test]
+fn a_number_that_is_not_meant_as_milliseconds_sends_nothing() {
+    let host = Host::new();
+    for delay in ["202701051000", "20270105100000", "20270105", "31536000000"] {
+        host.expect(&format!("send --topic Orders --delay {delay}"), 64, delay);
+    }
+}
+
+#[test]
+fn the_remedy_of_an_import_resends_only_the_chosen_messages() {
+    let host = Host::new();
+    let _proxy = host.start();
+    for key in ["kept", "restored", "dropped"] {
+        host.expect(&format!("send --topic Orders --delay 1h --keys {key}"), 0, "held");
+    }
+    let export = text(&host.command("export").output().unwrap().stdout);
+    host.write("backup", &export);
+    for key in ["restored", "dropped"] {
+        host.expect(&format!("cancel --topic Orders {key}"), 0, "never");
+    }
+    host.expect("import backup", 0, "copy only their lines to a new file");
+    host.write(
+        "chosen",
+        export.lines().find(|it| it.contains("restored")).unwrap().to_owned() + "\n",
+    );
+    let refusal = host.expect("send --from chosen", 1, "append {");
+    let mut file = std::fs::File::options().append(true).open(host.path("chosen")).unwrap();
+    std::io::Write::write_all(&mut file, refusal.split_once("append ").unwrap().1.as_bytes())
+        .unwrap();
+    host.expect("send --from chosen", 0, "1 sent");
+    let list = host.expect("list", 0, "restored");
+    assert_eq!((list.matches("kept").count(), list.contains("dropped")), (1, false), "{list}");
+}

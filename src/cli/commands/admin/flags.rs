@@ -73,7 +73,7 @@ pub(crate) struct CommonArgs {
 }
 
 /// Selects messages by id, key or name.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct SelectorArgs {
     /// Message id, unique key, recall handle or message key. To change a message by key, add --topic.
     #[arg(id = "name", value_name = "ID_OR_KEY", required_unless_present = "schedule_name")]
@@ -177,7 +177,7 @@ pub(crate) enum AdminSubcommand {
         #[command(flatten)]
         selector: SelectorArgs,
         /// New due time: a date (2026-12-20T03:30:00+08:00), Unix milliseconds, or a duration from
-        /// now (30m). 0s delivers immediately.
+        /// now (30m). 0s delivers immediately. With a plus sign, it must not move a message earlier.
         #[arg(long, value_name = "TIME", value_parser = time)]
         due: String,
         /// Expected number of matches. Required if more than 100 messages have the key.

@@ -150,6 +150,7 @@ impl Render for Changed {
                 Some(it.copies.join(" ")).filter(|ids| !ids.is_empty()),
             ]
         });
+        text.optional("due", self.due.as_ref().map(Text::date));
         text.optional("saved", self.saved.as_ref());
         match (self.more, self.by) {
             (Some(true), MatchedBy::Filter) => {

@@ -26,7 +26,7 @@ type Prepared = (AdminOptions, AdminCommand);
 impl AdminSubcommand {
     pub(crate) fn into_command(self) -> Prepared {
         match self {
-            Self::Find { selector: which, common: reach } => reach.find(which),
+            Self::Find { selector: which, common } => common.run(which.find()),
             Self::List { topic, from, to, state, limit, after, common: reach } => {
                 let query = ListQuery { topic, from, to, state, limit, after };
                 reach.send::<Messages>(Request::get(path::TIMERS).query(&query))
@@ -35,7 +35,7 @@ impl AdminSubcommand {
                 if id_or_key.is_some() || name.is_some() =>
             {
                 let selector = SelectorArgs { id_or_key, name, topic, tag };
-                common.change(selector.change(Method::DELETE, expect))
+                common.run(selector.change(delete, expect))
             }
             Self::Cancel { topic, from, to, confirm, common: reach, .. } => {
                 let query =
@@ -43,9 +43,7 @@ impl AdminSubcommand {
                 reach.send::<Changed>(delete(path::TIMERS).query(&query))
             }
             Self::Reschedule { selector: which, due, expect, common: reach } => {
-                let body = Reschedule { due: Time::Text(due) };
-                let (request, fallback) = which.change(Method::PATCH, expect);
-                reach.change((request.json(&body), fallback.map(|it| it.json(&body))))
+                reach.run(which.reschedule(due, expect))
             }
             Self::Health { common: reach } => reach.send::<Live>(Request::get(path::LIVE)),
             Self::Status { common: reach } => reach.send::<Status>(Request::get(path::STATUS)),
@@ -97,37 +95,11 @@ impl AdminSubcommand {
 
 impl CommonArgs {
     fn send<T: Render>(self, request: Request) -> Prepared {
-        (self.connection.into_options(self.json), AdminCommand::new::<T>(request))
+        self.run(AdminCommand::new::<T>(request))
     }
 
-    fn find(self, SelectorArgs { id_or_key, name, topic, tag }: SelectorArgs) -> Prepared {
-        if let Some(name) = name {
-            let query = NameQuery { topic, name, body: None };
-            return self.send::<Messages>(Request::get(path::TIMERS).query(&query));
-        }
-        // Clap requires it unless --name is given.
-        let key = id_or_key.unwrap_or_default();
-        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&key)));
-        let by_name = may_be_name(&key, tag.as_ref()).then(|| {
-            let query = NameQuery { topic: topic.clone(), name: key.clone(), body: None };
-            Request::get(path::TIMERS).query(&query)
-        });
-        let by_key = Request::get(path::TIMERS).query(&KeyQuery { topic, key, tag, body: None });
-        let is_lookup_by_id = by_id.is_some();
-        let (first, fallback) = match by_id {
-            Some(by_id) => (by_id, Some(by_key)),
-            None => (by_key, by_name),
-        };
-        let (proxy, mut command) = self.send::<Messages>(first);
-        command.fallback = fallback;
-        command.is_lookup_by_id = is_lookup_by_id;
-        (proxy, command)
-    }
-
-    fn change(self, (request, fallback): (Request, Option<Request>)) -> Prepared {
-        let (proxy, mut command) = self.send::<Changed>(request);
-        command.fallback = fallback;
-        (proxy, command)
+    fn run(self, command: AdminCommand) -> Prepared {
+        (self.connection.into_options(self.json), command)
     }
 
     fn redirect(self, query: RedirectQuery) -> Prepared {
@@ -160,20 +132,51 @@ impl CommonArgs {
 }
 
 impl SelectorArgs {
-    /// Returns the request, and a fallback to send if it matches nothing.
-    fn change(self, method: Method, expect: Option<usize>) -> (Request, Option<Request>) {
+    fn find(self) -> AdminCommand {
+        let Self { id_or_key, name, topic, tag } = self;
+        let by_name = |name| {
+            Request::get(path::TIMERS).query(&NameQuery { topic: topic.clone(), name, body: None })
+        };
+        if let Some(name) = name {
+            return AdminCommand::new::<Messages>(by_name(name));
+        }
+        // Clap requires it unless --name is given.
+        let key = id_or_key.unwrap_or_default();
+        let by_id = topic.is_none().then(|| Request::get(&path::of_message(&key)));
+        let by_name = may_be_name(&key, tag.as_ref()).then(|| by_name(key.clone()));
+        let by_key = Request::get(path::TIMERS).query(&KeyQuery { topic, key, tag, body: None });
+        let is_lookup_by_id = by_id.is_some();
+        let mut command = AdminCommand::new::<Messages>(by_id.unwrap_or_else(|| by_key.clone()));
+        command.fallbacks.extend(is_lookup_by_id.then_some(by_key).into_iter().chain(by_name));
+        command.is_lookup_by_id = is_lookup_by_id;
+        command
+    }
+
+    fn reschedule(self, due: String, expect: Option<usize>) -> AdminCommand {
+        let postponement =
+            due.starts_with('+').then(|| Box::new((self.clone().find(), due.clone())));
+        let body = Reschedule { due: Time::Text(due) };
+        let mut command = self.change(|path| Request::new(Method::PATCH, path).json(&body), expect);
+        command.postponement = postponement;
+        command
+    }
+
+    fn change(self, request: impl Fn(&str) -> Request, expect: Option<usize>) -> AdminCommand {
         let key = self.id_or_key.unwrap_or_default();
         let Some(topic) = self.topic else {
-            return (Request::new(method, &path::of_message(&key)), None);
+            return AdminCommand::new::<Changed>(request(&path::of_message(&key)));
         };
-        let request = Request::new(method, path::TIMERS);
-        let by_name =
-            |name| request.clone().query(&ChangeByNameQuery { topic: topic.clone(), name, expect });
+        let by_name = |name| {
+            request(path::TIMERS).query(&ChangeByNameQuery { topic: topic.clone(), name, expect })
+        };
         if let Some(name) = self.name {
-            return (by_name(name), None);
+            return AdminCommand::new::<Changed>(by_name(name));
         }
         let fallback = may_be_name(&key, self.tag.as_ref()).then(|| by_name(key.clone()));
-        (request.query(&ChangeByKeyQuery { topic, key, tag: self.tag, expect }), fallback)
+        let by_key = ChangeByKeyQuery { topic, key, tag: self.tag, expect };
+        let mut command = AdminCommand::new::<Changed>(request(path::TIMERS).query(&by_key));
+        command.fallbacks.extend(fallback);
+        command
     }
 }
 
