@@ -39,7 +39,10 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 	if err != nil && !isCancel {
 		return false, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
 	}
+	topic := message.Topic
 	for {
+		// Each send puts the producer's namespace in front of the topic.
+		message.Topic = topic
 		result, err := producer.SendSync(context.Background(), message)
 		switch {
 		case err == nil && result.Status == primitive.SendOK:
@@ -67,7 +70,12 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 // runRecipes calls the guide's recipes, as tests/clients/README.md describes.
 func runRecipes(nameServers, topic string) error {
 	resolver := primitive.NewPassthroughResolver(strings.Split(nameServers, ";"))
-	sender, err := rocketmq.NewProducer(producer.WithNsResolver(resolver), producer.WithGroupName("go-"+topic))
+	namespace := ""
+	if prefix, rest, found := strings.Cut(topic, "%"); found {
+		namespace, topic = prefix, rest
+	}
+	sender, err := rocketmq.NewProducer(producer.WithNsResolver(resolver), producer.WithGroupName("go-"+topic),
+		producer.WithNamespace(namespace))
 	if err != nil {
 		return err
 	}

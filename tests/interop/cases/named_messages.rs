@@ -88,6 +88,28 @@ fn recipes_work_with_go() {
     check_recipes(RecipeClient::Go);
 }
 
+/// The client puts its namespace in front of the message's topic on every send.
+#[test]
+fn a_repeated_cancel_from_go_keeps_its_topic() {
+    let harness = harness::lock();
+    let topic = harness.topic("shop%Recipes", 1);
+    let mut peer = harness.proxy();
+    let mut proxy = harness.proxy();
+    let mut recipes =
+        Recipes::start(RecipeClient::Go, &harness.cluster.scratch(), &peer.namesrv, &topic);
+    recipes.must_send("orderPlaced", "paid", now_ms());
+    drop(recipes);
+    peer.kill();
+    proxy.replace(Path::new(crate::BINARY), &["--peers", peer.admin.as_str()]);
+    let mut recipes =
+        Recipes::start(RecipeClient::Go, &harness.cluster.scratch(), &proxy.namesrv, &topic);
+    recipes.begin("orderPaid paid");
+    await_condition("several attempts", || proxy.metric("names_unconfirmed_total") >= 4);
+    peer.restart();
+    assert_eq!(recipes.reply(), "returned true");
+    await_condition("the cancel", || peer.metric("store_pending") == 0);
+}
+
 #[test]
 fn recipes_work_with_python() {
     if let Some(python) = RecipeClient::python() {
