@@ -92,6 +92,7 @@ run_page() {
     say "A monitored pair is running after $SECONDS s"
     on $A "$NAME send --topic Orders --keys kept --delay 1d"
     run_step 7
+    expect "^proxy +$A:9878"
     expect '^a .* b +owner'
     expect '^state +delivered'
     expect TimerProxyDown
