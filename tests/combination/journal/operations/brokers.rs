@@ -172,6 +172,33 @@ fn synchronous_brokers_and_their_proxies_are_restarted() {
 
 #[test]
 #[ignore = "./tests/run.sh operations"]
+fn a_slave_replaces_its_lost_master() {
+    const MASTER: &str = "brokerId=0\nbrokerRole=SYNC_MASTER\n";
+    const SLAVE: &str = "brokerId=1\nbrokerRole=SLAVE\n";
+    let mut servers = Servers::new(RELEASE_4);
+    let nodes =
+        [BROKER_A, BROKER_B].map(|name| [MASTER, SLAVE].map(|role| servers.add(name, role)));
+    servers.start(nodes.as_flattened());
+    let [master, slave] = nodes[0];
+    let mut site = Site::with_lease(servers, DEFAULT_LEASE);
+    site.expected_conditions.clear();
+    site.start_pair();
+    site.event("a master is lost, and its slave is promoted", |site| {
+        site.servers.kill(master);
+        site.servers.stop(slave);
+        site.servers.nodes[slave].settings = MASTER.into();
+        site.servers.start(&[slave]);
+        // A new slave copies the promoted one.
+        std::fs::remove_dir_all(&site.servers.nodes[master].store).unwrap();
+        site.servers.nodes[master].settings = SLAVE.into();
+        site.servers.start(&[master]);
+        site.hold_everywhere();
+        site.restart_both(Disk::Empty);
+    });
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
 fn dledger_brokers_and_their_proxies_are_restarted() {
     let mut servers = Servers::new(RELEASE_4);
     // A second group of three would be too much for a small machine.

@@ -188,6 +188,10 @@ impl Servers {
         self.nodes[id].process = None;
     }
 
+    pub(super) fn kill(&mut self, id: NodeId) {
+        self.nodes[id].process = None;
+    }
+
     /// The brokers of the topic, according to the name server.
     pub(super) fn route(&self) -> BTreeMap<String, RoutedBroker> {
         brokers(&self.namesrv(), TOPIC)
