@@ -1,6 +1,6 @@
 // The stock Go client under the command of a test: sends a few messages to a topic and ends. Its arguments are the address
 // of a name server, a topic, and a delay in milliseconds for each message; its last one is also sent in a transaction. It signs
-// with ACCESS_KEY and SECRET_KEY, if they are set. With the first argument "recipes", it runs recipes.go instead.
+// with ACCESS_KEY and SECRET_KEY, if they are set. With the first argument "recipes" or "application", it runs that file instead.
 package main
 
 import (
@@ -30,6 +30,8 @@ func main() {
 	var err error
 	if os.Args[1] == "recipes" {
 		err = runRecipes(os.Args[2], os.Args[3])
+	} else if os.Args[1] == "application" {
+		err = runApplication(os.Args[2], os.Args[3])
 	} else {
 		err = run(os.Args[1], os.Args[2], os.Args[3])
 	}

@@ -4,6 +4,7 @@
 //! `ROCKETMQ_TIMER_PROXY_TEST_BINARY` is an optimized build, because a debug build is too slow for a
 //! handover under this load. `ROCKETMQ_TIMER_PROXY_TEST_LOGS` names a directory that keeps the proxies' logs.
 
+mod consumers;
 mod deployment;
 mod network;
 mod requests;
@@ -14,8 +15,12 @@ use std::time::Duration;
 
 use self::deployment::{DISK_MIB, Deployment};
 use super::C;
+use crate::child_guard::poll_until;
+use crate::client::{Client, Transactions};
 use crate::cluster::from_env;
-use crate::journal::{A, B, Side};
+use crate::journal::{A, B, Side, TOPIC};
+use crate::runner::TIMEOUT;
+use crate::wire::{ONE_WAY, Packet, request};
 
 /// The limits for the failures of an event, in seconds.
 const NONE: i64 = 0;
@@ -59,7 +64,14 @@ impl Deployment {
 #[ignore = "./tests/run.sh operations"]
 fn a_pair_under_faults_of_a_proxy() {
     let mut site = Deployment::with_listed_proxies("2", &[A, B]);
-    site.event("none", NONE, |_| last(10));
+    site.event("none", NONE, |_| last(70));
+    site.event("a proxy is stopped, and returns after 40 s", NONE, |site| {
+        site.stop(B);
+        last(40);
+        site.start(B);
+        // The routes and the consumers' registrations change within a minute.
+        last(70);
+    });
     site.event("a proxy freezes for 30 s", ROUTE_REFRESH, |site| {
         site.proxy(A).signal("STOP");
         last(30);
@@ -84,6 +96,33 @@ fn a_pair_under_faults_of_a_proxy() {
     site.event_leaving("`peers --remove` of that proxy", NONE, WITHOUT_PEER, |site| {
         assert_eq!(site.api(B, "DELETE", "/api/v1/peers?address=a")["removed"], "a");
         last(3);
+    });
+    site.finish();
+}
+
+#[test]
+#[ignore = "./tests/run.sh operations"]
+fn a_pair_that_names_itself_in_routes() {
+    let mut site = Deployment::new("2 without `--route-to-peer`", &[A, B]);
+    site.flags.clear();
+    site.start_all(&site.hosts(&[A, B]));
+    site.event("none", NONE, |_| last(70));
+    // The clients have different name servers, so each proxy takes its turn.
+    for (side, name) in [(A, "the first"), (B, "the second")] {
+        site.event(
+            &format!("{name} proxy is below `--min-free` for 60 s"),
+            UNHEALTHY_PROXY,
+            |site| {
+                site.resize_disk(side, 400);
+                last(60);
+                site.resize_disk(side, DISK_MIB);
+                last(35);
+            },
+        );
+    }
+    site.event("rolling restart with a first account", NONE, |site| {
+        site.use_account();
+        [A, B].into_iter().for_each(|side| site.restart(side));
     });
     site.finish();
 }
@@ -153,8 +192,19 @@ fn a_pair_behind_one_address() {
         "--lame-duck=5s".to_owned(),
     ];
     site.start_load_balancer();
-    site.start_all(&[address]);
-    site.event("rolling restart", NONE, |site| [A, B].into_iter().for_each(|it| site.restart(it)));
+    site.start_all(std::slice::from_ref(&address));
+    check_one_way_sends(&site, &address);
+    site.event("rolling restart", NONE, |site| {
+        site.start_busy_producer(&address);
+        [A, B].into_iter().for_each(|it| site.restart(it));
+        site.stop_busy_producer();
+    });
+    site.event("the only name server is down for 30 s", NONE, |site| {
+        site.servers.kill_namesrv();
+        last(30);
+        site.servers.start_namesrv();
+        [0, 1].into_iter().for_each(|node| site.servers.await_registration(node));
+    });
     site.event("a proxy freezes for 20 s", SINGLE_ADDRESS, |site| {
         site.proxy(A).signal("STOP");
         last(20);
@@ -165,4 +215,29 @@ fn a_pair_behind_one_address() {
         last(20);
     });
     site.finish();
+}
+
+/// A client that closes its connection right after its last send loses nothing.
+fn check_one_way_sends(site: &Deployment, address: &str) {
+    const COUNT: usize = 1_000;
+    let client = Client::connect(&format!("{address}:21002"), Transactions::default()).unwrap();
+    let properties = "KEYS\u{1}one-way\u{2}TIMER_DELAY_SEC\u{1}3600\u{2}";
+    let ext = [
+        ("a", "shop"),
+        ("b", TOPIC),
+        ("c", "TBW102"),
+        ("d", "4"),
+        ("e", "0"),
+        ("f", "0"),
+        ("g", "0"),
+        ("h", "0"),
+        ("i", properties),
+    ];
+    let send =
+        Packet { flag: ONE_WAY, ..Packet::new(request::SEND, &ext) }.with_body(vec![0; 1_000]);
+    (0..COUNT).for_each(|_| client.write(&send));
+    drop(client);
+    let held =
+        || site.api(A, "GET", "/api/v1/timers?key=one-way")["messages"].as_array().map(Vec::len);
+    poll_until(TIMEOUT, || format!("{:?} held", held()), || (held() == Some(COUNT)).then_some(()));
 }

@@ -9,19 +9,28 @@ import java.net.ConnectException;
 import java.net.HttpURLConnection;
 import java.net.URI;
 import java.util.concurrent.locks.LockSupport;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.common.message.MessageExt;
 
 /**
  * A stock producer at its default settings, which makes each kind of request five times a second. It prints one line for
  * each: {@code request KIND KEY START_MS END_MS CONFIRMED}.
  *
+ * <p>It also consumes the topic in a group of its own, and prints {@code consumed KEY STORED_MS NOW_MS}.
+ *
  * <p>Arguments: its name, the topic, the name servers, and for proxies their admin addresses and a token. Without those, it
- * sends with a delay level.
+ * sends with a delay level. With the name "busy", it only sends, without pauses. A name with "orderly" consumes in order.
  */
 public final class Application {
     private static final long INTERVAL_MS = 200;
+    private static final int BUSY_THREADS = 4;
     private static final int HTTP_TIMEOUT_MS = 3000;
 
     private interface Request {
@@ -45,6 +54,13 @@ public final class Application {
         Application application = new Application(arguments[0], arguments[1]);
         application.producer.setNamesrvAddr(arguments[2]);
         application.producer.start();
+        if (arguments[0].equals("busy")) {
+            for (int thread = 0; thread < BUSY_THREADS; thread++) {
+                application.repeat("busy" + thread, 0, key -> application.send(key, "TIMER_DELAY_SEC", "3600"));
+            }
+            return;
+        }
+        application.consume(arguments[2]);
         if (arguments.length == 3) {
             application.repeat("direct", key -> application.send(key, "DELAY", "1"));
             return;
@@ -57,7 +73,33 @@ public final class Application {
         application.repeat("cancel", application::holdAndCancel);
     }
 
+    private void consume(String nameServers) throws Exception {
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("consumers-" + name);
+        consumer.setNamesrvAddr(nameServers);
+        consumer.subscribe(topic, "*");
+        if (name.contains("orderly")) {
+            consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
+                messages.forEach(Application::report);
+                return ConsumeOrderlyStatus.SUCCESS;
+            });
+        } else {
+            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+                messages.forEach(Application::report);
+                return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+            });
+        }
+        consumer.start();
+    }
+
+    private static void report(MessageExt message) {
+        System.out.println("consumed " + message.getKeys() + " " + message.getStoreTimestamp() + " " + System.currentTimeMillis());
+    }
+
     private void repeat(String kind, Request request) {
+        repeat(kind, INTERVAL_MS, request);
+    }
+
+    private void repeat(String kind, long intervalMs, Request request) {
         new Thread(() -> {
             for (int number = 0; ; number++) {
                 String key = name + "-" + kind + "-" + number;
@@ -70,7 +112,7 @@ public final class Application {
                 }
                 long end = System.currentTimeMillis();
                 System.out.println("request " + kind + " " + key + " " + start + " " + end + " " + confirmed);
-                LockSupport.parkNanos((start + INTERVAL_MS - end) * 1_000_000);
+                LockSupport.parkNanos((start + intervalMs - end) * 1_000_000);
             }
         }).start();
     }

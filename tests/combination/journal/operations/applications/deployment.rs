@@ -1,8 +1,9 @@
-//! Proxies with the walkthrough's settings, two stock brokers, and stock Java applications.
+//! Proxies with the walkthrough's settings, two stock brokers, and stock applications.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpStream;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use test_support::tmpfs::Tmpfs;
 
+use super::consumers::Receipts;
 use super::network::Network;
 use super::requests::{self, Failures, Request};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
@@ -27,15 +29,20 @@ pub(super) const DISK_MIB: usize = 4_096;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The Netty of 4.7.1 needs it.
 const OPEN_BUFFERS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED";
-/// The version of each client's library, and of the classes that run on it.
+/// The version of each Java client's library, and of the classes that run on it.
 const CLIENTS: [(&str, &str); 3] = [("4_7_1", "4_3_0"), ("4_9_7", "4_9_7"), ("5_3_3", "5_3_3")];
+const JAVA_NAMES: [&str; 3] = ["java4", "orderly", "java5"];
+/// One rebalance.
+const PLANNED_WAIT_S: i64 = 25;
+/// A pull that a silent proxy has received times out after 30 s, and is repeated after a pause.
+const PULL_TIMEOUT_S: i64 = 35;
 /// They say nothing about the event: the brokers have no slave, and a failed send is remembered.
 const HARMLESS_CONDITIONS: [&str; 2] = ["journal-not-replicated", "sends-rejected"];
 
 /// The fields drop in this order.
 pub(super) struct Deployment {
     title: &'static str,
-    applications: Vec<ChildGuard>,
+    applications: BTreeMap<&'static str, ChildGuard>,
     proxies: BTreeMap<Side, ChildGuard>,
     load_balancer: Option<ChildGuard>,
     /// They apply from each proxy's next start on.
@@ -64,7 +71,7 @@ impl Deployment {
         };
         Self {
             title,
-            applications: Vec::new(),
+            applications: BTreeMap::new(),
             proxies: BTreeMap::new(),
             load_balancer: None,
             members: members.to_vec(),
@@ -151,6 +158,16 @@ impl Deployment {
         poll_until(TIMEOUT, || self.proxy(side).output_tail(), is_ready);
     }
 
+    /// Gives the proxies an account from their next start on.
+    pub(super) fn use_account(&mut self) {
+        let file = self.dir.path().join("secret");
+        fs::write(&file, TOKEN).unwrap();
+        self.flags.extend([
+            "--access-key=timers".into(),
+            format!("--secret-key-file={}", file.display()),
+        ]);
+    }
+
     /// Runs the shipped configuration.
     pub(super) fn start_load_balancer(&mut self) {
         let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/haproxy/haproxy.cfg");
@@ -174,31 +191,99 @@ impl Deployment {
         let list = |port, separator| {
             hosts.iter().map(|host| format!("{host}:{port}")).collect::<Vec<_>>().join(separator)
         };
-        for client in CLIENTS {
-            self.start_application(
-                client,
-                &[client.0, TOPIC, &list(9877, ";"), &list(9878, ","), TOKEN],
-            );
+        let namesrv = list(9877, ";");
+        for (name, client) in JAVA_NAMES.into_iter().zip(CLIENTS) {
+            self.start_java(name, client, &[&namesrv, &list(9878, ","), TOKEN]);
         }
-        self.start_application(CLIENTS[1], &["direct", TOPIC, &self.namesrv()]);
+        self.start_java("direct", CLIENTS[1], &[&self.namesrv()]);
+        let go = from_env("ROCKETMQ_TIMER_PROXY_TEST_GO");
+        self.start_application("go", &[go.to_str().unwrap(), "application", &namesrv, TOPIC]);
+        let python = from_env("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_PYTHON").join("application.py");
+        self.start_application("python", &["python3", python.to_str().unwrap(), &namesrv, TOPIC]);
+        assert_eq!(self.await_consumers(&["python-plain-9"]), None);
     }
 
-    fn start_application(&mut self, (jars, classes): (&str, &str), arguments: &[&str]) {
+    /// Adds a producer that always has sends in flight, until [`Self::stop_busy_producer`].
+    pub(super) fn start_busy_producer(&mut self, host: &str) {
+        self.start_java("busy", CLIENTS[1], &[&format!("{host}:9877")]);
+    }
+
+    pub(super) fn stop_busy_producer(&mut self) {
+        let process = self.applications.remove("busy").unwrap();
+        let failed =
+            requests::read(&process, &(0..i64::MAX)).into_iter().filter(|it| !it.is_confirmed);
+        self.violations.extend(failed.take(3).map(|it| requests::error_of(&process, &it.key)));
+    }
+
+    fn start_java(
+        &mut self,
+        name: &'static str,
+        (jars, classes): (&str, &str),
+        arguments: &[&str],
+    ) {
         let jars = from_env(&format!("ROCKETMQ_TIMER_PROXY_TEST_JARS_{jars}"));
         let classes = from_env(&format!("ROCKETMQ_TIMER_PROXY_TEST_CLASSES_{classes}"));
-        let dir = scratch_dir("applications-client");
-        let home = format!("-Duser.home={}", dir.display());
+        let home = format!("-Duser.home={}", self.dir.path().join(name).display());
         let class_path = format!("{}:{}/*", classes.display(), jars.display());
         let java =
             ["java", "-Xmx96m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", OPEN_BUFFERS, &home];
-        let command =
-            [&java[..], &["-cp", &class_path, "operations.Application"], arguments].concat();
-        let command: Vec<_> = command.into_iter().map(str::to_owned).collect();
-        let process = ChildGuard::spawn(&command, &[], dir);
+        let class = ["-cp", &class_path, "operations.Application", name, TOPIC];
+        self.start_application(name, &[&java[..], &class, arguments].concat());
+    }
+
+    fn start_application(&mut self, name: &'static str, command: &[&str]) {
+        let home = format!("HOME={}", self.dir.path().display());
+        let command: Vec<_> =
+            ["env", &home].iter().chain(command).map(ToString::to_string).collect();
+        let process = ChildGuard::spawn(&command, &[], scratch_dir("applications-client"));
         let confirmed =
             || requests::read(&process, &(0..i64::MAX)).iter().filter(|it| it.is_confirmed).count();
-        poll_until(TIMEOUT, || process.output_tail(), || (confirmed() >= 10).then_some(()));
-        self.applications.push(process);
+        poll_until(TIMEOUT, || process.output_tail(), || (confirmed() >= 20).then_some(()));
+        self.applications.insert(name, process);
+    }
+
+    /// Returns a key that a consumer has not received in time.
+    fn await_consumers(&self, keys: &[&str]) -> Option<String> {
+        let deadline = Instant::now() + Duration::from_secs(150);
+        loop {
+            let missing = self.applications.iter().find_map(|(name, process)| {
+                Some(format!(
+                    "{name} has not consumed {}",
+                    Receipts::read(process).first_missing(keys)?
+                ))
+            });
+            if missing.is_none() || Instant::now() > deadline {
+                return missing;
+            }
+            sleep(Duration::from_secs(1));
+        }
+    }
+
+    /// Prints one row of the consumers' table.
+    fn audit_consumers(
+        &mut self,
+        event: &str,
+        limit_s: i64,
+        period: &Range<i64>,
+        requests: &[Vec<Request>],
+    ) {
+        let sends = requests.iter().flatten().filter(|it| it.kind == "plain" && it.is_confirmed);
+        let missing = self.await_consumers(&Vec::from_iter(sends.map(|it| it.key.as_str())));
+        self.violations.extend(missing.map(|it| format!("{event}: {it}")));
+        let limit_s = if limit_s == 0 { PLANNED_WAIT_S } else { limit_s + PULL_TIMEOUT_S };
+        let mut row = format!("consumers | {} | {event} |", self.title);
+        for names in [&["java4", "java5"][..], &["orderly"], &["go"], &["python"], &["direct"]] {
+            let all: Vec<_> =
+                names.iter().map(|name| Receipts::read(&self.applications[name])).collect();
+            let wait_s = all.iter().map(|it| it.longest_wait_ms(period)).max().unwrap() / 1_000;
+            let duplicates: usize = all.iter().map(|it| it.duplicates_since(period.start)).sum();
+            row += &format!(" {wait_s} s, {duplicates} |");
+            if wait_s > limit_s {
+                self.violations
+                    .push(format!("{event}: a queue of {names:?} has waited {wait_s} s"));
+            }
+        }
+        eprintln!("{row}");
     }
 
     /// Returns a condition that remains.
@@ -240,21 +325,28 @@ impl Deployment {
         let remaining = self.await_clean_status(conditions);
         let period = start_ms..self.await_confirmations();
         let requests: Vec<_> =
-            self.applications.iter().map(|it| requests::read(it, &period)).collect();
-        let [sends, named, cancels, direct] =
-            [&["plain", "delayed"][..], &["named"], &["cancel"], &["direct"]]
-                .map(|it| Failures::of(&requests, it));
+            self.applications.values().map(|it| requests::read(it, &period)).collect();
+        let sends_of = |names: &[&str]| {
+            let own = names.iter().map(|name| requests::read(&self.applications[name], &period));
+            Failures::of(&own.collect::<Vec<_>>(), &["plain", "delayed"])
+        };
+        let [sends, go, python] = [&JAVA_NAMES[..], &["go"], &["python"]].map(sends_of);
+        let [named, cancels, direct] =
+            ["named", "cancel", "direct"].map(|kind| Failures::of(&requests, &[kind]));
         let duplicates = self.audit(name, &requests);
         let [named_ms, cancel_ms] = ["named", "cancel"]
             .map(|kind| requests::median_ms(&requests, kind, period.end - 3_000));
         let status = if remaining.is_none() { "yes" } else { "no" };
         eprintln!(
-            "| {} | {name} | {sends} | {named} | {cancels} | {direct} | {duplicates} | {status} | \
+            "| {} | {name} | {sends} | {go} | {python} | {named} | {cancels} | {direct} | {duplicates} | {status} | \
              {named_ms}, {cancel_ms} |",
             self.title
         );
         self.violations.extend(remaining.map(|condition| format!("{name}: {condition} remains")));
-        if [sends, named, cancels].iter().any(|it| it.failed > 0 && it.window_ms >= limit_s * 1_000)
+        self.audit_consumers(name, limit_s, &period, &requests);
+        if [sends, go, python, named, cancels]
+            .iter()
+            .any(|it| it.failed > 0 && it.window_ms >= limit_s * 1_000)
         {
             self.report_failures(name, &requests);
         }
@@ -266,7 +358,7 @@ impl Deployment {
             let start_ms = now_ms();
             sleep(Duration::from_secs(3));
             let recent =
-                self.applications.iter().map(|it| requests::read(it, &(start_ms..i64::MAX)));
+                self.applications.values().map(|it| requests::read(it, &(start_ms..i64::MAX)));
             let are_confirmed =
                 |all: Vec<Request>| !all.is_empty() && all.iter().all(|it| it.is_confirmed);
             if recent.into_iter().all(are_confirmed) {
@@ -277,7 +369,7 @@ impl Deployment {
     }
 
     fn report_failures(&mut self, event: &str, requests: &[Vec<Request>]) {
-        for (application, requests) in self.applications.iter().zip(requests) {
+        for (application, requests) in self.applications.values().zip(requests) {
             let failed = || requests.iter().filter(|it| !it.is_confirmed);
             for request in failed().take(2).chain(failed().skip(2).last()) {
                 let error = requests::error_of(application, &request.key);
@@ -317,7 +409,8 @@ impl Deployment {
     /// Checks that no cancelled or named message has arrived, and reports all violations.
     pub(super) fn finish(mut self) {
         let deliveries = self.deliveries();
-        for request in self.applications.iter().flat_map(|it| requests::read(it, &(0..i64::MAX))) {
+        for request in self.applications.values().flat_map(|it| requests::read(it, &(0..i64::MAX)))
+        {
             let is_withheld =
                 request.kind == "named" || (request.kind == "cancel" && request.is_confirmed);
             if is_withheld && deliveries.contains_key(&request.key) {

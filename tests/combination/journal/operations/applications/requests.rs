@@ -13,7 +13,7 @@ pub(super) struct Request {
     pub(super) is_confirmed: bool,
 }
 
-fn output_of(application: &ChildGuard) -> String {
+pub(super) fn output_of(application: &ChildGuard) -> String {
     fs::read_to_string(application.dir().join("output.log")).unwrap_or_default()
 }
 
