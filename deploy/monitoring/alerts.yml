@@ -543,7 +543,7 @@ groups:
           summary: "the journal of another name has no owner"
           description: >-
             Its messages are not delivered. Start its proxy, add the name to --standby-for, or run
-            `rocketmq-timer-proxy journal --drop`.
+            `rocketmq-timer-proxy journal --drop NAME --broker BROKER`.
           affects: *affects
       - alert: TimerProxyOtherCondition
         expr: >-

@@ -105,7 +105,8 @@ pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
 }
 
 /// `None` if the wait needs no remedy, or if the queue's problem already includes one.
-fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Option<String> {
+fn explain_readiness_wait(queue: &Queue, wait: CopiesWait) -> Option<String> {
+    let Queue { journal, broker, .. } = queue;
     match wait {
         CopiesWait::Reading | CopiesWait::Rejected => None,
         CopiesWait::MissingEntries => Some(format!(
@@ -127,8 +128,9 @@ fn explain_readiness_wait(Queue { journal, .. }: &Queue, wait: CopiesWait) -> Op
         CopiesWait::NoMaster => Some(format!(
             "a peer may have messages that this new proxy cannot copy while the broker has no \
              master. Keep that peer's data directory. This proxy is not ready until the broker \
-             returns, unless you run `journal --drop`, which makes the peer set its copies \
-             aside, or `journal --force-takeover {journal}`, after which a rolling update loses them"
+             returns, unless you run `{}`, which makes the peer set its copies aside, or \
+             `journal --force-takeover {journal}`, after which a rolling update loses them",
+            drop_command(journal, broker)
         )),
         CopiesWait::SilentPeer(peer) => Some(format!(
             "the brokers have lost this journal or never had it, and the peer {peer} does not \

@@ -211,7 +211,7 @@ export const zhConditions = {
   },
   "journal-orphaned": {
     title: "Broker {broker} 上的复制日志 {journal} 没有所有者",
-    remedy: "请启动它的代理、将其名称加入 --standby-for，或用 `journal --drop` 放弃它。",
+    remedy: "请启动它的代理、将其名称加入 --standby-for，或用 `journal --drop {journal} --broker {broker}` 放弃它。",
   },
   "journal-invalid-entries": {
     title: "Broker {broker} 上的复制日志 {journal} 含有外来、伪造或无法读取的条目",

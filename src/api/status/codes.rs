@@ -356,7 +356,7 @@ condition_codes! {
         severity: Ticket,
         title: "Journal {journal} on broker {broker} has no owner",
         remedy: "Start its proxy, add its name to --standby-for, or give it up with `journal \
-             --drop`.",
+             --drop {journal} --broker {broker}`.",
     }
     JournalInvalidEntries = "journal-invalid-entries" {
         severity: Ticket,
