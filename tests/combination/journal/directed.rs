@@ -23,6 +23,8 @@ mod unconfirmed_cancels;
 mod unreplicated_changes;
 mod upgrade;
 
+use std::process::Command;
+
 use serde_json::Value;
 
 use super::producer::{Index, Producer};
@@ -125,6 +127,31 @@ impl Test {
             (polls > 1 && !journals.as_array()?.iter().any(is_behind)).then_some(())
         };
         poll_until(TIMEOUT, || "the tombstone".into(), is_journaled);
+    }
+
+    /// Repeats a command until it succeeds, because a proxy that has just started may refuse it.
+    #[track_caller]
+    fn run_command(&self, at: Side, line: &str) {
+        let member = &self.group.members[at];
+        let run = || {
+            let mut command = Command::new(&member.settings.binary);
+            command.args(line.split(' ')).args(["--admin", &member.endpoint.admin]);
+            let output = command.output().unwrap();
+            assert_ne!(output.status.code(), Some(64), "{line}: {output:?}");
+            output
+        };
+        poll_until(TIMEOUT, || format!("{:?}", run()), || run().status.success().then_some(()));
+    }
+
+    /// Runs the command with this start that `status` prints. Every mention must be the same.
+    #[track_caller]
+    fn run_remedy(&self, at: Side, start: &str) {
+        let printed = || Some(self.status(at)).filter(|it| it.contains(start));
+        let status = poll_until(TIMEOUT, || self.status(at), printed);
+        let mut lines: Vec<_> = status.split('`').filter(|it| it.starts_with(start)).collect();
+        lines.dedup();
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        self.run_command(at, lines[0]);
     }
 
     /// Delivers what is pending. No message may arrive twice.

@@ -163,8 +163,9 @@ fn expired_entries_are_reported_and_the_old_directory_keeps_its_messages() {
     test.start_owner();
     let is_reported = || test.group.api(A, "GET", "status", "").body.contains("set-aside");
     poll_until(TIMEOUT, || "a warning".into(), || is_reported().then_some(()));
-    assert!(set_aside(&test, A).contains(test.producer.messages[expired].record.key()));
-    test.producer.messages[expired].promise = Promise::Open;
+    test.restore_set_aside(A, expired);
+    test.run_remedy(A, "journal --acknowledge-loss");
+    assert!(!test.status(A).contains("journal-loss"));
     test.finish();
 }
 

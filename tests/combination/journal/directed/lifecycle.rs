@@ -154,3 +154,47 @@ fn evacuated_and_imported_messages_follow_their_new_journal() {
     assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 2, "{imported:?}");
     test.finish();
 }
+
+#[test]
+fn a_proxy_is_renamed_after_the_printed_retire() {
+    let mut test = Test::single();
+    test.hold();
+    test.group.stop(A);
+    let old = remove_journal_flags(&mut test);
+    let new = Vec::from_iter(old.iter().map(|it| it.replace("--name=a", "--name=b")));
+    test.group.flags(A).clone_from(&new);
+    let error = startup_error(&test);
+    *test.group.flags(A) = old;
+    test.start_owner();
+    test.run_command(A, error.rsplit('`').nth(1).unwrap());
+    test.group.stop(A);
+    *test.group.flags(A) = new;
+    test.group.start(A);
+    test.group.await_journal(A, B, |it| it["messages"] == 1 && it["unprotected"] == 0);
+    test.deliver(A, 0);
+}
+
+#[test]
+fn a_journaled_directory_with_a_damaged_state_file_is_replaced_by_an_empty_one() {
+    let mut test = Test::quick();
+    test.start_owner();
+    let [cancelled, _] = [(); 2].map(|()| test.hold());
+    assert_eq!(test.producer.cancel(A, By::Id, cancelled), "never");
+    test.group.stop(A);
+    for entry in test.group.data_dir(A).join("journal/owned").read_dir().unwrap() {
+        std::fs::write(entry.unwrap().path(), "{").unwrap();
+    }
+    assert!(startup_error(&test).contains("start on an empty --data-dir"));
+    test.replace_machine();
+
+    test.group.stop(A);
+    std::fs::write(test.group.data_dir(A).join("cluster.json"), "{").unwrap();
+    test.group.start(A);
+    test.await_status(A, "start once with --adopt-store");
+    test.group.stop(A);
+    test.group.flags(A).push("--adopt-store".into());
+    assert!(startup_error(&test).contains("start on an empty --data-dir"));
+    test.group.flags(A).pop();
+    test.replace_machine();
+    test.finish();
+}

@@ -7,7 +7,7 @@ use super::Test;
 use super::bad_input::set_aside;
 use super::roster::await_entry;
 use crate::child_guard::poll_until;
-use crate::journal::producer::By;
+use crate::journal::producer::{By, Index};
 use crate::journal::{A, B, Side};
 use crate::runner::TIMEOUT;
 
@@ -28,6 +28,22 @@ impl Test {
         let request = || self.group.api(at, "POST", "journal/drop?name=a&broker=broker-a", "");
         let is_dropped = || (request().status == 200).then_some(());
         poll_until(TIMEOUT, || format!("the drop: {:?}", request()), is_dropped);
+    }
+
+    /// Follows the remedy of `journal-set-aside` for one message.
+    #[track_caller]
+    pub(super) fn restore_set_aside(&self, at: Side, message: Index) {
+        self.await_status(at, "import --again");
+        let saved = set_aside(self, at);
+        let key = self.producer.messages[message].record.key();
+        let file = self.group.members[at].dir.path().join("needed");
+        std::fs::write(&file, saved.lines().find(|it| it.contains(key)).unwrap()).unwrap();
+        self.run_command(at, &format!("import --again {}", file.display()));
+        for entry in self.group.data_dir(at).join("journal/set-aside").read_dir().unwrap() {
+            std::fs::remove_file(entry.unwrap().path()).unwrap();
+        }
+        let has_ended = || (!self.status(at).contains("journal-set-aside")).then_some(());
+        poll_until(TIMEOUT, || self.status(at), has_ended);
     }
 
     #[track_caller]
