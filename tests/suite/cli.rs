@@ -3,6 +3,7 @@
 mod check;
 mod host;
 mod messages;
+mod remedies;
 mod settings;
 mod setup_mistakes;
 

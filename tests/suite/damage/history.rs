@@ -74,6 +74,16 @@ async fn cancels_and_imports_are_undecided_and_other_requests_are_not() {
     let again = command(&run.process.admin, &["import", "--again", export.to_str().unwrap()]);
     assert!(again.status.success(), "{again:?}");
     until("the repeated delivery", || cluster.state().stored.len() == 10).await;
+
+    let lookup = "GET /api/v1/timers/filler-0";
+    let remedy = run.admin.wait_for(lookup, "delete it and its .names file").await.body;
+    let file = Path::new(remedy.split(' ').find(|it| it.ends_with(".hist")).unwrap());
+    fs::remove_file(file).unwrap();
+    fs::remove_file(file.with_extension("names")).unwrap();
+    let forgotten = run.admin.poll(lookup, |it| it.status != 503).await;
+    assert_eq!(forgotten.status, 404, "{forgotten:?}");
+    run.admin.wait_for("GET /api/v1/timers/new", "pending").await;
+    assert_eq!(cluster.state().stored.len(), 10);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

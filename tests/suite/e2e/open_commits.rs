@@ -205,6 +205,16 @@ async fn a_corrupt_file_prevents_the_start_and_names_the_remedy() {
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(log.contains("restore open-commits.json, or delete it"), "{log}");
+
+    std::fs::remove_file(test.file()).unwrap();
+    std::fs::remove_file(test.file().with_added_extension("version")).unwrap();
+    let proxy = test.start(|_| ()).await;
+    assert!(proxy.get("/metrics").await.1.contains("transactions_open_commits 0\n"));
+    assert!(decisions(&test.broker).is_empty());
+    commit(&mut proxy.client().await, 0, true).await;
+    proxy.pending(1).await;
+    assert_eq!(deliveries(&test.broker), 0);
+    proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
