@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::deployment::Deployment;
 use super::{A, TOPICS};
+use crate::backend::Backend;
 use crate::child_guard::poll_until;
+use crate::endpoint::Endpoint;
 use crate::scenario::Kind;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,6 +49,13 @@ impl Deployment {
     pub(super) fn expect_recovery(&self) {
         self.await_absence("ALERTS or rocketmq_timer_proxy:local_cause");
         self.expect_status(&[]);
+    }
+
+    /// Waits for the number of pending messages, and then compares that of delivered ones.
+    pub(super) fn expect_messages(&self, pending: usize, delivered: usize) {
+        let status = || Endpoint::of(self.proxy(A)).api("GET", "status", "").json();
+        self.wait_until("the pending messages", || status()["pending"] == pending);
+        assert_eq!(TOPICS.iter().flat_map(|it| self.broker.read_topic(it)).count(), delivered);
     }
 
     /// Waits until messages are late enough for a page, which they must not raise.

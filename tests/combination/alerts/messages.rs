@@ -11,9 +11,10 @@ use crate::client::Transaction;
 use crate::clock::Clock;
 use crate::cluster::scratch_dir;
 use crate::pair::relay::{Mode, Relay};
-use crate::scenario::{Decision, Fault, HOUR, Kind};
+use crate::producer::{record, send_request};
+use crate::scenario::{Decision, Fault, HOUR, Kind, Message, Property, Send};
 use crate::wire::request::{ALL_SENDS, VIEW};
-use crate::wire::response::{BUSY, FORBIDDEN};
+use crate::wire::response::{BUSY, FORBIDDEN, OK};
 use crate::wire::{Packet, offset_of};
 
 #[test]
@@ -30,6 +31,26 @@ fn near_memory_is_full() {
     test.expect("TimerProxyMemoryFull page memory-full");
     test.await_series(r#"rocketmq_timer_proxy_store_failed_sends_total{why="memory"} > 0"#);
     test.expect_recovery();
+}
+
+#[test]
+#[ignore = "run by tests/run.sh alerts"]
+fn producer_gives_a_duration_as_the_due_time() {
+    let mut test = Deployment::new().single();
+    let send = |test: &Deployment, id, property: Property, value: i64| {
+        let message = Message::Delayed(property, HOUR);
+        let send = Send::new(Kind::Single, &[message]);
+        let mut records = [record(GROUP, TOPICS[0], &send, id, message, now_ms())];
+        records[0].set(property.name(), value);
+        let call = || test.call(A, send_request(GROUP, &send, &records));
+        test.wait_until("the send", || call().is_some_and(|it| it.code == OK));
+    };
+    send(&test, 0, Property::StartDeliverTime, HOUR);
+    test.expect("TimerProxyDurationAsTime ticket duration-as-time");
+    // The report outlasts its cause by 15 minutes, so the test does not wait for its end.
+    send(&test, 1, Property::StartDeliverTime, now_ms() + HOUR);
+    send(&test, 2, Property::DelayMs, HOUR);
+    test.expect_messages(2, 1);
 }
 
 fn delete_topics(test: &Deployment) {
@@ -99,6 +120,7 @@ fn messages_expire_during_a_pause() {
     test.expect("TimerProxyMessagesExpired ticket messages-expired");
     fs::remove_dir_all(test.settings[A].data_dir.join("expired")).unwrap();
     test.expect_recovery();
+    test.expect_messages(0, 0);
 }
 
 #[test]
