@@ -41,14 +41,16 @@ impl ExpiredFiles {
         self.list()
     }
 
-    /// Lists the `.jsonl` files. This excludes sent files, which `send --from` renames.
+    /// `send --from` renames a file to `.sent`, and leaves its unsent lines in a `.rest` file.
     fn list(&self) -> io::Result<Vec<PathBuf>> {
         let entries = match access::read_dir(&self.dir) {
             Err(err) if err.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
         let paths = entries.flatten().map(|entry| entry.path());
-        Ok(paths.filter(|path| path.extension().is_some_and(|it| it == "jsonl")).collect())
+        let is_unsent =
+            |it: &PathBuf| it.extension().is_some_and(|it| it == "jsonl" || it == "rest");
+        Ok(paths.filter(is_unsent).collect())
     }
 
     /// Returns when the lines are durable. A file is not used again after an error.

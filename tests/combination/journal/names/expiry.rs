@@ -119,3 +119,22 @@ fn a_standby_knows_the_expiry_of_a_message_and_which_have_expired() {
     assert!(test.saved(B).contains(late.key()) && !test.saved(B).contains(earlier.key()));
     test.finish(&[]);
 }
+
+#[test]
+fn expired_messages_that_a_send_leaves_over_stay_reported() {
+    let mut test = Test::single(&[]);
+    let late = test.expire(A);
+    test.await_state(A, &late, "expired");
+    test.group.stop(A);
+    // As `send --from` leaves the lines that a broker has rejected.
+    let file = test.expired_files(A).remove(0);
+    let rest = file.with_added_extension("rest");
+    fs::copy(&file, &rest).unwrap();
+    fs::rename(&file, file.with_added_extension("sent")).unwrap();
+    test.start(A);
+    let has_condition = || test.group.api(A, "GET", "status", "").body.contains("messages-expired");
+    poll_until(TIMEOUT, || "the condition".into(), || has_condition().then_some(()));
+    test.expect_exit(A, &["send", "--from", rest.to_str().unwrap()], 0);
+    poll_until(TIMEOUT, || "no condition".into(), || (!has_condition()).then_some(()));
+    test.finish(&[&late]);
+}
