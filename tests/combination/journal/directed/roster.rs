@@ -268,7 +268,7 @@ fn a_proxy_that_is_no_standby_reports_a_journal_of_its_group_without_an_owner() 
     // That journal may have its first attempt.
     let retry = test.hold();
     assert_eq!(test.producer.try_cancel(A, By::UniqueKey, retry), "undecided");
-    assert_eq!(test.group.api(A, "POST", "journal/drop?name=b&broker=broker-a", "").status, 200);
+    test.run_remedy(A, "journal --drop");
     assert_eq!(test.producer.cancel(A, By::UniqueKey, retry), "never");
     test.await_not_found(A);
     assert_eq!(test.group.journal(A, B), Value::Null);
@@ -411,4 +411,22 @@ fn a_proxy_that_is_known_only_by_its_journal_is_not_waited_for() {
     test.group.lose(A);
     test.start_owner();
     test.await_not_found(A);
+}
+
+#[test]
+fn a_forced_redirect_saves_the_messages_of_a_queue_that_cannot_be_dropped_or_retired() {
+    let mut test = Test::quick();
+    test.start_owner();
+    let message = test.hold();
+    test.remove_first_broker();
+    test.await_messages(A, "broker-c", 0);
+    test.await_queue(A, "broker-a", |it| it["role"] == "waiting");
+    for path in [DROP, "journal/retire?name=a"] {
+        let refused = test.group.api(A, "POST", path, "");
+        assert!(refused.body.contains("`redirect --force`"), "{refused:?}");
+    }
+    test.run_command(A, "redirect broker-a broker-c --force");
+    test.run_command(A, "journal --retire a");
+    assert_eq!(test.state(A, message), "pending");
+    test.deliver(A, message);
 }
