@@ -101,13 +101,15 @@ fn is_connection_refused(result: &io::Result<()>) -> bool {
 }
 
 /// Opens the upstream connection for a client.
+/// `target` is `address`, or one of the IP addresses of its host.
 pub(super) async fn connect(
     address: &str,
+    target: &str,
     vip: bool,
     connector: Option<&UpstreamConnector>,
 ) -> io::Result<MaybeTlsStream> {
     with_connect_timeout(async {
-        let socket = open(address, vip).await?;
+        let socket = open(target, vip).await?;
         match connector {
             Some(connector) => connector.handshake(address, socket).await,
             None => Ok(socket.into()),

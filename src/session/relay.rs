@@ -112,11 +112,14 @@ async fn connect_and_relay(
 }
 
 async fn connect_and_identify(session: &Session, address: &str) -> anyhow::Result<MaybeTlsStream> {
-    let stream = connect(address, session.port.vip, session.shared.tls.upstream.as_deref()).await?;
-    if let Some(brokers) = &session.shared.brokers {
-        brokers.pool.identify(address).await?;
+    let (vip, tls) = (session.port.vip, session.shared.tls.upstream.as_deref());
+    let stream = connect(address, address, vip, tls).await?;
+    let Some(brokers) = &session.shared.brokers else { return Ok(stream) };
+    let reached = stream.socket().peer_addr()?.ip();
+    match brokers.pool.identify(address).await? {
+        verified if verified.ip() == reached => Ok(stream),
+        verified => Ok(connect(address, &verified.to_string(), vip, tls).await?),
     }
-    Ok(stream)
 }
 
 /// Relays until either side closes or the session is interrupted. Then stops reading from the

@@ -7,9 +7,11 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::timeout;
 
 use super::UpstreamError;
+use super::broker_list::{cluster_request, parse_brokers};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::fingerprint::Fingerprint;
@@ -49,8 +51,9 @@ impl BrokerCheck {
         let known = self.cluster.known_brokers();
         let earlier = known.get(address);
         let config = client.broker_config(RESPONSE_TIMEOUT);
-        // If the broker is slow, a client goes by the name servers alone, as it does directly.
-        let must_respond = purpose != Purpose::Relay && earlier.fingerprint.process.is_some();
+        // Silence must not pass for a broker that has responded before.
+        let must_respond = earlier.fingerprint.process.is_some()
+            || earlier.connection.as_ref().is_some_and(Client::has_denied_config);
         let config = match must_respond {
             true => Some(config.await?),
             false => timeout(STEP_TIMEOUT, config).await.ok().transpose()?,
@@ -60,7 +63,13 @@ impl BrokerCheck {
             if !known.has_poll_failed() {
                 drop(timeout(STEP_TIMEOUT, self.cluster.refresh()).await);
             }
-            if let Some(why) = known.objection(address, &found, &self.nameservers.addresses())
+            let objection =
+                if known.is_unlisted(address) && !self.is_listed_elsewhere(address).await {
+                    Some("the name servers list no broker at this address now".to_owned())
+                } else {
+                    known.objection(address, &found, &self.nameservers.addresses())
+                };
+            if let Some(why) = objection
                 && !is_still_there(&earlier, &found).await
             {
                 return Err(UpstreamError::Connect { address: address.to_owned(), why });
@@ -71,6 +80,19 @@ impl BrokerCheck {
             known.set_connection(address, client);
         }
         Ok(())
+    }
+
+    /// The current name server may have restarted, or be cut off from the broker.
+    async fn is_listed_elsewhere(&self, address: &str) -> bool {
+        let ask = async |server: String| {
+            let response = self.nameservers.read_from(&server, cluster_request()).await;
+            let brokers = response.ok().and_then(|it| parse_brokers(it).ok());
+            brokers.is_some_and(|it| it.values().any(|listed| listed == address))
+        };
+        let answers: FuturesUnordered<_> =
+            self.nameservers.addresses().into_iter().map(ask).collect();
+        answers.len() > 1
+            && timeout(STEP_TIMEOUT, answers.any(std::future::ready)).await == Ok(true)
     }
 }
 

@@ -8,6 +8,7 @@ mod reader;
 mod shared_state;
 mod writer;
 
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -48,6 +49,7 @@ pub struct Client {
 struct Inner {
     state: Arc<ConnectionState>,
     outgoing: mpsc::Sender<OutgoingFrame>,
+    remote: SocketAddr,
     account: Option<Arc<ProxyAccount>>,
     broker_config: OnceLock<Arc<BrokerConfig>>,
     is_identified: AtomicBool,
@@ -124,9 +126,20 @@ impl Client {
         metrics: &Metrics,
         options: &ConnectOptions,
     ) -> Result<Self, UpstreamError> {
+        Self::connect_at(address, address, connect_timeout, metrics, options).await
+    }
+
+    /// Connects to `target`, which is `address` or one of the IP addresses of its host.
+    pub(super) async fn connect_at(
+        address: &str,
+        target: &str,
+        connect_timeout: Duration,
+        metrics: &Metrics,
+        options: &ConnectOptions,
+    ) -> Result<Self, UpstreamError> {
         let failed = |why: String| UpstreamError::Connect { address: address.to_owned(), why };
         let connecting = async {
-            let socket = dns::connect(address).await?;
+            let socket = dns::connect(target).await?;
             socket.set_nodelay(true)?;
             match &options.tls {
                 Some(tls) => tls.handshake(address, socket).await,
@@ -138,6 +151,7 @@ impl Client {
             Ok(Err(err)) => return Err(failed(err.to_string())),
             Err(_) => return Err(failed(format!("timed out after {connect_timeout:?}"))),
         };
+        let remote = transport.socket().peer_addr().map_err(|err| failed(err.to_string()))?;
         let state = Arc::new(ConnectionState::new(address, metrics.upstream_late_answers.clone()));
         let (outgoing, queue) = mpsc::channel(WRITE_QUEUE_FRAMES);
         match transport {
@@ -151,6 +165,7 @@ impl Client {
         let shared = Arc::new(Inner {
             state,
             outgoing,
+            remote,
             account: options.account.clone(),
             broker_config: OnceLock::new(),
             is_identified: AtomicBool::new(false),
@@ -291,6 +306,14 @@ impl Client {
         let request =
             self.sign(unsigned_request(GET_BROKER_CONFIG), Some(Grant::for_broker_config()));
         Ok(BrokerConfig::from_response(&self.request(request, timeout).await?))
+    }
+
+    pub(super) fn has_denied_config(&self) -> bool {
+        self.shared.broker_config.get().is_some_and(|config| config.denial().is_some())
+    }
+
+    pub(super) fn remote(&self) -> SocketAddr {
+        self.shared.remote
     }
 
     /// Whether the name server on this connection has passed its check.

@@ -20,6 +20,8 @@ pub(super) struct KnownBroker {
     pub(super) fingerprint: Fingerprint,
     /// The latest pooled connection to it.
     pub(super) connection: Option<Client>,
+    /// As of the last poll that succeeded.
+    is_unlisted: bool,
     /// Since when a broker with a contradicting fingerprint has been at its address.
     contradicted_since: Option<Instant>,
     /// When a new connection was last rejected, and why.
@@ -57,10 +59,12 @@ impl KnownBrokers {
         let state = &mut *self.0.lock();
         let Some(brokers) = brokers else { return state.listing = Listing::Failed };
         let listed: BTreeSet<_> = brokers.values().cloned().collect();
-        // A later listing of such an address is a new registration. That of a name proves less.
-        let is_unlisted_ip = |at: &String| !listed.contains(at) && at.parse::<SocketAddr>().is_ok();
-        for (_, known) in state.brokers.iter_mut().filter(|(at, _)| is_unlisted_ip(at)) {
-            known.fingerprint.name_servers.clear();
+        for (address, known) in &mut state.brokers {
+            let was_unlisted = std::mem::replace(&mut known.is_unlisted, !listed.contains(address));
+            // A new listing of an IP address is a new registration. That of a name proves less.
+            if was_unlisted && !known.is_unlisted && address.parse::<SocketAddr>().is_ok() {
+                known.fingerprint.name_servers.clear();
+            }
         }
         state.listing = if listed.is_empty() { Listing::Blank } else { Listing::Current };
         if !listed.is_empty() {
@@ -120,7 +124,18 @@ impl KnownBrokers {
         known.map(|(address, it)| (address.clone(), it.fingerprint.clone())).collect()
     }
 
-    /// Why a new process at `address` is not one of our brokers. `ours` has our name servers.
+    /// Whether the current name server denies that there is a broker at `address`.
+    pub(super) fn is_unlisted(&self, address: &str) -> bool {
+        let state = self.0.lock();
+        match state.listing {
+            Listing::NotPolled | Listing::Failed => false,
+            // Without an earlier broker to compare with, a restart of the name server is likelier.
+            Listing::Blank => state.brokers.contains_key(address),
+            Listing::Current => !state.last_listed.contains(address),
+        }
+    }
+
+    /// Why a new process at a listed address is not one of our brokers. `ours` has our name servers.
     pub(super) fn objection(
         &self,
         address: &str,
@@ -128,15 +143,6 @@ impl KnownBrokers {
         ours: &[String],
     ) -> Option<String> {
         let state = &mut *self.0.lock();
-        let is_unlisted = match state.listing {
-            Listing::NotPolled | Listing::Failed => false,
-            // Without an earlier broker to compare with, a restart of the name server is likelier.
-            Listing::Blank => state.brokers.contains_key(address),
-            Listing::Current => !state.last_listed.contains(address),
-        };
-        if is_unlisted {
-            return Some("the name servers list no broker at this address now".to_owned());
-        }
         // A listed host name can lead elsewhere, also right after a registration.
         let other_address = found.other_address(address).filter(|_| state.lists_own_addresses);
         let earlier = state.brokers.get(address).map(|it| &it.fingerprint);
@@ -178,7 +184,8 @@ mod tests {
     }
 
     fn accepts(known: &KnownBrokers, found: &Fingerprint) -> bool {
-        known.objection(ADDRESS, found, &["own:9876".to_owned()]).is_none()
+        !known.is_unlisted(ADDRESS)
+            && known.objection(ADDRESS, found, &["own:9876".to_owned()]).is_none()
     }
 
     #[tokio::test]
@@ -226,8 +233,10 @@ mod tests {
     #[tokio::test]
     async fn a_new_registration_covers_a_broker_with_other_settings() {
         let known = listed_broker();
+        let changed = broker("2", ADDRESS, "other:9876");
         poll(&known, &[]);
+        assert!(known.objection(ADDRESS, &changed, &[]).is_some(), "another listing may be stale");
         poll(&known, &[ADDRESS]);
-        assert!(accepts(&known, &broker("2", ADDRESS, "other:9876")));
+        assert!(accepts(&known, &changed));
     }
 }

@@ -4,6 +4,7 @@
 //! triggers a connect.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,8 +73,6 @@ pub(crate) trait ServerCheck: std::fmt::Debug + Send + Sync {
 pub(crate) enum Purpose {
     Pooled,
     Dedicated,
-    /// Only for the check, on behalf of a client's connection.
-    Relay,
 }
 
 /// Clients by address; clones share them. Dropping the last clone closes them.
@@ -90,7 +89,7 @@ struct Inner {
     dialer: Arc<Dialer>,
 }
 
-type RunningCheck = WeakShared<BoxFuture<'static, Result<(), UpstreamError>>>;
+type RunningCheck = WeakShared<BoxFuture<'static, Result<SocketAddr, UpstreamError>>>;
 
 /// Opens all connections of a pool.
 #[derive(Debug)]
@@ -103,14 +102,26 @@ struct Dialer {
 }
 
 impl Dialer {
+    /// If the check rejects the server, the other IP addresses of its host are tried.
     async fn connect(&self, address: &str, purpose: Purpose) -> Result<Client, UpstreamError> {
-        let Self { settings, metrics, options, check } = self;
-        let client =
-            Client::connect_with(address, settings.connect_within, metrics, options).await?;
-        if let Some(check) = check {
-            check.verify(address, &client, purpose).await.inspect_err(|_| dns::rotate(address))?;
+        let first = self.open(address, address).await?;
+        let Some(check) = &self.check else { return Ok(first) };
+        let Err(rejection) = check.verify(address, &first, purpose).await else { return Ok(first) };
+        dns::rotate(address);
+        for other in dns::resolve(address, Duration::ZERO).await.unwrap_or_default() {
+            if other != first.remote()
+                && let Ok(client) = self.open(address, &other.to_string()).await
+                && check.verify(address, &client, purpose).await.is_ok()
+            {
+                return Ok(client);
+            }
         }
-        Ok(client)
+        Err(rejection)
+    }
+
+    async fn open(&self, address: &str, target: &str) -> Result<Client, UpstreamError> {
+        let Self { settings, metrics, options, .. } = self;
+        Client::connect_at(address, target, settings.connect_within, metrics, options).await
     }
 }
 
@@ -198,21 +209,21 @@ impl Pool {
     /// Like [`Pool::own`], for requests with a client's credentials. The proxy's account has not
     /// been used on it, because a broker may trust a name that has once passed on a connection.
     pub(crate) async fn connect_for_client(&self, address: &str) -> Result<Client, UpstreamError> {
-        let Dialer { settings, metrics, options, .. } = &*self.shared.dialer;
-        let client =
-            Client::connect_with(address, settings.connect_within, metrics, options).await?;
-        self.identify(address).await.map(|()| client)
+        let verified = self.identify(address).await?;
+        self.shared.dialer.open(address, &verified.to_string()).await
     }
 
-    /// Checks that new connections to `address` reach one of our brokers. It is for a client's
+    /// Returns the IP address at which `address` reaches one of our brokers. It is for a client's
     /// connection, which must carry only the client's requests. Concurrent callers share one check.
-    pub(crate) async fn identify(&self, address: &str) -> Result<(), UpstreamError> {
+    pub(crate) async fn identify(&self, address: &str) -> Result<SocketAddr, UpstreamError> {
         let check = {
             let mut checks = self.shared.checks.lock();
             checks.retain(|_, it| it.upgrade().is_some_and(|it| it.peek().is_none()));
             checks.get(address).and_then(WeakShared::upgrade).unwrap_or_else(|| {
                 let (dialer, to) = (Arc::clone(&self.shared.dialer), address.to_owned());
-                let check = async move { dialer.connect(&to, Purpose::Relay).await.map(drop) };
+                let check = async move {
+                    dialer.connect(&to, Purpose::Dedicated).await.map(|it| it.remote())
+                };
                 let check = check.boxed().shared();
                 checks.extend(check.downgrade().map(|weak| (address.to_owned(), weak)));
                 check
