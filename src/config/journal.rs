@@ -65,8 +65,9 @@ impl JournalSettings {
         } else if adoption.mode == Mode::Observe {
             "--journal cannot be combined with --mode observe, which holds no messages"
         } else if config.adopt_store {
-            "--journal cannot be combined with --adopt-store: in the same cluster, start on an \
-             empty --data-dir to recover the journaled messages. To move, run \
+            "--journal cannot be combined with --adopt-store: in the same cluster, keep this \
+             directory, and start on an empty --data-dir to recover the journaled messages. \
+             To move, run \
              `journal --retire NAME` in the old cluster, adopt the directory without --journal, \
              and then enable it again"
         } else {

@@ -78,10 +78,15 @@ impl Peers {
         let name = known().map_or_else(|| format!("{host}:{}", address.port()), |it| it.name);
         let (client, live) = (self.verifier.client(address, &name), Request::get(path::LIVE));
         let (live, ()) = tokio::join!(client.send(&live, PING_TIMEOUT.get()), self.ping_all());
-        if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster)) {
+        if live.as_ref().is_err_and(|err| err.wrong_server() == Some(WrongServer::OtherCluster))
+            || self.verifier.is_foreign(&process)
+        {
             return Err(WrongServer::OtherCluster);
         }
         let responds_there = live.is_ok_and(|it| it.header(header::STORE).as_ref() == Some(&store));
+        if known().is_none() && !responds_there {
+            self.verifier.add_unverified(&store, &process);
+        }
         // A new peer may hold messages, so it counts even if it cannot be reached.
         if known().is_none() || (responds_there && !is_reached()) {
             let journal = known().and_then(|it| it.journal);

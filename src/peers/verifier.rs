@@ -3,7 +3,7 @@
 //! Names prove nothing, because default installations share them. Two proxies belong together if
 //! their name servers list a common broker address.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -39,6 +39,8 @@ pub(crate) struct PeerVerifier {
     members: Option<Arc<PeerMembers>>,
     /// Whether each of the latest processes belongs to this cluster. That holds while it runs.
     verdicts: Mutex<VecDeque<(String, bool)>>,
+    /// The process of each store that is a member only because it has introduced itself.
+    unverified: Mutex<BTreeMap<String, String>>,
 }
 
 impl PeerVerifier {
@@ -47,7 +49,13 @@ impl PeerVerifier {
         own_process: String,
         members: Option<Arc<PeerMembers>>,
     ) -> Arc<Self> {
-        Arc::new(Self { network, own_process, members, verdicts: Mutex::default() })
+        Arc::new(Self {
+            network,
+            own_process,
+            members,
+            verdicts: Mutex::default(),
+            unverified: Mutex::default(),
+        })
     }
 
     /// A client that sends requests only to a proxy of this cluster.
@@ -67,6 +75,13 @@ impl PeerVerifier {
         self.verdict(process) == Some(false)
     }
 
+    pub(super) fn add_unverified(&self, store: &str, process: &str) {
+        let mut unverified = self.unverified.lock();
+        if unverified.len() < MAX_VERDICTS {
+            unverified.insert(store.to_owned(), process.to_owned());
+        }
+    }
+
     fn own_hashes(&self) -> BTreeSet<String> {
         let hash = |address: &String| format!("{:016x}", xxh3_64(address.as_bytes()));
         self.network.brokers.last_listed().iter().map(hash).collect()
@@ -77,6 +92,13 @@ impl PeerVerifier {
     }
 
     fn remember(&self, process: Option<String>, is_ours: bool) {
+        for (store, _) in
+            self.unverified.lock().extract_if(.., |_, it| Some(&*it) == process.as_ref())
+        {
+            if let Some(members) = self.members.as_ref().filter(|_| !is_ours) {
+                members.remove(&store, process.clone());
+            }
+        }
         let mut verdicts = self.verdicts.lock();
         verdicts.extend(process.map(|process| (process, is_ours)));
         if verdicts.len() > MAX_VERDICTS {
@@ -92,7 +114,8 @@ impl PeerVerifier {
             _ => {}
         }
         let (ours, theirs) = (self.own_hashes(), live.header(header::BROKERS));
-        let members = self.members.as_ref().map(|it| it.all()).unwrap_or_default();
+        let mut members = self.members.as_ref().map(|it| it.all()).unwrap_or_default();
+        members.retain(|store, _| !self.unverified.lock().contains_key(store));
         let is_member = live.header(header::STORE).is_some_and(|it| members.contains_key(&it));
         if ours.is_empty() || theirs.as_deref() == Some("") {
             return is_member.then_some(()).ok_or(WrongServer::UnknownCluster);
@@ -104,7 +127,8 @@ impl PeerVerifier {
             None => match brokers_of_older_peer(client, &self.network).await {
                 Some(theirs) => !theirs.is_disjoint(&self.network.brokers.last_listed()),
                 // A proxy on a new disk must still be able to join during a rolling upgrade.
-                None => is_member || members.is_empty(),
+                None if is_member || members.is_empty() => true,
+                None => return Err(WrongServer::OtherCluster),
             },
         };
         self.remember(process, is_ours);

@@ -18,7 +18,8 @@ use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
-use crate::scenario::{Kind, Setup};
+use crate::scenario::{Fault, Kind, Setup};
+use crate::wire::request::CONFIG;
 use crate::wire::response::OK;
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
@@ -139,6 +140,53 @@ fn a_new_registration_of_a_name_does_not_cover_its_former_address() {
 }
 
 #[test]
+fn a_slow_stranger_gets_no_client() {
+    let mut test = Test::with_fingerprint();
+    let (other, pod) = (other_cluster(), Forwarder::to(test.broker.address()));
+    other.inject(&[CONFIG], Fault::Slow(1_200));
+    test.broker.advertise(pod.address);
+    test.start_owner();
+    test.assert_unused(&other, "registers with the name server staging:9876", |_| {
+        pod.switch(Some(other.address().to_string()));
+    });
+}
+
+#[test]
+fn every_client_reaches_a_broker_whose_name_also_leads_to_a_stranger() {
+    let (mut test, dns, other) = (Test::with_fingerprint(), Dns::start(), other_cluster());
+    let first = Forwarder::to(test.broker.address());
+    let port = first.address.port();
+    let second = Forwarder::at(&format!("127.0.0.2:{port}"), test.broker.address());
+    test.broker.advertise(format!("broker.test:{port}"));
+    dns.zone().hosts.insert("broker.test", vec![Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 0, 2)]);
+    dns.install(&mut test.group.members[A].settings);
+    test.start_owner();
+    let port = broker_address(&test.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+    for (ours, theirs) in [(&first, &second), (&second, &first)].repeat(3) {
+        ours.switch(Some(test.broker.address().to_string()));
+        theirs.switch(Some(other.address().to_string()));
+        assert!(Client::producer(&port, GROUP, Transactions::default()).is_some());
+    }
+    let trace = other.trace();
+    assert!(trace.iter().all(|(_, line)| line.contains("broker: 26 ")), "{trace:?}");
+}
+
+#[test]
+fn a_broker_that_only_the_second_name_server_lists_gets_clients() {
+    let (mut test, second) = (Test::quick(), Model::start(Setup::default()));
+    let pod = Forwarder::to(test.broker.address());
+    test.broker.advertise(pod.address);
+    second.advertise(pod.address);
+    test.group.members[A].settings.upstream =
+        format!("{};{}", test.broker.namesrv(), second.namesrv());
+    test.start_owner();
+    let port = broker_address(&test.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+    test.broker.unregister();
+    pod.switch(Some(test.broker.address().to_string()));
+    assert!(Client::producer(&port, GROUP, Transactions::default()).is_some());
+}
+
+#[test]
 fn a_restarted_name_server_does_not_keep_clients_from_a_running_broker() {
     for is_fingerprinted in [true, false] {
         let mut test = if is_fingerprinted { Test::with_fingerprint() } else { Test::quick() };
@@ -204,6 +252,34 @@ fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
     test.await_status(A, OTHER_CLUSTER);
     test.group.api(A, "PUT", "pauses?topic=Orders", r#"{"reason": "production"}"#);
     assert!(!test.group.logs().contains("forwarded=true"), "{}", test.group.logs());
+}
+
+#[test]
+fn an_older_stranger_that_could_not_be_reached_does_not_stay_a_peer() {
+    let (mut test, staging) = (Test::quick(), other_cluster());
+    let [own, theirs] = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
+    test.group.flags(A).push(format!("--peers={own}"));
+    test.start_owner();
+    let stranger = &mut test.group.members[B].settings;
+    stranger.binary = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
+    stranger.upstream = staging.namesrv();
+    test.group.start(B);
+    let link = Forwarder::to(&theirs);
+    link.switch(None);
+    let live =
+        raw_http::exchange(&theirs, &raw_http::encode("GET", "/live", "", ""), TIMEOUT).unwrap();
+    let [store, process] = ["x-timer-proxy-store: ", "x-timer-proxy-process: "]
+        .map(|name| live.lines().find_map(|it| it.strip_prefix(name)).expect(&live));
+    let admin = link.address.to_string();
+    let path = format!(
+        "/api/v1/peers/introduction?store={store}&process={process}&admin={admin}&host=127.0.0.1"
+    );
+    let introduction = raw_http::encode("POST", &path, "x-timer-proxy-peer: 2\r\n", "");
+    let response = raw_http::exchange(&own, &introduction, TIMEOUT).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    test.await_status(A, &admin);
+    link.switch(Some(theirs));
+    poll_until(TIMEOUT, || test.status(A), || (!test.status(A).contains(&admin)).then_some(()));
 }
 
 #[test]
