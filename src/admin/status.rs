@@ -97,7 +97,15 @@ impl StatusService {
     pub(super) async fn overview(&self) -> Result<Overview, LookupError> {
         let mut overview = self.controls()?.overview().await;
         overview.without_lease = self.journal.iter().flat_map(|it| it.blocked_brokers()).collect();
+        for (stale, _) in self.stale_messages() {
+            overview.backlogs.retain(|(_, broker), _| *broker != stale);
+        }
         Ok(overview)
+    }
+
+    /// Their new owner reports them.
+    fn stale_messages(&self) -> impl Iterator<Item = (String, u64)> {
+        self.journal.iter().flat_map(|journal| journal.stale_messages())
     }
 
     pub(super) fn counts(&self) -> Result<Vec<TopicCount>, LookupError> {
@@ -136,7 +144,7 @@ impl StatusService {
     }
 
     pub(super) async fn topics(&self) -> Result<Topics, LookupError> {
-        let overview = self.controls()?.overview().await;
+        let overview = self.overview().await?;
         Ok(Topics { topics: self.topic_rows(&self.counts()?, &overview) })
     }
 
@@ -188,8 +196,9 @@ impl StatusService {
         }
         let conditions = self.conditions(overview, &status.causes);
         let ready = self.ready_with(&conditions);
+        let stale = self.stale_messages().map(|(_, count)| count).sum();
         Status {
-            pending: self.timers.store.pending_with_unloaded(),
+            pending: self.timers.store.pending_with_unloaded().saturating_sub(stale),
             damaged: self.metrics.store_damaged.get(),
             refuses: self.timers.store.rejection().map(|cause| cause.to_string()),
             closed,
@@ -207,7 +216,7 @@ impl StatusService {
 
     /// The lateness of the oldest late message, ignoring paused topics.
     pub(super) async fn lateness_ms(&self) -> Result<i64, LookupError> {
-        Ok(self.lateness_in(&self.controls()?.overview().await))
+        Ok(self.lateness_in(&self.overview().await?))
     }
 
     pub(super) fn lateness_in(&self, overview: &Overview) -> i64 {

@@ -67,6 +67,12 @@ impl Journal {
         queue.superseded.is_set() && queue.report.lock().problem.is_some()
     }
 
+    /// The broker of each queue that a peer has taken over, and its stale messages in this store.
+    pub(crate) fn stale_messages(&self) -> Vec<(String, u64)> {
+        let queues = self.queues.all().into_iter().filter(|it| it.superseded.is_set());
+        queues.map(|it| (it.broker.clone(), it.report.lock().totals.messages)).collect()
+    }
+
     pub(super) fn update_superseded(&self, queue: &Queue) {
         let has_lost_lease = {
             let outbox = queue.outbox.lock();

@@ -23,6 +23,8 @@ impl Journal {
     pub(crate) fn reassignments(&self) -> Vec<Reassignment> {
         let overrides = self.context.parts.overrides.snapshot();
         let of_queue = |source: Arc<Queue>| {
+            // A later redirect needs a pass of its own.
+            source.report.lock().reassignment.take_if(|_| !overrides.is_permanent(&source.broker));
             let target = self.queues.of_lane(self.permanent_target(&source, &overrides)?);
             let former = self.queues.get(&source.journal, &target.broker);
             let source_mode_changes = mode_changes(&source);

@@ -146,6 +146,8 @@ fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies
     let ready = || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "");
     let should_leave = || ready().filter(|it| it.json()["missing"][0] == "broker");
     poll_until(TIMEOUT, || format!("{:?}", ready()), should_leave);
+    let status = || test.group.api(B, "GET", "status", "").json();
+    poll_until(TIMEOUT, || status().to_string(), || (status()["pending"] == 1).then_some(()));
 
     link.switch(Some(test.broker.address().to_string()));
     test.group.await_pair();
