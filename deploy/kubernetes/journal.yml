@@ -5,8 +5,8 @@
 #   timer-proxy-0.timer-proxy.NAMESPACE.svc:9877;timer-proxy-1.timer-proxy.NAMESPACE.svc:9877
 # The Go client accepts a host name only with a prefix: http://timer-proxy-0.timer-proxy.NAMESPACE.svc:9877
 # Run commands in a pod: kubectl exec timer-proxy-0 -- rocketmq-timer-proxy journal
-# A rolling update stops at a pod that cannot recover its journal, for example because the update
-# adds an account. Roll it back, and do not delete the other pod: it has the messages.
+# A rolling update stops at a pod that cannot recover its journal.
+# Roll it back, and do not delete the other pod: it has the messages.
 # A new pod is also not ready while the other one does not respond, or has saved files without a copy.
 # Never retire the journal of a pod that you keep: its messages would be lost with the pod.
 apiVersion: v1

@@ -12,6 +12,7 @@ use crate::sync::Mutex;
 
 /// How long unencrypted entries stay readable. Their owner replaces them by a compaction.
 const GRACE_PERIOD: Duration = Duration::from_secs(3_600);
+const DEFERRED_WARNING: &str = "the journal is not encrypted until every peer has the account";
 
 /// The state of a proxy with an account, and when it last changed.
 #[derive(Default)]
@@ -20,6 +21,12 @@ pub(super) struct EncryptionTransition(Mutex<(Encryption, Option<Instant>)>);
 impl EncryptionTransition {
     pub(super) fn state(&self) -> Encryption {
         self.0.lock().0
+    }
+
+    /// Continues a change that a restart has interrupted, even if no peer is left to report it.
+    pub(super) fn resume(&self) {
+        tracing::warn!("{DEFERRED_WARNING}");
+        *self.0.lock() = (Encryption::Deferred, Some(Instant::now()));
     }
 
     pub(super) fn update(&self, peers: &PeerStates) {
@@ -40,7 +47,7 @@ impl EncryptionTransition {
             _ => return,
         };
         if next == Encryption::Deferred && *state != next {
-            tracing::warn!("the journal is not encrypted until every peer has the account");
+            tracing::warn!("{DEFERRED_WARNING}");
         }
         (*state, *changed_at) = (next, Some(Instant::now()));
     }

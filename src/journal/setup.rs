@@ -14,7 +14,7 @@ use super::context::{JournalContext, JournalParts};
 use super::directory::JournalDirectory;
 use super::first_start::{EarlierUse, FirstStart};
 use super::host::{Deferral, Host};
-use super::keys::Keyring;
+use super::keys::{Keyring, PLAINTEXT};
 use super::owner_state::{self, OwnerState, lock_identity};
 use super::queue::Queues;
 use super::service::Journal;
@@ -137,6 +137,10 @@ impl JournalSetup {
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
         let states = read_states(data_dir)?;
+        let mut key_ids = states.iter().flat_map(|it| [it.last.key_id, it.last.header.base.key_id]);
+        if keys.has_account() && parts.peers.is_enabled() && key_ids.any(|id| id == PLAINTEXT) {
+            keys.transition.resume();
+        }
         let earlier = match (had_journal, states.is_empty()) {
             (_, false) => EarlierUse::AsOwner,
             (true, true) => EarlierUse::WithJournal,

@@ -35,13 +35,14 @@ fn a_restarted_standby_needs_only_the_entries_since_its_stop() {
 }
 
 #[test]
-fn an_account_does_not_trust_the_copies_of_an_unencrypted_journal() {
+fn an_account_without_peers_does_not_trust_the_copies_of_an_unencrypted_journal() {
     let mut test = Test::pair();
     test.hold();
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.stop(B);
     test.group.lose(A);
     test.group.use_account(B, Account::Proxy);
+    test.group.flags(B).retain(|it| !it.starts_with("--peers"));
     test.group.start(B);
     assert_eq!(test.group.await_problem(B, A, "are not encrypted")["copies"], 0);
 }
