@@ -350,7 +350,7 @@ impl App {
         endpoints.settled().await;
         self.spawn_dispatch(due, gate, context);
         self.spawn_setup_monitor(endpoints.clone(), context);
-        let routing = peer_state::start(status, endpoints.clone(), &mut self.tasks);
+        let mut routing = peer_state::start(status, endpoints.clone(), &mut self.tasks);
         let parts = facade::Parts {
             nameservers: context.nameservers.clone(),
             cluster: cluster.clone(),
@@ -364,7 +364,11 @@ impl App {
         };
         let acceptor = context.credentials.tls.clients.clone();
         let descriptors = context.descriptors.clone();
-        self.drain_tasks.spawn(facade::run(namesrv, parts, acceptor, descriptors, routing).map(Ok));
+        self.drain_tasks.spawn(async move {
+            peer_state::first_round(&mut routing).await;
+            facade::run(namesrv, parts, acceptor, descriptors, routing).await;
+            Ok(())
+        });
         Ok(())
     }
 

@@ -92,6 +92,9 @@ pub(crate) struct PeerState {
     pub(crate) store: String,
     /// It can accept and relay sends.
     pub(crate) serving: bool,
+    /// No name server has responded to its last poll.
+    #[serde(default, rename = "lacksNameServer")]
+    pub(crate) lacks_name_server: bool,
     /// Its `--advertise`.
     pub(crate) host: String,
     pub(crate) ports: Vec<BrokerPort>,
@@ -120,6 +123,8 @@ pub(crate) struct PeerStates {
     pub(crate) responses: Vec<PeerState>,
     /// Whether every peer has responded.
     pub(crate) is_complete: bool,
+    /// False until the first round has ended.
+    pub(crate) is_known: bool,
 }
 
 /// The proxy's port for one broker.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::admin::status::StatusService;
 use crate::api::peers::{BrokerPort, PeerState};
@@ -15,6 +15,9 @@ use crate::namesrv::facade::ClientRouting;
 use crate::remoting::route::BrokerId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Half of a client's timeout for a route.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(super) fn start(
     status: Arc<StatusService>,
@@ -28,6 +31,12 @@ pub(super) fn start(
     routing
 }
 
+/// Waits briefly for the peers' states. Until then, a proxy that is starting could only name itself.
+pub(super) async fn first_round(routing: &mut watch::Receiver<ClientRouting>) {
+    // Without peers, the sender is already dropped.
+    drop(timeout(FIRST_ROUND_TIMEOUT, routing.wait_for(|it| it.knows_peers)).await);
+}
+
 /// Never returns.
 async fn run(
     status: Arc<StatusService>,
@@ -38,7 +47,7 @@ async fn run(
         let peers = status.peers.states();
         status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
         let own = own_state(&status, &endpoints);
-        let next = ClientRouting::new(&own, &peers.responses, status.settings.routes_to_peer);
+        let next = ClientRouting::new(&own, &peers, status.settings.routes_to_peer);
         status.peers.own_state.store(Arc::new(own));
         routing.send_if_modified(|current| {
             if next.should_leave && !current.should_leave {
@@ -46,7 +55,7 @@ async fn run(
             }
             std::mem::replace(current, next.clone()) != next
         });
-        sleep(POLL_INTERVAL).await;
+        sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }
 
@@ -55,6 +64,7 @@ fn own_state(status: &StatusService, endpoints: &Endpoints) -> PeerState {
     PeerState {
         store: status.peers.store.clone(),
         serving: status.can_serve(),
+        lacks_name_server: status.lacks_name_server(),
         host: status.settings.config.advertise.clone(),
         ports: endpoints.ports().into_iter().map(port).collect(),
         encryption: status.journal.as_ref().map(|journal| journal.encryption()),

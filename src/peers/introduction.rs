@@ -50,6 +50,7 @@ impl Peers {
         self.states.store(Arc::new(PeerStates {
             responses: responses.iter().filter_map(state_of).collect(),
             is_complete: fan_out.unanswered().is_empty(),
+            is_known: true,
         }));
     }
 

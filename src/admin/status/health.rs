@@ -29,6 +29,8 @@ const MAX_CONDITIONS_PER_CODE: usize = 50;
 const REJECTED_CLIENT_WINDOW: Duration = Duration::from_secs(300);
 /// How long a condition that comes and goes in normal operation is only informational.
 const TRANSIENT_PERIOD: Duration = Duration::from_secs(10);
+/// How much later than a peer a proxy may notice that the name servers have failed or returned.
+const NAME_SERVER_GRACE: Duration = Duration::from_secs(15);
 /// The disk is low below `--min-free` plus a margin: `--min-free`, clamped to this range.
 const MIN_DISK_MARGIN: u64 = 1 << 30;
 const MAX_DISK_MARGIN: u64 = 4 << 30;
@@ -38,6 +40,7 @@ const MAX_DISK_MARGIN: u64 = 4 << 30;
 pub(crate) struct HealthHistory {
     last_outages: LastOutages,
     sends: SendHistory,
+    name_server_grace_until: Duration,
     rejected_clients: u64,
     client_rejected_at: Option<Duration>,
     /// When each transient condition began, by its id.
@@ -119,11 +122,26 @@ impl StatusService {
         {
             missing.push("broker");
         }
-        // The last known routes serve the clients. An outage concerns all proxies alike.
-        if self.broker_registry.has_reached_a_master() {
+        // The last known routes serve the clients, unless a peer has current ones.
+        if !self.lacks_name_server_alone() && self.broker_registry.has_reached_a_master() {
             missing.retain(|it| *it != Latch::NameServer.name());
         }
         ready(&missing, conditions)
+    }
+
+    pub(crate) fn lacks_name_server(&self) -> bool {
+        !self.readiness.has(Latch::NameServer)
+    }
+
+    /// Whether a peer reaches a name server, and this proxy has not for a while.
+    fn lacks_name_server_alone(&self) -> bool {
+        let (peers, now) = (self.peers.states(), since_boot());
+        let peer_has_one = peers.responses.iter().any(|it| it.serving && !it.lacks_name_server);
+        let grace_until = &mut self.health_history.lock().name_server_grace_until;
+        if !self.lacks_name_server() || (peers.is_known && !peer_has_one) {
+            *grace_until = now + NAME_SERVER_GRACE;
+        }
+        peer_has_one && now >= *grace_until
     }
 
     /// Whether this proxy can accept and relay sends.

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::peers::{BrokerPort, PeerState};
+use crate::api::peers::{BrokerPort, PeerState, PeerStates};
 use crate::namesrv::endpoints::Endpoints;
 use crate::remoting::route::{AddressMapper, BrokerId};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClientRouting {
+    pub(crate) knows_peers: bool,
     /// Clients are disconnected, so that they use their next name server address.
     pub(crate) should_leave: bool,
     /// A peer's addresses, to advertise in routes instead of this proxy's.
@@ -20,8 +21,8 @@ pub(crate) struct ClientRouting {
 }
 
 impl ClientRouting {
-    pub(crate) fn new(own: &PeerState, peers: &[PeerState], routes_to_peer: bool) -> Self {
-        let serving = || peers.iter().filter(|it| it.serving);
+    pub(crate) fn new(own: &PeerState, peers: &PeerStates, routes_to_peer: bool) -> Self {
+        let serving = || peers.responses.iter().filter(|it| it.serving);
         // Pick the next peer in store id order, so that no proxy gets the clients of all others.
         let next = serving().min_by_key(|it| (it.store < own.store, &it.store));
         let target = next.filter(|_| routes_to_peer || !own.serving);
@@ -33,6 +34,7 @@ impl ClientRouting {
             xxh3_64(format!("{}/{}", proxy.store, broker.name).as_bytes())
         });
         Self {
+            knows_peers: peers.is_known,
             should_leave: !own.serving && next.is_some(),
             addresses: target.into_iter().flat_map(addresses_of).collect(),
             common_addresses: ranked.into_iter().map(|(_, address)| address).collect(),
