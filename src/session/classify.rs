@@ -139,6 +139,9 @@ impl RequestContext {
                 return Err(Rejection { code, why, remark });
             }
             (Decision::Hold { due_ms, kind }, HoldScope::Held) => {
+                if due_ms <= arrival {
+                    self.shared.early_dates.check(send, topic_of(send), &self.admission.client);
+                }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => {
                         let schedule = Send::of(&send.header)

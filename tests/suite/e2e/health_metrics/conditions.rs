@@ -168,3 +168,16 @@ async fn a_duration_as_the_due_time_is_relayed_and_its_sender_is_named() {
     assert_eq!(broker.requests_of(310).len(), 3);
     proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duration_as_the_due_time_of_a_named_message_is_reported() {
+    let broker = ScriptedPeer::broker().await;
+    let mut proxy = Proxy::for_broker(&broker.address(), TestClock::new()).await;
+    proxy.ready().await;
+    let named =
+        delayed("SCHEDULE_NAME\u{1}order-7\u{2}UNIQ_KEY\u{1}U1\u{2}__STARTDELIVERTIME", 1_800_000);
+    assert_eq!(proxy.client().await.call(named, 1).await.header.code, 0);
+    let status = proxy.json(STATUS).await.1.to_string();
+    assert!(status.contains("duration-as-time"), "{status}");
+    proxy.stop().await;
+}
