@@ -18,6 +18,7 @@ mod compat;
 mod connection;
 mod context;
 mod failed_sends;
+mod failover;
 mod frame_tracker;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

@@ -63,6 +63,14 @@ impl Peers {
         self.states.load().responses.iter().any(|it| it.serving)
     }
 
+    /// Whether a peer advertises the same address, so that a load balancer must be in front of both.
+    pub(crate) fn shares_address(&self) -> bool {
+        let (own, peers) = (self.own_state.load(), self.states.load());
+        let mut ports =
+            peers.responses.iter().filter(|it| it.host == own.host).flat_map(|it| &it.ports);
+        ports.any(|theirs| own.ports.iter().any(|it| it.port == theirs.port))
+    }
+
     /// Remembers a proxy that has the group's token, unless it is found through `--peers`.
     pub(crate) async fn accept_introduction(
         self: &Arc<Self>,

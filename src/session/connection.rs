@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::SessionShared;
 use super::broker_port::BrokerPort;
 use super::context::RequestContext;
+use super::failover::Failover;
 use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
@@ -42,6 +44,7 @@ pub(super) struct Session {
     pub(super) context: Arc<RequestContext>,
     token: ConnectionToken,
     pub(super) in_flight: InFlightRequests,
+    pub(super) failover: Option<Failover>,
     halt: CancellationToken,
     opened_at: Instant,
     last_read_ms: AtomicU64,
@@ -64,6 +67,8 @@ pub(super) enum CloseReason {
     Stalled,
     /// Graceful shutdown: every accepted request has its response.
     Drained,
+    /// Graceful shutdown: a load balancer takes the consumer to a peer.
+    ConsumerMoved,
     /// The shutdown timeout expired.
     ShutdownTimeout,
     /// The broker's address changed.
@@ -95,6 +100,7 @@ impl Session {
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
         });
         Self {
+            failover: shared.requests.as_ref().and_then(|it| it.failover()),
             shared,
             port,
             client,
@@ -146,6 +152,7 @@ impl Session {
     /// Tracks a request until the broker responds.
     pub(super) fn track_request(&self, peek: HeaderPeek, half_key: Option<KeyHash>) {
         self.in_flight.on_request(peek, self.last_read_ms.load(Ordering::Relaxed), half_key);
+        self.failover.iter().for_each(|it| it.on_request(peek));
     }
 
     /// How much longer to wait for the broker's responses; `None` if none is expected.
@@ -200,7 +207,10 @@ impl Session {
         revoked: &CancellationToken,
     ) -> CloseReason {
         let mut stopping = self.shared.stopping.clone();
+        let should_move =
+            self.failover.as_ref().map(|it| it.consumer_should_move(stopping.clone()));
         tokio::select! {
+            Some(()) = OptionFuture::from(should_move) => CloseReason::ConsumerMoved,
             () = address_changed(&mut target, address) => CloseReason::BrokerMoved,
             () = self.idle_timeout() => CloseReason::Idle,
             () = revoked.cancelled() => CloseReason::Shed,

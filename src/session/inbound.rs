@@ -252,6 +252,7 @@ impl<'a> Inbound<'a> {
         let Some(header) = bytes.get(PREFIX_LEN..header_end) else {
             return Ok(InboundStep::NeedMore);
         };
+        self.session.failover.iter().for_each(|it| it.record_language(prefix.serialize, header));
         let len = prefix.frame_len();
         let available = len.min(bytes.len());
         let peek = HeaderPeek::parse(prefix.serialize, header);

@@ -27,6 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::commit::Commits;
 use self::relayed_half_cache::RelayedHalfCache;
+use super::failover::Failover;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted};
 use crate::clock::{Clock, EpochMs};
@@ -158,6 +159,10 @@ impl LocalRequests {
     /// Whether a consumer may have moved here from another proxy.
     pub(crate) fn has_peers(&self) -> bool {
         self.parts.peers.is_enabled()
+    }
+
+    pub(super) fn failover(&self) -> Option<Failover> {
+        self.has_peers().then(|| Failover::new(Arc::clone(&self.parts.peers)))
     }
 
     pub(crate) fn names(&self) -> &Arc<NameService> {

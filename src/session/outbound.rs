@@ -44,7 +44,14 @@ impl<'a> Outbound<'a> {
                 }
                 wait_limit = self.session.remaining_wait();
                 if wait_limit.is_none() && self.tracker.is_at_boundary() {
-                    return CloseReason::Drained;
+                    let Some(failover) = &self.session.failover else {
+                        return CloseReason::Drained;
+                    };
+                    return self
+                        .write(&failover.last_frames())
+                        .await
+                        .err()
+                        .unwrap_or(CloseReason::Drained);
                 }
             }
             // Biased, so that a broker response wins over a timeout that is ready at the same time.
@@ -86,6 +93,7 @@ impl<'a> Outbound<'a> {
         let bytes = chunk.get(..n).unwrap_or_default();
         let session = self.session;
         let last_boundary = self.tracker.advance(bytes, |peek, head| {
+            session.failover.iter().for_each(|it| it.on_response(peek));
             if let Some(key) = session.in_flight.on_response(peek) {
                 session.cache_relayed_half(key, head);
             }

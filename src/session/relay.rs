@@ -19,6 +19,7 @@ use super::SessionShared;
 use super::broker_port::{BrokerPort, connect};
 use super::buffer_pool::Chunk;
 use super::connection::{CLOSE_GRACE, CloseReason, Session};
+use super::failover::keep_registered;
 use super::inbound::Inbound;
 use super::outbound::Outbound;
 use crate::metrics::Why;
@@ -106,6 +107,9 @@ async fn connect_and_relay(
     match &reason {
         CloseReason::Client(Some(_)) => drop(broker.socket().set_zero_linger()),
         CloseReason::Broker(Some(_)) => {}
+        CloseReason::ConsumerMoved => {
+            tokio::spawn(keep_registered(broker, session.shared.stopping.clone()));
+        }
         _ => close(&mut broker).await,
     }
     reason
@@ -139,6 +143,7 @@ async fn relay(
     let mut reading = true;
     let mut first_reason = None;
     let reason = loop {
+        let is_planned = matches!(first_reason, Some(CloseReason::ConsumerMoved));
         // A busy connection uses up Tokio's cooperative scheduling budget. Without `unconstrained`,
         // the last three branches would then never become ready.
         tokio::select! {
@@ -163,7 +168,7 @@ async fn relay(
                 first_reason = Some(reason);
                 session.halt();
             }
-            () = unconstrained(&mut grace_expired) => {
+            () = unconstrained(&mut grace_expired), if !is_planned => {
                 return first_reason.unwrap_or(CloseReason::Broker(None));
             }
             () = unconstrained(stopping.reached(Stage::Cut)) => return CloseReason::ShutdownTimeout,

@@ -1,6 +1,6 @@
 //! A group confirms requests without a proxy that owns nothing, and its clients find a healthy one.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use rocketmq_timer_proxy::config::times::stamp;
@@ -11,10 +11,13 @@ use crate::accounts::Account;
 use crate::backend::Backend;
 use crate::child_guard::poll_until;
 use crate::client::{Client, Transactions, broker_address, broker_address_for};
+use crate::forwarder::Forwarder;
 use crate::journal::producer::By;
 use crate::journal::{A, B, Member, SHORT_LEASE, Side, TOPIC, Timeouts};
+use crate::ports::ReservedPorts;
+use crate::raw_http;
 use crate::runner::TIMEOUT;
-use crate::scenario::Setup;
+use crate::scenario::{Fault, Setup};
 use crate::wire::response::OK;
 use crate::wire::{Packet, request, text};
 
@@ -211,4 +214,118 @@ fn routes_name_a_peer_while_it_serves() {
     test.group.crash(B);
     poll_until(TIMEOUT, || "the route to a".into(), || (test.route_at(A) != of_b).then_some(()));
     test.hold();
+}
+
+#[test]
+fn the_first_route_of_a_starting_proxy_names_its_peer() {
+    let mut test = Test::pair();
+    test.group.flags(A).push("--route-to-peer".into());
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    let (namesrv, of_b) = (test.group.members[A].endpoint.namesrv.clone(), test.route_at(B));
+    let first = std::thread::spawn(move || {
+        poll_until(TIMEOUT, || "a route".into(), || broker_address(&namesrv, TOPIC))
+    });
+    test.group.start(A);
+    assert_eq!(first.join().ok(), of_b);
+}
+
+#[test]
+fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
+    let mut test = Test::new(Setup::default());
+    let links = [A, B].map(|side| {
+        let link = Forwarder::to(&test.broker.namesrv());
+        test.group.members[side].settings.upstream = link.address.to_string();
+        link
+    });
+    test.group.start_pair();
+    let ready =
+        || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "").unwrap();
+    let await_status = |status| {
+        poll_until(2 * TIMEOUT, || ready().body, || (ready().status == status).then_some(()))
+    };
+    await_status(200);
+    links[A].switch(None);
+    await_status(503);
+    links[B].switch(None);
+    await_status(200);
+}
+
+#[test]
+fn a_crash_does_not_block_the_change_to_an_account() {
+    let mut test = Test::pair();
+    let message = test.hold();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.group.crash(B);
+    test.group.use_account(A, Account::Proxy);
+    test.group.start(A);
+    test.group.await_owner(A, A);
+    test.group.await_owner(A, B);
+    test.deliver(A, message);
+    test.group.start(B);
+    test.group.await_pair();
+}
+
+fn write_request(client: &mut TcpStream, code: i32, language: &str) {
+    let fields = r#""extFields":{"consumerGroup":"shop"},"flag":0"#;
+    let header = format!(
+        r#"{{"code":{code},{fields},"language":"{language}","opaque":{code},"version":407}}"#
+    );
+    let lengths = [4, 0].map(|it| (u32::try_from(header.len()).unwrap() + it).to_be_bytes());
+    client.write_all(&[lengths.as_flattened(), header.as_bytes()].concat()).unwrap();
+}
+
+fn read_frame(client: &mut TcpStream) -> Option<String> {
+    let mut length = [0; 4];
+    client.read_exact(&mut length).ok()?;
+    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+    client.read_exact(&mut frame).unwrap();
+    Some(String::from_utf8_lossy(&frame).into_owned())
+}
+
+#[test]
+fn a_stop_ends_the_pending_requests_of_consumers() {
+    const LITE_PULL: i32 = 361;
+    for is_balanced in [false, true] {
+        let (mut test, ports) = (Test::new(Setup::default()), ReservedPorts::new(3));
+        if is_balanced {
+            let member = &mut test.group.members[B];
+            member.settings.listen = member.settings.listen.replace("127.0.0.1", "127.0.0.2");
+            member.endpoint.namesrv = member.settings.listen.clone();
+            for side in [A, B] {
+                let map = format!("--broker-map=broker-a:0={}", ports.first + 2);
+                test.group.flags(side).extend([map, "--advertise=127.0.0.1".into()]);
+            }
+            // The consumers must move long before it ends.
+            test.group.flags(A).push("--lame-duck=1h".into());
+        }
+        test.group.start_pair();
+        test.broker.inject(&[LITE_PULL], Fault::DropRequest);
+        let clients = ["JAVA", "GO"].map(|language| {
+            let mut client = TcpStream::connect(test.route_at(A).unwrap()).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
+            write_request(&mut client, request::CONSUMER_LIST, language);
+            read_frame(&mut client).unwrap();
+            write_request(&mut client, LITE_PULL, language);
+            (client, language)
+        });
+        poll_until(
+            TIMEOUT,
+            || "both pulls".into(),
+            || (test.broker.fault_hits().len() == 2).then_some(()),
+        );
+        test.group.process(A).signal(Signal::TERM);
+        for (mut client, language) in clients {
+            let response = read_frame(&mut client).unwrap();
+            assert!(
+                response.contains(r#""code":2,"#) && response.contains(r#""opaque":361"#),
+                "{response}"
+            );
+            assert_eq!(
+                read_frame(&mut client),
+                (is_balanced && language == "JAVA").then(String::new)
+            );
+        }
+    }
 }

@@ -136,7 +136,8 @@ fn a_pair_is_upgraded_and_grows() {
         from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_BBE34D13"),
     );
     let flags = std::mem::take(&mut site.flags);
-    site.start_all(&site.hosts(&[A, B]));
+    // That release leaves a Go consumer that lists both proxies without half of its queues.
+    site.start_applications(&site.hosts(&[A, B]));
     // That release does not take over at once after a graceful stop.
     site.event("rolling upgrade from bbe34d13", SINGLE_ADDRESS, |site| {
         (site.binary, site.flags) = (current, flags);
@@ -189,7 +190,6 @@ fn a_pair_behind_one_address() {
     site.flags = vec![
         format!("--advertise={address}"),
         "--broker-map=broker-a:0=21002,broker-b:0=21006".to_owned(),
-        "--lame-duck=5s".to_owned(),
     ];
     site.start_load_balancer();
     site.start_all(std::slice::from_ref(&address));

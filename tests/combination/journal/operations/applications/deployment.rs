@@ -54,6 +54,8 @@ pub(super) struct Deployment {
     _disks: Vec<Tmpfs>,
     dir: TempDir,
     violations: Vec<String>,
+    /// False until the consumers have caught up once.
+    limits_waits: bool,
 }
 
 impl Deployment {
@@ -82,6 +84,7 @@ impl Deployment {
             _disks: NAMES.iter().map(mount).collect(),
             dir,
             violations: Vec::new(),
+            limits_waits: false,
         }
     }
 
@@ -183,8 +186,15 @@ impl Deployment {
         self.load_balancer = Some(process);
     }
 
-    /// Starts the proxies, and applications that list these hosts.
+    /// Also waits until each consumer has received a message.
     pub(super) fn start_all(&mut self, hosts: &[String]) {
+        self.start_applications(hosts);
+        assert_eq!(self.await_consumers(&["python-plain-9"]), None);
+        self.limits_waits = true;
+    }
+
+    /// Starts the proxies, and applications that list these hosts.
+    pub(super) fn start_applications(&mut self, hosts: &[String]) {
         self.members.clone().into_iter().for_each(|side| self.start(side));
         self.members.iter().for_each(|side| self.await_ready(*side));
         assert_eq!(self.await_clean_status(&[]), None);
@@ -200,7 +210,6 @@ impl Deployment {
         self.start_application("go", &[go.to_str().unwrap(), "application", &namesrv, TOPIC]);
         let python = from_env("ROCKETMQ_TIMER_PROXY_TEST_CLIENT_PYTHON").join("application.py");
         self.start_application("python", &["python3", python.to_str().unwrap(), &namesrv, TOPIC]);
-        assert_eq!(self.await_consumers(&["python-plain-9"]), None);
     }
 
     /// Adds a producer that always has sends in flight, until [`Self::stop_busy_producer`].
@@ -278,12 +287,13 @@ impl Deployment {
             let wait_s = all.iter().map(|it| it.longest_wait_ms(period)).max().unwrap() / 1_000;
             let duplicates: usize = all.iter().map(|it| it.duplicates_since(period.start)).sum();
             row += &format!(" {wait_s} s, {duplicates} |");
-            if wait_s > limit_s {
+            if self.limits_waits && wait_s > limit_s {
                 self.violations
                     .push(format!("{event}: a queue of {names:?} has waited {wait_s} s"));
             }
         }
         eprintln!("{row}");
+        self.limits_waits = true;
     }
 
     /// Returns a condition that remains.

@@ -1,0 +1,102 @@
+//! Lets a client continue at a peer without waiting for a timeout.
+
+use std::collections::HashSet;
+use std::future::pending;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use crate::net::stream::MaybeTlsStream;
+use crate::peers::Peers;
+use crate::remoting::code::{request, response};
+use crate::remoting::command::Command;
+use crate::remoting::frame::SerializeType;
+use crate::remoting::header::Header;
+use crate::remoting::header_peek::HeaderPeek;
+use crate::shutdown::{Stage, Stopping};
+use crate::sync::Mutex;
+
+/// A Java client cannot decode this frame, so it closes the connection and fails its pending
+/// requests. A reset does the same, but a load balancer may turn it into an ordinary close.
+const EMPTY_FRAME: [u8; 4] = [0; 4];
+/// One for each queue of a consumer. Further ones wait for the client's timeout.
+const MAX_LONG_POLLS: usize = 4096;
+/// Time for a load balancer to notice that this proxy is stopping.
+const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(5);
+/// Clients send a heartbeat every 30 s.
+const NEXT_HEARTBEAT: Duration = Duration::from_secs(35);
+
+/// The state of one connection of a proxy that has peers.
+pub(super) struct Failover {
+    peers: Arc<Peers>,
+    is_java: OnceLock<bool>,
+    /// The opaques of the long polls in flight. `None` if the client has never sent one.
+    long_polls: Mutex<Option<HashSet<i32>>>,
+}
+
+impl Failover {
+    pub(super) fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, is_java: OnceLock::new(), long_polls: Mutex::new(None) }
+    }
+
+    pub(super) fn record_language(&self, serialize: SerializeType, header: &[u8]) {
+        let is_java = || Header::decode(serialize, header).is_ok_and(|it| it.language == "JAVA");
+        self.is_java.get_or_init(is_java);
+    }
+
+    pub(super) fn on_request(&self, peek: HeaderPeek) {
+        if peek.expects_response() && request::LONG_POLLS.contains(&peek.code) {
+            let mut polls = self.long_polls.lock();
+            let polls = polls.get_or_insert_default();
+            if polls.len() < MAX_LONG_POLLS {
+                polls.insert(peek.opaque);
+            }
+        }
+    }
+
+    pub(super) fn on_response(&self, peek: HeaderPeek) {
+        if peek.is_response()
+            && let Some(polls) = &mut *self.long_polls.lock()
+        {
+            polls.remove(&peek.opaque);
+        }
+    }
+
+    /// The frames that end the client's pending requests before the connection closes.
+    pub(super) fn last_frames(&self) -> Vec<u8> {
+        let mut frames = Vec::new();
+        let mut poll = Command::request(0, &[], Bytes::new());
+        // C++ clients read no other format.
+        poll.serialize = SerializeType::Json;
+        for opaque in self.long_polls.lock().take().unwrap_or_default() {
+            poll.header.opaque = opaque;
+            let remark = "the timer proxy closes this connection; repeat the request";
+            frames.extend_from_slice(&poll.reply(response::SYSTEM_BUSY, Some(remark)).encode());
+        }
+        if self.is_java.get() == Some(&true) && self.peers.shares_address() {
+            frames.extend(EMPTY_FRAME);
+        }
+        frames
+    }
+
+    /// Returns early in the lame duck period, for a consumer behind a load balancer. Its route does
+    /// not change, so it moves only when its connection closes.
+    pub(super) async fn consumer_should_move(&self, mut stopping: Stopping) {
+        if stopping.stage() == Stage::Running {
+            stopping.reached(Stage::LameDuck).await;
+            sleep(HEALTH_CHECK_DELAY).await;
+            if self.long_polls.lock().is_some() && self.peers.shares_address() {
+                return;
+            }
+        }
+        pending().await
+    }
+}
+
+/// Keeps a consumer registered at the broker until it has sent a heartbeat through a peer.
+pub(super) async fn keep_registered(upstream: MaybeTlsStream, mut stopping: Stopping) {
+    timeout(NEXT_HEARTBEAT, stopping.reached(Stage::Draining)).await.ok();
+    drop(upstream);
+}
