@@ -45,18 +45,17 @@ pub fn parse_time(text: &str, now_ms: EpochMs) -> Result<EpochMs, Invalid> {
         return Ok(now_ms);
     }
     if text != "0" && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        let may_be_date = text.starts_with("20") && text.len() >= "20270105".len();
+        let hint = if may_be_date { "; write a date as 2026-12-20T03:30:00+08:00" } else { "" };
         return match text.parse() {
             Ok(at_ms) if UNIX_SECONDS_RANGE.contains(&at_ms) => Err(Invalid(format!(
-                "{text} seems to be in seconds; use milliseconds since 1970: {text}000"
+                "{text} seems to be in seconds; use milliseconds since 1970: {text}000{hint}"
             ))),
-            Ok(at_ms) if (1..UNIX_SECONDS_RANGE.start).contains(&at_ms) => {
-                Err(Invalid(format!("{text} has no unit; for seconds from now, write {text}s")))
-            }
-            Ok(at_ms) if text.starts_with("20") && COMPACT_DATE_LENGTHS.contains(&text.len()) => {
-                Err(Invalid(format!(
-                    "{text} is {} as milliseconds since 1970; write a date as 2026-12-20T03:30:00+08:00",
-                    utc(at_ms)
-                )))
+            Ok(at_ms) if (1..UNIX_SECONDS_RANGE.start).contains(&at_ms) => Err(Invalid(format!(
+                "{text} has no unit; for seconds from now, write {text}s{hint}"
+            ))),
+            Ok(at_ms) if may_be_date && COMPACT_DATE_LENGTHS.contains(&text.len()) => {
+                Err(Invalid(format!("{text} is {} as milliseconds since 1970{hint}", utc(at_ms))))
             }
             Ok(at_ms) => Ok(at_ms),
             Err(_) => Err(invalid()),
@@ -148,6 +147,8 @@ mod tests {
             "-5",
             "99999999999999999999",
             "5e3",
+            "20270105",
+            "2027010510",
         ] {
             let error = parse_time(text, 0).unwrap_err().0;
             assert!(error.contains("2026-12-20T03:30:00+08:00"), "{text}: {error}");

@@ -43,7 +43,7 @@ impl AdvertiseCheck {
         let subject = format!("--advertise {}", config.advertise);
         let closed = brokers.iter().filter(|(_, port)| !self.open_ports.contains(port));
         let closed: Vec<_> =
-            closed.map(|(it, port)| format!("{}:{}={port}", it.name, it.id)).collect();
+            closed.map(|(it, port)| format!("{}:{} (tried {port})", it.name, it.id)).collect();
         if let Some(error) = error.filter(|_| self.open_ports.is_empty()) {
             let problem = format!(
                 "cannot connect to {error}; routes send clients to this address, so it must lead to --listen {}",

@@ -115,7 +115,7 @@ fn a_proxy_that_is_not_listed_introduces_itself() {
 
 #[test]
 fn a_broker_port_that_the_load_balancer_lacks_is_named() {
-    const PROBLEM: &str = "it does not forward the ports of broker-a:0=";
+    const PROBLEM: &str = "it does not forward the ports of broker-a:0 (tried ";
     let (host, ports) = (Host::new(), ReservedPorts::new(4));
     let forward = |port| std::net::TcpListener::bind(("127.0.0.3", port)).unwrap();
     let _forwarded = [forward(ports.first), forward(ports.first + 3)];
