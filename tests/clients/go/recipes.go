@@ -40,6 +40,7 @@ func send(producer rocketmq.Producer, message *primitive.Message) (bool, error) 
 		return false, fmt.Errorf("set __STARTDELIVERTIME: %w", err)
 	}
 	topic := message.Topic
+	defer func() { message.Topic = topic }()
 	for {
 		// Each send puts the producer's namespace in front of the topic.
 		message.Topic = topic
