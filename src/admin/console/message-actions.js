@@ -149,7 +149,9 @@ function confirmChange(messages, onDone, { title, label, content, isDestructive,
 
 /** @param {Message[]} messages @param {(failed: Message[]) => void} onDone */
 function reschedule(messages, onDone) {
-  const due = input("due", (messages.length === 1 && formatEditableTime(messages[0]?.dueMs)) || "30m", { required: true });
+  const due = input("due", (messages.length === 1 && formatEditableTime(messages[0]?.dueMs)) || "30m", {
+    required: true,
+  });
   const parsed = html("p", { id: "new-due", "aria-live": "polite" });
   const update = () => {
     try {

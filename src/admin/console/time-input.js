@@ -40,9 +40,11 @@ function parseDate(text) {
   if (zone) return Date.parse(local + (/^[ZU]/i.test(zone) ? "Z" : `${zone.slice(0, 3)}:${zone.slice(-2)}`));
   const atMs = Date.parse(isUtc() ? `${local}Z` : local);
   if (formatExactTime(atMs) !== local.replace("T", " ")) return NaN;
-  const repeatedMs = [HOUR / 2, HOUR].map((ms) => atMs + ms).find((it) => formatExactTime(it) === formatExactTime(atMs));
+  const repeatedMs = [HOUR / 2, HOUR]
+    .map((ms) => atMs + ms)
+    .find((it) => formatExactTime(it) === formatExactTime(atMs));
   if (repeatedMs === undefined) return atMs;
-  const [first, last] = [atMs, repeatedMs].map(formatEditableTime);
+  const [first, last] = [formatEditableTime(atMs), formatEditableTime(repeatedMs)];
   throw new Error(t("Daylight saving repeats this time. Write {first} or {last}.", { first, last }));
 }
 

@@ -13,7 +13,8 @@ export const zh = {
   "a local operator": "本机操作员",
   '"{text}" is not a time. Write 2027-01-05 10:00:00, or a duration such as 30m or 2h.':
     "“{text}”不是有效的时间。请输入 2027-01-05 10:00:00，或 30m、2h 这样的时长。",
-  "Daylight saving repeats this time. Write {first} or {last}.": "因夏令时切换，该时间会出现两次。请输入 {first} 或 {last}。",
+  "Daylight saving repeats this time. Write {first} or {last}.":
+    "因夏令时切换，该时间会出现两次。请输入 {first} 或 {last}。",
   Overview: "概览",
   Messages: "消息",
   Topics: "主题",

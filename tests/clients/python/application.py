@@ -5,9 +5,10 @@ import sys
 import threading
 import time
 
-from main import new_message, now_ms, report
 from rocketmq.client import Producer, PushConsumer, RecvMessage, SendStatus
 from rocketmq.exceptions import RocketMQException
+
+from main import new_message, now_ms, report
 
 
 def on_message(message: RecvMessage) -> None:
