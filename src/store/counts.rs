@@ -112,7 +112,10 @@ impl PendingCounts {
     pub(super) fn record_loaded(&self, count: u64) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         let subtract = |far: u64| Some(far.saturating_sub(count));
-        let _always = self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let (Ok(far) | Err(far)) =
+            self.far.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        // The gauge stays the sum of both counts, even if a recount has left these messages out.
+        self.gauge.inc_by(signed(count.saturating_sub(far)));
         self.near_gauge.inc_by(signed(count));
     }
 
@@ -157,4 +160,19 @@ impl PendingCounts {
 
 fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_beyond_the_far_count_leaves_no_negative_gauge() {
+        let metrics = Metrics::new();
+        let counts = PendingCounts::new(10, &metrics);
+        counts.set_far(1);
+        counts.record_loaded(3);
+        counts.release(3);
+        assert_eq!(metrics.store_pending.get(), 0);
+    }
 }
