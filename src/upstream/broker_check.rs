@@ -74,6 +74,10 @@ impl BrokerCheck {
             {
                 return Err(UpstreamError::Connect { address: address.to_owned(), why });
             }
+            // The listing vouches only for a process that is still at the address.
+            if earlier.fingerprint.process.is_some() {
+                client.read_broker_config(RESPONSE_TIMEOUT).await?;
+            }
         }
         known.record(address, &found);
         if purpose == Purpose::Pooled {

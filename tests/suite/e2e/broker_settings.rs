@@ -28,6 +28,8 @@ struct BrokerState {
     max_body: usize,
     is_busy: bool,
     is_silent: bool,
+    /// A broker that has identified itself gets no clients while it is silent.
+    has_fingerprint: bool,
     has_acl: bool,
 }
 
@@ -46,6 +48,7 @@ impl Broker {
             max_body: usize::MAX,
             is_busy: false,
             is_silent: false,
+            has_fingerprint: true,
             has_acl: false,
         };
         let state = Arc::new(Mutex::new(state));
@@ -82,6 +85,7 @@ impl BrokerState {
             _ if self.has_acl && seen.request.header.ext.get("Signature").is_none() => {
                 Reply::code(1).remark("org.apache.rocketmq.acl.common.AclException")
             }
+            GET_BROKER_CONFIG if !self.has_fingerprint => Reply::body(self.config.clone()),
             GET_BROKER_CONFIG => {
                 let data_version = format!(r#"{{"counter":{},"timestamp":1}}"#, self.changes);
                 Reply::body(self.config.clone()).with("version", &data_version)
@@ -210,6 +214,7 @@ async fn level_table_in_effect_survives_a_restart_of_the_proxy() {
 #[tokio::test]
 async fn level_table_of_an_earlier_connection_does_not_apply() {
     let broker = Broker::start(V4_9_7, "messageDelayLevel=1s").await;
+    broker.state.lock().unwrap().has_fingerprint = false;
     let proxy = Proxy::for_broker(&broker.peer.address(), TestClock::new()).await;
     hold_all(&mut proxy.client().await, vec![with_level(1)]).await;
     broker.state.lock().unwrap().is_silent = true;

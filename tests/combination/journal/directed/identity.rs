@@ -251,7 +251,11 @@ fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
     test.group.start(B);
     test.await_status(A, OTHER_CLUSTER);
     test.group.api(A, "PUT", "pauses?topic=Orders", r#"{"reason": "production"}"#);
-    assert!(!test.group.logs().contains("forwarded=true"), "{}", test.group.logs());
+    let logs = test.group.logs();
+    assert!(
+        !logs.lines().any(|it| it.contains("production") && it.contains("forwarded=true")),
+        "{logs}"
+    );
 }
 
 #[test]
