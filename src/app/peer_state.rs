@@ -6,18 +6,21 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::status::StatusService;
 use crate::api::peers::{BrokerPort, PeerState};
 use crate::namesrv::endpoints::Endpoints;
 use crate::namesrv::facade::ClientRouting;
 use crate::remoting::route::BrokerId;
+use crate::util::slowdown::RequestTimeout;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Half of a client's timeout for a route.
-const FIRST_ROUND_TIMEOUT: Duration = Duration::from_millis(1_500);
+const FIRST_ROUND_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_500);
+/// Without a journal, sends can wait for a start of this length, so the clients need not move.
+const SHORT_START: RequestTimeout = RequestTimeout::from_millis(1_500);
 
 pub(super) fn start(
     status: Arc<StatusService>,
@@ -34,7 +37,7 @@ pub(super) fn start(
 /// Waits briefly for the peers' states. Until then, a proxy that is starting could only name itself.
 pub(super) async fn first_round(routing: &mut watch::Receiver<ClientRouting>) {
     // Without peers, the sender is already dropped.
-    drop(timeout(FIRST_ROUND_TIMEOUT, routing.wait_for(|it| it.knows_peers)).await);
+    drop(timeout(FIRST_ROUND_TIMEOUT.get(), routing.wait_for(|it| it.knows_peers)).await);
 }
 
 /// Never returns.
@@ -43,19 +46,23 @@ async fn run(
     endpoints: Endpoints,
     routing: watch::Sender<ClientRouting>,
 ) {
+    let (started, mut has_served) = (Instant::now(), false);
     loop {
         let peers = status.peers.states();
         status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
-        let own = own_state(&status, &endpoints);
+        let mut own = own_state(&status, &endpoints);
+        status.peers.own_state.store(Arc::new(own.clone()));
+        has_served |= own.serving;
+        own.serving |=
+            !has_served && status.journal.is_none() && started.elapsed() < SHORT_START.get();
         let next = ClientRouting::new(&own, &peers, status.settings.routes_to_peer);
-        status.peers.own_state.store(Arc::new(own));
         routing.send_if_modified(|current| {
             if next.should_leave && !current.should_leave {
                 tracing::info!("this proxy cannot serve sends now; its clients move to a peer");
             }
             std::mem::replace(current, next.clone()) != next
         });
-        sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
+        sleep(if peers.is_known && has_served { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }
 
