@@ -31,7 +31,8 @@ pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Invalid> 
 pub(crate) fn warn_if_world_readable(path: &Path) {
     let mode = path.metadata().map_or(0, |meta| meta.permissions().mode());
     if mode & 0o004 != 0 {
-        tracing::warn!(file = %path.display(), "secret file is world-readable; run chmod 600");
+        let remedy = "give it the proxy's group, and run chmod 640";
+        tracing::warn!(file = %path.display(), "secret file is world-readable; {remedy}");
     }
 }
 

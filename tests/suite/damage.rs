@@ -10,6 +10,7 @@ mod faults;
 mod history;
 mod journal_compaction;
 mod populate;
+mod remedies;
 mod run;
 
 use std::collections::BTreeSet;

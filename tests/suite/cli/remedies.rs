@@ -1,9 +1,12 @@
 //! Follows the remedies in the errors of commands.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
-use super::host::Host;
+use super::host::{Host, expect};
 use super::text;
+use crate::support::process::{ProxyProcess, Settings};
 
 fn export(host: &Host) -> String {
     text(&host.command("export").output().unwrap().stdout)
@@ -24,9 +27,9 @@ fn a_refused_file_is_sent_only_after_its_remedy() {
     host.write("saved.rest", "earlier");
 
     host.expect("send --from saved.sent", 1, "rename it");
-    fs::rename(host.path("saved.sent"), host.path("saved")).unwrap();
+    expect(Command::new("mv").args([host.path("saved.sent"), host.path("saved")]), 0, "");
     host.expect("send --from saved", 1, "move it away first");
-    fs::rename(host.path("saved.rest"), host.path("away")).unwrap();
+    expect(Command::new("mv").args([host.path("saved.rest"), host.path("away")]), 0, "");
     let refusal = host.expect("send --from saved", 1, "line 2");
     let (_, trailer) = refusal.split_once("change that line to ").unwrap();
     host.write("saved", format!("{line}\n{trailer}"));
@@ -81,4 +84,49 @@ fn a_repeated_import_restores_what_a_lost_target_had_and_no_cancelled_message() 
     host.expect("import backup", 1, "if that proxy has lost it, repeat with --again");
     host.expect("import backup --again", 0, "1 imported");
     assert_eq!([count(&host, "order-7"), count(&host, "order-8")], [1, 0]);
+}
+
+/// Needs root. As in the packages, the proxy runs as another user, and root owns its secret.
+#[test]
+fn the_service_user_can_start_after_the_remedies_for_permissions() {
+    const USER: u32 = 65534;
+    let host = Host::new();
+    host.write("secret", "0123456789abcdef");
+    // That user may not reach the build directory, and the temporary one may not allow executables.
+    let scripts = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let script = scripts.path().join("proxy");
+    let line = format!(
+        "#!/bin/sh\nexec setpriv --reuid={USER} --regid={USER} --clear-groups \
+         /proc/self/fd/9 \"$@\" 9<'{}'\n",
+        crate::BINARY
+    );
+    // A child writes it, because a file that a concurrent fork keeps open cannot be executed.
+    host.write("script", line);
+    expect(Command::new("install").arg(host.path("script")).arg(&script), 0, "");
+    let secret = host.path("secret");
+    fs::set_permissions(host.path(""), Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(&secret, Permissions::from_mode(0o644)).unwrap();
+    let settings = Settings::new(script, host.namesrv.address(), &host.path("")).flags(&[
+        "--access-key=timer-proxy",
+        "--secret-key-file",
+        secret.to_str().unwrap(),
+    ]);
+    let start = || {
+        fs::write(&settings.log, "").unwrap();
+        ProxyProcess::try_start(settings.clone()).map(|proxy| proxy.log())
+    };
+    let follow = |log: String, command: &str| {
+        let line = log.split('`').find(|it| it.starts_with(command)).expect(&log);
+        expect(Command::new("sh").args(["-c", line]), 0, "");
+    };
+    follow(start().unwrap_err(), "install -d");
+    start().unwrap();
+    expect(Command::new("chown").args(["-R", "0"]).arg(&settings.data_dir), 0, "");
+    follow(start().unwrap_err(), "chown -R");
+
+    let log = start().unwrap();
+    assert!(log.contains("give it the proxy's group, and run chmod 640"), "{log}");
+    std::os::unix::fs::chown(&secret, None, Some(USER)).unwrap();
+    fs::set_permissions(&secret, Permissions::from_mode(0o640)).unwrap();
+    assert!(!start().unwrap().contains("world-readable"));
 }
