@@ -188,6 +188,12 @@ impl Model {
         self.state().setup.broker_acl = false;
     }
 
+    pub(crate) fn restart_without_whitelist(&self) {
+        let mut state = self.state();
+        state.setup.broker_acl = true;
+        state.connections.drain(..).for_each(|socket| socket.close());
+    }
+
     pub(crate) fn delete_topic(&self, topic: &str) {
         self.state().broker.topics.remove(topic);
     }

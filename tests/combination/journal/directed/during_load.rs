@@ -153,6 +153,16 @@ fn a_paused_load_is_counted_and_leaves_an_export_incomplete() {
     let export = test.export_at_standby();
     let notes = String::from_utf8_lossy(&export.stderr);
     assert!(export.status.code() == Some(1) && notes.contains("waiting"), "{notes}");
+
+    test.group.stop(B);
+    test.group.flags(B).retain(|it| !it.starts_with("--near-memory"));
+    test.group.start(B);
+    test.group.await_owner(B, A);
+    test.group.await_owner(B, B);
+    let export = test.export_at_standby();
+    assert!(export.status.success(), "{}", String::from_utf8_lossy(&export.stderr));
+    let trailer = format!(r#"{{"messages":{pending},"complete":true}}"#);
+    assert_eq!(String::from_utf8_lossy(&export.stdout).lines().next_back(), Some(&*trailer));
 }
 
 #[test]

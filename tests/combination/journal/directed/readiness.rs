@@ -123,6 +123,24 @@ fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages
 }
 
 #[test]
+fn the_printed_takeovers_end_the_wait_for_a_broker_without_a_master() {
+    let start = "journal --force-takeover";
+    let mut test = Test::quick();
+    let _other = test.lose_standby_and_first_broker();
+    test.group.await_owner(A, B);
+    test.group.start(B);
+    for journal in [A, B] {
+        let queue =
+            test.group.await_problem(B, journal, "cannot copy while the broker has no master");
+        let problems = queue["problems"].to_string();
+        test.run_command(B, problems.split('`').find(|it| it.starts_with(start)).unwrap());
+    }
+    test.await_journal_readiness(B);
+    assert_eq!(test.group.journal(A, A)["messages"], 1);
+    assert_eq!(test.deliveries(0), 0);
+}
+
+#[test]
 fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
     let mut test = Test::quick();
     let _other = test.lose_standby_and_first_broker();
@@ -139,7 +157,7 @@ fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
 fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     let mut test = Test::quick();
     test.group.start_pair();
-    test.send(B, OK);
+    let message = test.send(B, OK);
     test.group.await_journal(A, B, |it| it["copies"] == 1);
     test.group.lose(B);
     test.lose_store_of_broker();
@@ -156,12 +174,13 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
     test.group.start(A);
     test.group.await_pair();
 
-    assert_eq!(test.group.api(A, "POST", "journal/acknowledge?name=b", "").status, 200);
+    test.restore_set_aside(A, message);
+    test.run_remedy(B, "journal --acknowledge-loss b");
     test.await_journal_readiness(B);
+    test.deliver(A, message);
 }
 
-#[test]
-fn a_new_standby_waits_for_the_backfill_of_its_peer() {
+fn pair_with_paused_backfill() -> Test {
     let mut test = Test::quick();
     test.group.has_small_segments = false;
     let flags = std::mem::take(test.group.flags(A));
@@ -176,7 +195,22 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
     test.group.start_pair();
     test.group.await_problem(B, A, "has not written all of its earlier messages");
     assert!(test.group.waits_for_journal(B));
+    test
+}
 
+#[test]
+fn the_printed_command_ends_the_wait_for_the_backfill_of_a_lost_disk() {
+    let mut test = pair_with_paused_backfill();
+    test.group.lose(A);
+    test.group.await_owner(B, A);
+    test.run_remedy(B, "journal --force-takeover a");
+    test.await_journal_readiness(B);
+    assert!((0..4).all(|it| test.deliveries(it) == 0));
+}
+
+#[test]
+fn a_new_standby_waits_for_the_backfill_of_its_peer() {
+    let test = pair_with_paused_backfill();
     test.group.process(A).signal(Signal::STOP);
     test.group.await_owner(B, A);
     assert!(test.group.waits_for_journal(B));
