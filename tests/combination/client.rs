@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
+use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
@@ -76,6 +77,27 @@ pub(crate) fn broker_address_for(
     let route = Client::connect(namesrv, Transactions::default())?.call(query, CLIENT_TIMEOUT)?;
     let route: Value = serde_json::from_slice(&route.body).ok()?;
     route["brokerDatas"][0]["brokerAddrs"]["0"].as_str().map(String::from)
+}
+
+/// A proxy's own address for a master in its route, by default the first. The route itself names a
+/// peer while the proxy cannot serve sends.
+pub(crate) fn own_broker_address(
+    namesrv: &str,
+    data_dir: &Path,
+    topic: &str,
+    name: Option<&str>,
+) -> Option<String> {
+    let route = route(namesrv, topic)?;
+    let mut brokers = route["brokerDatas"].as_array()?.iter();
+    let broker = brokers.find(|it| name.is_none_or(|name| it["brokerName"] == name))?;
+    let (host, routed) = broker["brokerAddrs"]["0"].as_str()?.rsplit_once(':')?;
+    let routed: Value = routed.parse().ok()?;
+    let saved = std::fs::read(data_dir.join("endpoints.json")).unwrap_or_default();
+    let saved: Value = serde_json::from_slice(&saved).unwrap_or_default();
+    let own = || saved["endpoints"].as_array().into_iter().flatten();
+    let master = own().find(|it| it["name"] == broker["brokerName"] && it["id"] == 0);
+    let master = master.filter(|_| own().all(|it| it["port"] != routed));
+    Some(format!("{host}:{}", master.map_or(&routed, |it| &it["port"])))
 }
 
 /// A broker in the route of a topic.

@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use crate::backend::Backend;
 use crate::browser::Browser;
 use crate::child_guard::{now_ms, poll_until};
-use crate::client::{Client, Transactions, broker_address};
+use crate::client::{Client, Transactions};
+use crate::endpoint::Endpoint;
 use crate::model::Model;
 use crate::ports::ReservedPorts;
 use crate::process::{ProxyProcess, Settings};
@@ -144,7 +145,7 @@ impl Console {
         delay_ms: i64,
         properties: &[(&str, &str)],
     ) {
-        let address = || broker_address(&self.proxies[proxy].namesrv, topic);
+        let address = || Endpoint::of(&self.proxies[proxy]).broker_address(topic, None);
         let address = poll_until(TIMEOUT, || "a route".into(), address);
         let mut client = Client::connect(&address, Transactions::default()).unwrap();
         let (send, now) = (Send::new(Kind::Single, &[]), now_ms());

@@ -1,7 +1,10 @@
 //! The addresses of a proxy, and its exports.
 
+use std::path::PathBuf;
+
 use serde_json::Value;
 
+use crate::client::own_broker_address;
 use crate::process::ProxyProcess;
 use crate::raw_http::{self, Response};
 
@@ -9,6 +12,7 @@ use crate::raw_http::{self, Response};
 pub(crate) struct Endpoint {
     pub(crate) namesrv: String,
     pub(crate) admin: String,
+    pub(crate) data_dir: PathBuf,
 }
 
 /// One message of an export.
@@ -21,7 +25,16 @@ pub(crate) struct Exported {
 
 impl Endpoint {
     pub(crate) fn of(process: &ProxyProcess) -> Self {
-        Self { namesrv: process.namesrv.clone(), admin: process.admin.clone() }
+        Self {
+            namesrv: process.namesrv.clone(),
+            admin: process.admin.clone(),
+            data_dir: process.settings.data_dir.clone(),
+        }
+    }
+
+    /// See [`own_broker_address`].
+    pub(crate) fn broker_address(&self, topic: &str, name: Option<&str>) -> Option<String> {
+        own_broker_address(&self.namesrv, &self.data_dir, topic, name)
     }
 
     /// Calls `/api/v1/{path}`. Status 0 means no response.

@@ -87,7 +87,11 @@ impl Member {
         let dir = tempfile::Builder::new().prefix("combination").tempdir().unwrap();
         let ports = [(); 2].map(|()| ReservedPorts::new(1));
         let [listen, admin] = ports.each_ref().map(ReservedPorts::address);
-        let endpoint = Endpoint { namesrv: listen.clone(), admin: admin.clone() };
+        let endpoint = Endpoint {
+            namesrv: listen.clone(),
+            admin: admin.clone(),
+            data_dir: dir.path().join("data"),
+        };
         let name = format!("--name={}", NAMES[side]);
         let lease = format!("--journal-lease={}ms", lease.as_millis());
         let mut settings =
@@ -260,8 +264,11 @@ impl Group {
     }
 
     fn waits_for_journal(&self, at: Side) -> bool {
-        let ready = raw_http::request(&self.members[at].endpoint.admin, "GET", "/ready", "");
-        ready.unwrap().json()["missing"].to_string().contains("journal")
+        // A raised fence closes the connection.
+        let ready = || raw_http::request(&self.members[at].endpoint.admin, "GET", "/ready", "");
+        poll_until(TIMEOUT, || "/ready".into(), ready).json()["missing"]
+            .to_string()
+            .contains("journal")
     }
 
     fn logs(&self) -> String {

@@ -188,7 +188,7 @@ impl Deployment {
     }
 
     pub(super) fn call(&self, at: usize, request: Packet) -> Option<Packet> {
-        let address = broker_address(&self.proxies[at].as_ref()?.namesrv, TOPICS[0])?;
+        let address = Endpoint::of(self.proxies[at].as_ref()?).broker_address(TOPICS[0], None)?;
         let mut client = Client::connect(&address, Transactions::default())?;
         client.call(Sender::Publisher.sign(request), CLIENT_TIMEOUT)
     }

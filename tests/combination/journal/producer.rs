@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use super::{Endpoint, GROUP, Group, Side, TOPIC};
 use crate::accounts::Sender;
 use crate::child_guard::{now_ms, poll_until};
-use crate::client::{Client, Transaction, Transactions, broker_address, brokers};
+use crate::client::{Client, Transaction, Transactions, brokers};
 use crate::producer::{record, send_request};
 use crate::report::{Report, Violation};
 use crate::runner::TIMEOUT;
@@ -94,11 +94,7 @@ impl Producer {
     pub(super) fn connect(&mut self, at: Side) -> Option<&mut Client> {
         let key = (at, self.broker.clone());
         if !self.clients.get(&key).is_some_and(Client::is_open) {
-            let namesrv = &self.endpoints[at].namesrv;
-            let address = match &self.broker {
-                Some(name) => brokers(namesrv, TOPIC).remove(name)?.master?,
-                None => broker_address(namesrv, TOPIC)?,
-            };
+            let address = self.endpoints[at].broker_address(TOPIC, self.broker.as_deref())?;
             let client = Client::producer(&address, GROUP, self.transactions.clone())?;
             self.clients.insert(key.clone(), client);
         }

@@ -2,7 +2,8 @@
 
 use super::{GROUP, Pair, Side, TOPIC};
 use crate::child_guard::now_ms;
-use crate::client::{Client, Transaction, broker_address};
+use crate::client::{Client, Transaction};
+use crate::endpoint::Endpoint;
 use crate::ledger::Entry;
 use crate::producer::{record, send_request};
 use crate::report::Violation;
@@ -25,9 +26,10 @@ impl Pair {
         if !self.dying && !self.nodes[at].client.as_ref().is_some_and(Client::is_open) {
             self.wait_for("a connection", |this| {
                 let node = &mut this.nodes[at];
-                node.client = broker_address(&node.process.namesrv, TOPIC).and_then(|address| {
-                    Client::producer(&address, GROUP, node.transactions.clone())
-                });
+                node.client =
+                    Endpoint::of(&node.process).broker_address(TOPIC, None).and_then(|address| {
+                        Client::producer(&address, GROUP, node.transactions.clone())
+                    });
                 node.client.is_some()
             });
         }

@@ -5,7 +5,7 @@ use super::step::Label;
 use super::{GROUP, TOPIC, Target, Timeouts};
 use crate::accounts::Sender;
 use crate::child_guard::now_ms;
-use crate::client::{CLIENT_TIMEOUT, Client, Transactions, broker_address};
+use crate::client::{CLIENT_TIMEOUT, Client, Transactions};
 use crate::producer::send_request;
 use crate::scenario::{Kind, Message, Property, Send};
 use crate::wire::response::{BUSY, ILLEGAL, OK};
@@ -18,7 +18,7 @@ const MAX_BATCH_BYTES: usize = 200_000;
 impl Target<'_> {
     /// Uses a new connection. It sends no heartbeat, which would attract the check-backs of others.
     pub(super) fn call(&self, request: Packet) -> Option<Packet> {
-        let address = broker_address(&self.endpoint.namesrv, TOPIC)?;
+        let address = self.endpoint.broker_address(TOPIC, None)?;
         let mut client = Client::connect(&address, Transactions::default())?;
         client.call(Sender::Publisher.sign(request), CLIENT_TIMEOUT)
     }

@@ -234,7 +234,7 @@ fn the_first_route_of_a_starting_proxy_names_its_peer() {
 fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
     let mut test = Test::new(Setup::default());
     let links = [A, B].map(|side| {
-        let link = Forwarder::to(&test.broker.namesrv());
+        let link = Forwarder::to(test.broker.namesrv());
         test.group.members[side].settings.upstream = link.address.to_string();
         link
     });

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{JOURNAL_A, Test};
 use crate::accounts::Sender;
 use crate::child_guard::poll_until;
-use crate::client::{Client, Transactions, broker_address};
+use crate::client::{Client, Transactions};
 use crate::journal::Timeouts;
 use crate::journal::producer::{Index, Promise};
 use crate::journal::{A, B, GROUP, Side, TOPIC};
@@ -35,7 +35,7 @@ impl Test {
     }
 
     pub(super) fn connect_to_a(&self) -> Client {
-        let address = broker_address(&self.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+        let address = self.group.members[A].endpoint.broker_address(TOPIC, None).unwrap();
         Client::producer(&address, GROUP, Transactions::default()).unwrap()
     }
 
@@ -87,7 +87,7 @@ impl Test {
 fn a_frozen_proxy_discards_the_sends_in_its_sockets() {
     let mut test = Test::with_timeouts(Setup::default(), Timeouts::Short);
     test.group.start_pair();
-    let address = broker_address(&test.group.members[A].endpoint.namesrv, TOPIC).unwrap();
+    let address = test.group.members[A].endpoint.broker_address(TOPIC, None).unwrap();
     test.freeze();
     let [cancelled, kept, queued] = [(); 3].map(|()| test.send(B, OK));
     test.write_first_attempt(cancelled);

@@ -29,7 +29,7 @@ fn the_commands_send_find_and_cancel_by_name() {
     for text in ["replaced", "pending", NAME] {
         assert!(found.contains(text), "{found}");
     }
-    test.expect_exit(A, &["find", NAME], 4);
+    assert!(test.expect_exit(A, &["find", NAME], 0).contains("pending"));
     test.by_name("cancel", &[], 0);
     assert!(test.by_name("send", &["--mode=cancel"], 0).contains("no message of this name"));
     test.expect_exit(A, &["cancel", "--name", NAME], 64);

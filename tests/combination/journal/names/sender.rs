@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::accounts::Sender;
 use crate::child_guard::now_ms;
-use crate::client::{Client, Transaction, Transactions, broker_address};
+use crate::client::{Client, Transaction, Transactions};
 use crate::endpoint::Endpoint;
 use crate::journal::{GROUP, Group, Side, TOPIC};
 use crate::producer::{record, send_request};
@@ -67,7 +67,7 @@ impl NamedSender {
     /// Connects unless it is connected, and so receives check-backs.
     pub(super) fn connect(&mut self, at: Side) -> Option<&mut Client> {
         if !self.clients.get(&at).is_some_and(Client::is_open) {
-            let address = broker_address(&self.endpoints[at].namesrv, TOPIC)?;
+            let address = self.endpoints[at].broker_address(TOPIC, None)?;
             self.clients.insert(at, Client::producer(&address, GROUP, self.transactions.clone())?);
         }
         self.clients.get_mut(&at)

@@ -166,7 +166,7 @@ impl Deployment {
         let file = self.dir.path().join("secret");
         fs::write(&file, TOKEN).unwrap();
         self.flags.extend([
-            "--access-key=timers".into(),
+            "--access-key=timer-proxy".into(),
             format!("--secret-key-file={}", file.display()),
         ]);
     }
