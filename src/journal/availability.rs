@@ -42,6 +42,9 @@ impl Journal {
             return Ok(());
         }
         let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
+        if !is_cut_off {
+            queue.skipped_changes.on_send_without_lease(self.context.settings.lease);
+        }
         let deadline = since_boot() + self.context.settings.wait;
         while queue.outbox.lock().expects_lease(deadline) {
             sleep(POLL_INTERVAL).await;

@@ -19,7 +19,7 @@ use super::header::{EntryHeader, EntryKind};
 use super::last_holds::{LastHolds, OwnerPosition};
 use super::outbox::{Confirmation, Mode, Outbox};
 use super::running_loads::RunningLoads;
-use super::superseded::Superseded;
+use super::superseded::{SkippedChanges, Superseded};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
@@ -45,6 +45,7 @@ pub(super) struct Queue {
     pub(super) wakeup: Notify,
     pub(super) report: Mutex<Report>,
     pub(super) superseded: Superseded,
+    pub(super) skipped_changes: SkippedChanges,
     /// Set while this proxy follows or loads the queue.
     pub(super) copies: ArcSwapOption<Copies>,
     /// The copies from before the queue lost entries, while the worker keeps them.
@@ -322,6 +323,7 @@ impl Queues {
             wakeup: Notify::new(),
             report: Mutex::default(),
             superseded: Superseded::default(),
+            skipped_changes: SkippedChanges::default(),
             copies: ArcSwapOption::empty(),
             old_copies: Mutex::default(),
             saved_copies: Mutex::default(),

@@ -24,6 +24,9 @@ impl Queues {
         &self,
         changes: &dyn Fn() -> Vec<KeyChange>,
     ) -> Option<BoxFuture<'static, ()>> {
+        for queue in self.all().iter().filter(|queue| queue.superseded.is_set()) {
+            queue.skipped_changes.record(changes);
+        }
         let queues = self.taken_over();
         if queues.is_empty() {
             return None;

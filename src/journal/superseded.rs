@@ -5,6 +5,11 @@
 //! lookups skip them, and a request needs the new owner's response instead.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::clock::since_boot;
+use crate::store::KeyChange;
+use crate::sync::Mutex;
 
 /// Counts the changes of a queue's state. The count is odd while the queue is superseded.
 #[derive(Default)]
@@ -22,5 +27,37 @@ impl Superseded {
     /// Only the supervisor calls it.
     pub(super) fn set(&self, is_superseded: bool) {
         self.0.fetch_add((is_superseded != self.is_set()).into(), Ordering::SeqCst);
+    }
+}
+
+/// The changes that have skipped a superseded queue soon after a send without a lease.
+///
+/// The new owner records them too, but on its own clock. Within a lease or two, only this proxy can
+/// tell that the send came first. Times are on the [`since_boot`] clock.
+#[derive(Default)]
+pub(super) struct SkippedChanges {
+    needed_until: Mutex<Duration>,
+    changes: Mutex<Vec<(KeyChange, Duration)>>,
+}
+
+impl SkippedChanges {
+    pub(super) fn on_send_without_lease(&self, lease: Duration) {
+        *self.needed_until.lock() = since_boot() + 2 * lease;
+    }
+
+    pub(super) fn record(&self, changes: &dyn Fn() -> Vec<KeyChange>) {
+        let now = since_boot();
+        if now < *self.needed_until.lock() {
+            self.changes.lock().extend(changes().into_iter().map(|change| (change, now)));
+        }
+    }
+
+    /// Oldest first.
+    pub(super) fn all(&self) -> Vec<(KeyChange, Duration)> {
+        self.changes.lock().clone()
+    }
+
+    pub(super) fn clear(&self) {
+        *self.changes.lock() = Vec::new();
     }
 }

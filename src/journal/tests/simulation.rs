@@ -74,6 +74,14 @@ fn a_group_stays_safe_and_available_through_each_event() {
 }
 
 #[test]
+fn a_change_reaches_a_send_that_a_proxy_accepted_while_cut_off_from_its_broker() {
+    for seed in [77_310_008, 77_310_040] {
+        let outcome = group::run(seed, group::Event::CutOffFromOneBroker, None);
+        assert_eq!(outcome.violation, None, "{seed}");
+    }
+}
+
+#[test]
 fn restarts_during_an_outage_that_have_found_faults_stay_available() {
     // Messages from after a selector, a standby that cannot record, queues with two standbys, a
     // broker that returns while the queue's proxy is stopped, a cancelled message whose record is

@@ -153,6 +153,7 @@ impl Worker {
         }
         missed.unlisted = missed.unlisted.end..stored_end;
         missed.is_ordered = true;
+        self.queue.skipped_changes.clear();
         Ok(())
     }
 
@@ -188,6 +189,12 @@ impl Worker {
             }
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
+        if !missed.is_ordered {
+            for (change, at) in self.queue.skipped_changes.all() {
+                let age_ms = i64::try_from(since_boot().saturating_sub(at).as_millis())?;
+                missed.select(change, self.context.wall_ms() - age_ms, &mut pass.actions);
+            }
+        }
         let own = view.header().filter(|header| self.is_writer(header));
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(connection, view.next).await? {
