@@ -62,7 +62,7 @@ async fn run(
             }
             std::mem::replace(current, next.clone()) != next
         });
-        sleep(if peers.is_known && has_served { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
+        sleep(if peers.is_known { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
     }
 }
 
