@@ -12,6 +12,9 @@ const PRINTED_VIOLATIONS: usize = 10;
 
 /// A scenario of any kind, as a failure report describes it.
 pub(crate) trait Case {
+    /// How many run at a time.
+    const JOBS: usize = 6;
+
     fn name(&self) -> &str;
 
     fn setup(&self) -> impl Debug;
@@ -124,7 +127,7 @@ pub(crate) fn run_all<S: Case>(
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..crate::variable("JOBS").unwrap_or(6_usize) {
+        for _ in 0..crate::variable("JOBS").unwrap_or(S::JOBS) {
             scope.spawn(work);
         }
     });

@@ -74,6 +74,9 @@ struct Scenario {
 }
 
 impl Case for Scenario {
+    /// With more, a slow core cannot complete a handback within the short lease.
+    const JOBS: usize = 2;
+
     fn name(&self) -> &str {
         &self.name
     }
