@@ -44,7 +44,7 @@ pub(super) struct Session {
     pub(super) context: Arc<RequestContext>,
     token: ConnectionToken,
     pub(super) in_flight: InFlightRequests,
-    pub(super) failover: Option<Failover>,
+    pub(super) failover: Option<Box<Failover>>,
     halt: CancellationToken,
     opened_at: Instant,
     last_read_ms: AtomicU64,
@@ -100,7 +100,7 @@ impl Session {
             producer_clock: Mutex::new(ProducerClock::new(accepted_at)),
         });
         Self {
-            failover: shared.requests.as_ref().and_then(|it| it.failover()),
+            failover: shared.requests.as_ref().and_then(|it| it.failover()).map(Box::new),
             shared,
             port,
             client,
@@ -208,7 +208,7 @@ impl Session {
     ) -> CloseReason {
         let mut stopping = self.shared.stopping.clone();
         let should_move =
-            self.failover.as_ref().map(|it| it.consumer_should_move(stopping.clone()));
+            self.failover.as_ref().map(|it| Box::pin(it.consumer_should_move(stopping.clone())));
         tokio::select! {
             Some(()) = OptionFuture::from(should_move) => CloseReason::ConsumerMoved,
             () = address_changed(&mut target, address) => CloseReason::BrokerMoved,

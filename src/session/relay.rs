@@ -85,7 +85,7 @@ async fn connect_and_relay(
                 Err(err) => return Err(CloseReason::Client(Some(err))),
             }
         }
-        connect_and_identify(session, &address).await.map_err(|err| {
+        Box::pin(connect_and_identify(session, &address)).await.map_err(|err| {
             if let Some(unlogged) = session.may_log("unreachable") {
                 let broker = &session.port.broker.name;
                 tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
