@@ -152,14 +152,17 @@ fn first_start_without_a_name_server() {
 fn first_start_without_a_broker() {
     let mut test = first_start(|test| test.broker.unregister());
     test.expect("TimerProxyNoBroker page no-broker");
+    test.broker.register();
+    test.expect_recovery();
 }
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn different_delay_levels() {
-    let mut test = Deployment::new();
-    test.flag(A, "--delay-levels=1s 2s");
-    test.single().expect("TimerProxyBrokerSettings ticket broker-settings");
+    Deployment::new().expect_only_with_flag(
+        "--delay-levels=1s 2s",
+        "TimerProxyBrokerSettings ticket broker-settings",
+    );
 }
 
 fn with_account() -> Deployment {
@@ -190,7 +193,11 @@ fn whitelisted_proxy() {
     let mut test = with_account();
     test.flag(A, "--acl=probe");
     test.broker.whitelist_all();
-    test.single().expect("TimerProxyAclBypassed ticket acl-bypassed");
+    let mut test = test.single();
+    test.expect("TimerProxyAclBypassed ticket acl-bypassed");
+    test.broker.restart_without_whitelist();
+    test.expect_recovery();
+    test.hold_everywhere(HOUR);
 }
 
 #[test]

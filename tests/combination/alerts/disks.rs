@@ -130,6 +130,15 @@ fn corruption_before_the_first_scrape() {
     let mut test = Deployment::new();
     start_damaged(&mut test);
     test.expect("TimerProxyDamage page damage");
+    test.expect_messages(0, 3);
+    test.proxy(A).terminate();
+    assert!(test.proxies[A].take().unwrap().exit_within(TIMEOUT).success());
+    let moved = test.path(A, "moved");
+    fs::rename(&test.settings[A].data_dir, &moved).unwrap();
+    test.settings[A].data_dir = moved;
+    test.start(A);
+    test.expect_recovery();
+    test.expect_messages(0, 3);
 }
 
 #[test]

@@ -58,6 +58,16 @@ impl Deployment {
         assert_eq!(TOPICS.iter().flat_map(|it| self.broker.read_topic(it)).count(), delivered);
     }
 
+    /// Starts `a` with a wrong flag. A restart without it must end the alert.
+    pub(super) fn expect_only_with_flag(mut self, flag: &str, alert: &str) {
+        self.flag(A, flag);
+        let mut test = self.single();
+        test.expect(alert);
+        test.settings[A].flags.pop();
+        test.start(A);
+        test.expect_recovery();
+    }
+
     /// Waits until messages are late enough for a page, which they must not raise.
     pub(super) fn expect_explained_lateness(&self) {
         self.await_series("rocketmq_timer_proxy_topic_oldest_overdue_seconds > 60");

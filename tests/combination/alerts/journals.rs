@@ -59,7 +59,10 @@ fn dead_slave() {
 fn asynchronous_broker() {
     let test = Deployment::new();
     test.broker.configure(|it| it.role = "ASYNC_MASTER");
-    test.pair().expect("TimerProxyJournalNotReplicated ticket journal-not-replicated");
+    let mut test = test.pair();
+    test.expect("TimerProxyJournalNotReplicated ticket journal-not-replicated");
+    test.broker.configure(|it| it.role = "SYNC_MASTER");
+    test.expect_recovery();
 }
 
 #[test]
@@ -162,7 +165,12 @@ fn proxy_was_removed_with_its_messages() {
     test.kill(B);
     test.enable_journal(A);
     test.flag(A, "--standby-for=a");
-    test.single().expect("TimerProxyJournalOrphaned ticket journal-orphaned");
+    let mut test = test.single();
+    test.expect("TimerProxyJournalOrphaned ticket journal-orphaned");
+    test.settings[A].flags.last_mut().unwrap().push_str(",b");
+    test.start(A);
+    test.expect_messages(3, 0);
+    test.expect_recovery();
 }
 
 #[test]

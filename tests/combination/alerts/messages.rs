@@ -1,6 +1,7 @@
 //! Messages that are rejected, late or undecided.
 
 use std::fs;
+use std::process::Command;
 
 use super::deployment::{Deployment, GROUP};
 use super::{A, B, TOPICS};
@@ -174,8 +175,16 @@ fn commit_waits_a_day_for_a_peer() {
     test.flag(B, format!("--peers={}", test.settings[A].admin));
     test.start(B);
     test.expect("TimerProxyCommitsSetAside page commits-set-aside");
-    fs::remove_dir_all(test.settings[A].data_dir.join("undecided-commits")).unwrap();
+    test.expect_messages(0, 0);
+    // `send` shares the real clock with `b`, where the message is not due yet.
+    for entry in fs::read_dir(test.path(A, "data/undecided-commits")).unwrap() {
+        let mut send = Command::new(crate::BINARY);
+        send.args(["send", "--namesrv", &test.proxy(B).namesrv, "--from"]);
+        let output = send.arg(entry.unwrap().path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
     test.expect_recovery();
+    test.expect_messages(1, 0);
 }
 
 #[test]

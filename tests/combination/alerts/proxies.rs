@@ -47,19 +47,18 @@ fn peers_cannot_reach_each_other() {
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn peer_address_is_load_balanced() {
-    let mut test = Deployment::new();
+    let test = Deployment::new();
     let balancer = Relay::start();
     balancer.attach(&test.settings[A].admin);
-    test.flag(A, format!("--peers={}", balancer.address));
-    test.single().expect("TimerProxyPeerSettings page peer-settings");
+    let flag = format!("--peers={}", balancer.address);
+    test.expect_only_with_flag(&flag, "TimerProxyPeerSettings page peer-settings");
 }
 
 #[test]
 #[ignore = "run by tests/run.sh alerts"]
 fn flag_has_no_effect_with_this_cluster() {
-    let mut test = Deployment::new();
-    test.flag(A, "--failover-after=1m");
-    test.single().expect("TimerProxySettings ticket settings");
+    Deployment::new()
+        .expect_only_with_flag("--failover-after=1m", "TimerProxySettings ticket settings");
 }
 
 #[test]
