@@ -28,6 +28,8 @@ start_group() {
     free_kib=$(df --output=avail /dev/shm 2>/dev/null | tail -n 1) || free_kib=0
     [[ $medium == disk ]] || ((free_kib < 8 << 20)) || parent=/dev/shm
     TMPDIR=$parent scratch_dir files
+    # Some tests run the proxy as another user.
+    chmod a+x "$files"
     mkdir -p "$GROUP_LOGS"
     : >"$GROUP_LOGS/$name.log"
     # The test harness reports durations only with this variable. The compiler must not see it.
