@@ -6,6 +6,7 @@ import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 
+import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.MessageSelector;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -33,7 +34,7 @@ final class Consumers {
         String name = request.text("name");
         String topic = request.text("topic");
         DefaultMQPushConsumer consumer = create(name, request.text("group", "consumers-" + name), request.text("namesrv"));
-        Timeouts.apply(consumer, request);
+        Timeouts.set(consumer, Timeouts.DEFAULT_MS);
         if (request.has("vip")) {
             consumer.setVipChannelEnabled(request.flag("vip", false));
         }
@@ -57,6 +58,11 @@ final class Consumers {
         Map<String, Object> reply = Driver.ok();
         if (request.flag("await", true)) {
             reply.put("queues", awaitAssignment(consumer, topic));
+        }
+        if (request.has("timeoutMs")) {
+            // Not before, because a timeout fails the start. The running client has a copy of the settings.
+            Object client = consumer.getDefaultMQPushConsumerImpl().getmQClientFactory();
+            Timeouts.apply((ClientConfig) client.getClass().getMethod("getClientConfig").invoke(client), request);
         }
         return reply;
     }
