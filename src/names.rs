@@ -83,7 +83,7 @@ impl NameService {
 
     /// What running requests and earlier half messages contribute to the search for a name.
     fn find_running(&self, of: &TopicAndName) -> NameResult {
-        self.stamp_bound.inherit(|time| self.table.raise_latest_half(time));
+        self.stamp_bound.inherit(self.timers.now_ms(), |time| self.table.raise_latest_half(time));
         self.table.find(of)
     }
 

@@ -20,8 +20,12 @@ pub(crate) struct Stamp {
 pub(crate) const MAX_STEPS: usize = 8_192;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct NameSteps {
     pub(crate) steps: Vec<NameStep>,
+    /// The time of the latest stamp of a half message that the sender knows.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) latest_half: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]

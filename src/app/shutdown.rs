@@ -47,6 +47,7 @@ impl App {
         self.stop.enter(Stage::Cut);
         self.drain().await;
         let open_commits = self.requests.suspend_commits().await;
+        self.requests.names().save_latest_half().await;
         if let Some(attempts) = &self.final_steps.attempts {
             attempts.close().await;
         }
@@ -107,7 +108,8 @@ impl App {
         result.unwrap_or_else(|err| {
             tracing::warn!(
                 "cannot pass the cancel records to a peer, so the peers keep expecting this \
-                 proxy; if it does not return, run peers --remove there: {err:#}"
+                 proxy; start and stop it again while a peer is running. If you run peers --remove \
+                 instead, importing an older export can restore its cancelled messages: {err:#}"
             );
             false
         })

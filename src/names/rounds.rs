@@ -76,7 +76,11 @@ impl RoundRunner {
 }
 
 impl NameService {
-    async fn run_once(&self, queue: &RoundQueue, steps: Vec<NameStep>) -> Vec<NameResult> {
+    pub(super) async fn run_once(
+        &self,
+        queue: &RoundQueue,
+        steps: Vec<NameStep>,
+    ) -> Vec<NameResult> {
         if steps.is_empty() {
             Vec::new()
         } else if self.is_alone() && !steps.iter().any(NameStep::wants_floor) {
@@ -113,7 +117,7 @@ impl NameService {
 
     async fn run_round(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
         let mut peers = self.peers.fan_out().for_messages(Extent::Names);
-        let steps = NameSteps { steps };
+        let steps = NameSteps { steps, latest_half: self.table.latest_half() };
         let request = Request::new(Method::POST, path::NAMES);
         let request = if peers.has_peers() { request.json(&steps) } else { request };
         let local = async { Ok(self.run_here(&steps.steps).await) };

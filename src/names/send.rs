@@ -331,6 +331,7 @@ impl NameService {
         let stamp = stamp.ok_or(NO_STAMP_LEFT)?;
         self.expect_commit(&name.of, stamp);
         timeout_at(deadline, self.stamp_bound.cover(stamp)).await.map_err(|_| TIMED_OUT)??;
+        self.announce_latest_half(&name.of, deadline).await;
         Ok(stamp)
     }
 

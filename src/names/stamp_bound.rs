@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Semaphore;
 
 use crate::api::names::Stamp;
+use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 
-/// How far the bound is ahead of a stamp. It is saved at most once in this time.
+/// How far the bound is ahead of the saved stamp. One stamp is saved in this time.
 const LEAD_US: u64 = 10_000_000;
 
 pub(super) struct StampBound {
@@ -35,7 +36,15 @@ impl StampBound {
         if stamp.time <= self.overrides.snapshot().half_stamp_bound {
             return Ok(());
         }
-        let bound = stamp.time.saturating_add(LEAD_US);
+        self.save(stamp.time).await
+    }
+
+    /// Makes `time` the saved stamp, unless a later one is.
+    pub(super) async fn save(&self, time: u64) -> Result<(), String> {
+        let bound = time.saturating_add(LEAD_US);
+        if bound <= self.overrides.snapshot().half_stamp_bound.max(LEAD_US) {
+            return Ok(());
+        }
         let saved = self
             .overrides
             .change(move |all| all.half_stamp_bound = all.half_stamp_bound.max(bound));
@@ -44,13 +53,20 @@ impl StampBound {
         Ok(())
     }
 
-    /// Passes the bound to `raise` once after the start, and once after each takeover. Using it for
-    /// every request would push the next half message above it again.
-    pub(super) fn inherit(&self, raise: impl FnOnce(u64)) {
+    /// Gives `raise` the time that new stamps must exceed, once after the start and after each
+    /// takeover. That is the bound only if the saved stamp is in the future. Otherwise stamps must
+    /// follow the clock, which orders them while a peer is silent.
+    pub(super) fn inherit(&self, now_ms: EpochMs, raise: impl FnOnce(u64)) {
         let claims = self.journal.as_ref().map_or(0, |journal| journal.claims());
         if self.inherited_at.load(Ordering::Acquire) != claims {
-            raise(self.overrides.snapshot().half_stamp_bound);
+            let bound = self.overrides.snapshot().half_stamp_bound;
+            let saved = bound.saturating_sub(LEAD_US);
+            raise(if is_in_future(saved, now_ms) { bound } else { saved });
             self.inherited_at.store(claims, Ordering::Release);
         }
     }
+}
+
+pub(super) fn is_in_future(stamp_time: u64, now_ms: EpochMs) -> bool {
+    (stamp_time / 1_000).cast_signed() > now_ms
 }

@@ -80,8 +80,12 @@ impl NameTable {
     pub(super) fn find(&self, of: &TopicAndName) -> NameResult {
         let entry = self.entries.lock().get(of).map(|entry| (entry.floor, entry.half_message_time));
         let (highest, recent_half) = entry.unwrap_or_default();
-        let latest_half = self.max_half_message_time.load(Ordering::Acquire);
+        let latest_half = self.latest_half();
         NameResult { highest, recent_half, latest_half, ..NameResult::default() }
+    }
+
+    pub(super) fn latest_half(&self) -> u64 {
+        self.max_half_message_time.load(Ordering::Acquire)
     }
 
     pub(super) fn raise_latest_half(&self, time: u64) {

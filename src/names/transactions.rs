@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
 use super::local::STEP_TIMEOUT;
+use super::stamp_bound::is_in_future;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
@@ -63,7 +64,12 @@ impl NameService {
             entry.raise_floor(stamp);
             Some(Floor { of: &entry.of, stamp, until_ms: floor_until_ms(now_ms, &running) })
         }));
-        self.store_floors(&floors, Instant::now() + STEP_TIMEOUT.get()).await
+        let deadline = Instant::now() + STEP_TIMEOUT.get();
+        self.store_floors(&floors, deadline).await?;
+        if let Some(floor) = floors.iter().find(|it| is_in_future(it.stamp.time, now_ms)) {
+            self.announce_latest_half(floor.of, deadline).await;
+        }
+        Ok(())
     }
 
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
@@ -72,6 +78,30 @@ impl NameService {
         let name = self.table.enter(of.clone());
         name.record_half_message(stamp);
         tokio::spawn(sleep(HALF_ENTRY_LIFETIME).map(|()| drop(name)));
+    }
+
+    /// Passes the latest stamp of a half message to the peers. A standby that has taken over this
+    /// proxy's queues does not ask for it.
+    pub(super) async fn announce_latest_half(&self, of: &TopicAndName, deadline: Instant) {
+        if self.journal.is_some() && self.peers.is_enabled() {
+            // Every round carries that stamp, and a plain search is the cheapest step.
+            let step = NameStep { of: of.clone(), action: NameAction::Find(NameSearch::default()) };
+            let round = Box::pin(self.run_once(&self.commit_rounds, vec![step]));
+            // A silent peer must not fail the request.
+            drop(timeout_at(deadline, round).await);
+        }
+    }
+
+    /// Call it after the last request, so that the next process knows the exact stamp.
+    pub(crate) async fn save_latest_half(&self) {
+        if let Err(cause) = self.stamp_bound.save(self.table.latest_half()).await {
+            tracing::warn!(cause, "cannot save the latest stamp of a half message");
+        }
+    }
+
+    /// Makes later stamps exceed that of a peer's half message.
+    pub(crate) fn raise_latest_half(&self, time: u64) {
+        self.table.raise_latest_half(time);
     }
 
     /// `None` if a later request has replaced or cancelled the message. After an error, nothing is

@@ -17,11 +17,12 @@ pub(crate) async fn run_steps(
     body: Bytes,
 ) -> Result<Json<NameResults>, Problem> {
     check_is_from_peer(&call)?;
-    let NameSteps { steps } = parse_body(&body, r#"{"steps": []}"#)?;
+    let NameSteps { steps, latest_half } = parse_body(&body, r#"{"steps": []}"#)?;
     bounded("steps", steps.len(), 0..=MAX_STEPS)?;
     for step in &steps {
         check_name(step.of.name.as_bytes()).map_err(|cause| Problem::of("name", cause))?;
     }
+    api.names.raise_latest_half(latest_half);
     Ok(Json(api.names.run_here(&steps).await))
 }
 

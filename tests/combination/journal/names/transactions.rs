@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::journal::{A, B, TOPIC};
 use crate::runner::TIMEOUT;
 use crate::scenario::{Decision, Fault, HOUR, Kind, Setup};
-use crate::wire::request::{END_TRANSACTION, VIEW};
+use crate::wire::request::{END_TRANSACTION, PULL, VIEW};
 use crate::wire::response::{BUSY, ILLEGAL, OK};
 use crate::wire::{Packet, Record};
 
@@ -178,7 +178,7 @@ fn the_order_of_half_messages_and_cancels_does_not_depend_on_clocks() {
 
 #[test]
 fn half_messages_from_a_fast_clock_stay_earlier_after_a_restart_or_a_takeover() {
-    for is_taken_over in [false, true] {
+    for (is_taken_over, has_crashed) in [(false, false), (false, true), (true, false)] {
         let mut test = Test::with_journals(Setup::default());
         let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
         let offset_ms = timeline.now() - now_ms();
@@ -192,7 +192,11 @@ fn half_messages_from_a_fast_clock_stay_earlier_after_a_restart_or_a_takeover() 
         }
         let halves = ["cancelled", "replaced"].map(|it| test.prepare(named(it, "replace", HOUR)));
         clock.step(&mut timeline, -HOUR / 2);
-        test.group.stop(A);
+        if has_crashed {
+            test.group.crash(A);
+        } else {
+            test.group.stop(A);
+        }
         test.start(at);
 
         test.accept(at, &named("cancelled", "cancel", 0));
@@ -205,6 +209,42 @@ fn half_messages_from_a_fast_clock_stay_earlier_after_a_restart_or_a_takeover() 
         test.await_transactions();
         test.finish(&[&replacement]);
     }
+}
+
+#[test]
+fn stamps_follow_a_steady_clock_after_a_restart() {
+    let mut test = Test::single(&[]);
+    test.prepare(named(NAME, "replace", HOUR));
+    test.group.stop(A);
+    test.start(A);
+    let (message, _) = test.prepare(named(NAME, "replace", HOUR));
+    let half = test.broker.commit_log().into_iter().find(|it| it.key() == message.key()).unwrap();
+    let (time_us, _) = half.get("SCHEDULE_STAMP").split_once('.').unwrap();
+    assert!(time_us.parse::<i64>().unwrap() / 1_000 <= now_ms(), "{time_us}");
+}
+
+#[test]
+fn a_cancel_covers_a_half_message_from_a_replaced_proxy() {
+    let mut test = Test::with_journals(Setup::default());
+    let (mut clock, mut timeline) = Clock::install(&mut test.group.members[A].settings, 0);
+    let offset_ms = timeline.now() - now_ms();
+    clock.step(&mut timeline, HOUR / 2 - offset_ms);
+    test.group.start_pair();
+    test.group.stop(A);
+    test.group.await_owner(B, A);
+    test.apply(B, "cancel");
+    // `a` cannot read its queue, so it stays replaced.
+    test.broker.inject(&[PULL], Fault::Reject(BUSY));
+    test.start(A);
+    let messages = [named(NAME, "replace", HOUR)];
+    let half = test.confirm(A, Kind::Half, &messages);
+    test.apply(B, "cancel");
+
+    test.broker.heal();
+    test.group.await_pair();
+    test.sender.end(A, &messages[0], &half, Decision::Commit);
+    test.await_transactions();
+    test.finish(&[]);
 }
 
 #[test]
