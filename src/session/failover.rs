@@ -2,12 +2,17 @@
 
 use std::collections::HashSet;
 use std::future::pending;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use socket2::SockRef;
+use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 
+use super::frame_tracker::FrameTracker;
 use crate::net::stream::MaybeTlsStream;
 use crate::peers::Peers;
 use crate::remoting::code::{request, response};
@@ -23,6 +28,8 @@ use crate::sync::Mutex;
 const EMPTY_FRAME: [u8; 4] = [0; 4];
 /// One for each queue of a consumer. Further ones wait for the client's timeout.
 const MAX_LONG_POLLS: usize = 4096;
+/// Time for a consumer to send the polls that follow its last responses.
+const NEXT_POLL_DELAY: Duration = Duration::from_millis(50);
 /// Time for a load balancer to notice that this proxy is stopping.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(5);
 /// Clients send a heartbeat every 30 s.
@@ -34,11 +41,18 @@ pub(super) struct Failover {
     is_java: OnceLock<bool>,
     /// The opaques of the long polls in flight. `None` if the client has never sent one.
     long_polls: Mutex<Option<HashSet<i32>>>,
+    /// Whether relaying has ended between two frames, so that further ones can be written.
+    is_drained: AtomicBool,
 }
 
 impl Failover {
     pub(super) fn new(peers: Arc<Peers>) -> Self {
-        Self { peers, is_java: OnceLock::new(), long_polls: Mutex::new(None) }
+        Self {
+            peers,
+            is_java: OnceLock::new(),
+            long_polls: Mutex::new(None),
+            is_drained: false.into(),
+        }
     }
 
     pub(super) fn record_language(&self, serialize: SerializeType, header: &[u8]) {
@@ -64,8 +78,48 @@ impl Failover {
         }
     }
 
-    /// The frames that end the client's pending requests before the connection closes.
-    pub(super) fn last_frames(&self) -> Vec<u8> {
+    pub(super) fn on_drained(&self) {
+        self.is_drained.store(true, Ordering::Relaxed);
+    }
+
+    /// Ends the client's pending requests before the connection closes.
+    pub(super) async fn end_requests(&self, client: &mut MaybeTlsStream) -> io::Result<()> {
+        if !self.is_drained.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.is_java.get() == Some(&true) {
+            let mut frames = self.reject_long_polls();
+            if self.peers.shares_address() {
+                frames.extend(EMPTY_FRAME);
+            }
+            return client.write_all(&frames).await;
+        }
+        if !self.is_consumer() {
+            return Ok(());
+        }
+        timeout(NEXT_POLL_DELAY, self.collect_long_polls(client)).await.unwrap_or(Ok(()))?;
+        // C++ clients before 2.0 repeat a poll at once. They use a new connection for it only if
+        // the close arrives in the same packet as the response.
+        SockRef::from(client.socket()).set_tcp_cork(true)?;
+        client.write_all(&self.reject_long_polls()).await?;
+        client.shutdown().await
+    }
+
+    fn is_consumer(&self) -> bool {
+        self.long_polls.lock().is_some()
+    }
+
+    /// Reads requests without relaying them.
+    async fn collect_long_polls(&self, client: &mut MaybeTlsStream) -> io::Result<()> {
+        let (mut tracker, mut buffer) = (FrameTracker::default(), Vec::with_capacity(4096));
+        while client.split().0.read_buf(&mut buffer).await? > 0 {
+            tracker.advance(&buffer, |peek, _| self.on_request(peek));
+            buffer.clear();
+        }
+        Ok(())
+    }
+
+    fn reject_long_polls(&self) -> Vec<u8> {
         let mut frames = Vec::new();
         let mut poll = Command::request(0, &[], Bytes::new());
         // C++ clients read no other format.
@@ -75,19 +129,16 @@ impl Failover {
             let remark = "the timer proxy closes this connection; repeat the request";
             frames.extend_from_slice(&poll.reply(response::SYSTEM_BUSY, Some(remark)).encode());
         }
-        if self.is_java.get() == Some(&true) && self.peers.shares_address() {
-            frames.extend(EMPTY_FRAME);
-        }
         frames
     }
 
-    /// Returns early in the lame duck period, for a consumer behind a load balancer. Its route does
+    /// Returns 5 s into the lame duck period, for a consumer behind a load balancer. Its route does
     /// not change, so it moves only when its connection closes.
     pub(super) async fn consumer_should_move(&self, mut stopping: Stopping) {
         if stopping.stage() == Stage::Running {
             stopping.reached(Stage::LameDuck).await;
             sleep(HEALTH_CHECK_DELAY).await;
-            if self.long_polls.lock().is_some() && self.peers.shares_address() {
+            if self.is_consumer() && self.peers.shares_address() {
                 return;
             }
         }

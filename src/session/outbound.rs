@@ -44,14 +44,8 @@ impl<'a> Outbound<'a> {
                 }
                 wait_limit = self.session.remaining_wait();
                 if wait_limit.is_none() && self.tracker.is_at_boundary() {
-                    let Some(failover) = &self.session.failover else {
-                        return CloseReason::Drained;
-                    };
-                    return self
-                        .write(&failover.last_frames())
-                        .await
-                        .err()
-                        .unwrap_or(CloseReason::Drained);
+                    self.session.failover.iter().for_each(|it| it.on_drained());
+                    return CloseReason::Drained;
                 }
             }
             // Biased, so that a broker response wins over a timeout that is ready at the same time.

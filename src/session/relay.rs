@@ -103,6 +103,10 @@ async fn connect_and_relay(
         Err(reason) => return reason,
     };
     let reason = relay(session, client, &mut broker, interrupted).await;
+    if let Some(failover) = &session.failover {
+        // The connection closes in any case.
+        drop(Box::pin(timeout(CLOSE_GRACE, failover.end_requests(client))).await);
+    }
     // Close the upstream connection as the client closed its own: with a reset or normally.
     match &reason {
         CloseReason::Client(Some(_)) => drop(broker.socket().set_zero_linger()),

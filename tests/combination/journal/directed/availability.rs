@@ -322,10 +322,13 @@ fn a_stop_ends_the_pending_requests_of_consumers() {
                 response.contains(r#""code":2,"#) && response.contains(r#""opaque":361"#),
                 "{response}"
             );
-            assert_eq!(
-                read_frame(&mut client),
-                (is_balanced && language == "JAVA").then(String::new)
-            );
+            if language == "JAVA" {
+                assert_eq!(read_frame(&mut client), is_balanced.then(String::new));
+            } else {
+                // The close has arrived with the response.
+                client.set_nonblocking(true).unwrap();
+                assert_eq!(client.read(&mut [0]).unwrap(), 0);
+            }
         }
     }
 }

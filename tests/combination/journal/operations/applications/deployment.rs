@@ -287,9 +287,6 @@ impl Deployment {
             let wait_s = all.iter().map(|it| it.longest_wait_ms(period)).max().unwrap() / 1_000;
             let duplicates: usize = all.iter().map(|it| it.duplicates_since(period.start)).sum();
             row += &format!(" {wait_s} s, {duplicates} |");
-            // These clients wait for a pull that has crossed the close of its connection.
-            let may_lose_pull = self.load_balancer.is_some() && matches!(names, ["go" | "python"]);
-            let limit_s = if may_lose_pull { limit_s.max(PULL_TIMEOUT_S) } else { limit_s };
             if self.limits_waits && wait_s > limit_s {
                 self.violations
                     .push(format!("{event}: a queue of {names:?} has waited {wait_s} s"));
