@@ -24,7 +24,8 @@ pub(super) async fn ensure_unused(
     let found = found.with_context(|| {
         format!(
             "cannot turn the journal on for the messages in --data-dir without checking that the \
-             journal {name} is unused; fix the cause, or start with --journal=false"
+             journal {name} is unused; fix the cause, or start with --journal=false and without \
+             --standby-for"
         )
     })?;
     let Some((broker, tail)) = found else { return Ok(()) };

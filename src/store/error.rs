@@ -52,7 +52,8 @@ pub enum OpenError {
     /// The checkpoints are older than the slot files.
     #[error(
         "{} contains messages unknown to the checkpoints, which come from an older copy: restore \
-         the latest checkpoints, or restore the whole directory from a single backup",
+         the latest checkpoints, or restore the whole directory from a single backup. Without a \
+         journal, that also brings back what was delivered or cancelled after the backup",
         .0.display()
     )]
     OldCheckpoint(PathBuf),

@@ -192,7 +192,8 @@ impl Recoverer<'_> {
         tracing::error!(
             file = %path.display(),
             "missing timerlog segment: its messages are lost. To recover them, restore the whole \
-             directory from a backup; restoring only this file may no longer work"
+             directory from a backup; restoring only this file may no longer work. Without a \
+             journal, a restore also brings back what was delivered or cancelled after the backup"
         );
     }
 

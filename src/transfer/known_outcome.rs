@@ -70,7 +70,10 @@ fn known_outcome(
     if rank == Rank::Completed && message.is_restored {
         // "Known" would drop a message that an operator has brought back.
         let remedy = match source.is_file() {
-            true => "to send it again, pass a file with only its line to send --from",
+            true => {
+                "to send it again, copy its line to a new file, append the line \
+                 {\"messages\":1,\"complete\":true}, and pass that file to send --from"
+            }
             false => "cancel it at the source, or evacuate it to another proxy",
         };
         let cause = format!("it has completed here, and was also imported from a backup: {remedy}");

@@ -231,8 +231,8 @@ async fn import(
     if skipped > 0 {
         note!(
             "{skipped} skipped: already delivered or cancelled, or duplicated in the \
-             file. To send some of them again, copy only their lines to a new file, and pass that to \
-             send --from"
+             file. To send some of them again, copy only their lines to a new file, append the \
+             line {{\"messages\":COUNT,\"complete\":true}}, and pass that file to send --from"
         );
     }
     let defect = pages.defect();

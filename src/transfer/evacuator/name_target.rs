@@ -57,6 +57,7 @@ pub(super) fn mention_entry(
 fn explain_missing_peer(cause: String) -> anyhow::Error {
     anyhow!(
         "it is not a peer, so every peer must learn that it has named messages: {cause}. Start \
-         that peer, or remove it with `peers --remove`"
+         that peer. If it is gone permanently, restart the other proxies without it in --peers or \
+         --group, and run `peers --remove`"
     )
 }

@@ -116,15 +116,10 @@ fn the_remedy_of_an_import_resends_only_the_chosen_messages() {
     for key in ["restored", "dropped"] {
         host.expect(&format!("cancel --topic Orders {key}"), 0, "never");
     }
-    host.expect("import backup", 0, "copy only their lines to a new file");
-    host.write(
-        "chosen",
-        export.lines().find(|it| it.contains("restored")).unwrap().to_owned() + "\n",
-    );
-    let refusal = host.expect("send --from chosen", 1, "append {");
-    let mut file = std::fs::File::options().append(true).open(host.path("chosen")).unwrap();
-    std::io::Write::write_all(&mut file, refusal.split_once("append ").unwrap().1.as_bytes())
-        .unwrap();
+    let remedy = host.expect("import backup", 0, "copy only their lines to a new file");
+    let trailer = remedy.split_once("append the line ").unwrap().1.split(", and").next().unwrap();
+    let line = export.lines().find(|it| it.contains("restored")).unwrap();
+    host.write("chosen", format!("{line}\n{}\n", trailer.replace("COUNT", "1")));
     host.expect("send --from chosen", 0, "1 sent");
     let list = host.expect("list", 0, "restored");
     assert_eq!((list.matches("kept").count(), list.contains("dropped")), (1, false), "{list}");

@@ -317,7 +317,9 @@ impl Render for PeerList {
 impl Render for PeerRemoved {
     fn render(&self, text: &mut Text) {
         text.field("removed", &self.removed);
-        text.line("if it is listed in --peers or --group, remove it there too");
+        text.line(
+            "if it is listed in --peers or --group, remove it there and restart those proxies",
+        );
     }
 }
 
