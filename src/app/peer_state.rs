@@ -50,12 +50,13 @@ async fn run(
     loop {
         let peers = status.peers.states();
         status.journal.iter().for_each(|journal| journal.update_encryption(&peers));
-        let mut own = own_state(&status, &endpoints);
+        let own = own_state(&status, &endpoints);
         status.peers.own_state.store(Arc::new(own.clone()));
         has_served |= own.serving;
-        own.serving |=
+        let serves_soon =
             !has_served && status.journal.is_none() && started.elapsed() < SHORT_START.get();
-        let next = ClientRouting::new(&own, &peers, status.settings.routes_to_peer);
+        let expected = PeerState { serving: own.serving || serves_soon, ..own };
+        let next = ClientRouting::new(&expected, &peers, status.settings.routes_to_peer);
         routing.send_if_modified(|current| {
             if next.should_leave && !current.should_leave {
                 tracing::info!("this proxy cannot serve sends now; its clients move to a peer");

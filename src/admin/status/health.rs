@@ -133,7 +133,8 @@ impl StatusService {
         !self.readiness.has(Latch::NameServer)
     }
 
-    /// Whether a peer reaches a name server, and this proxy has not for a while.
+    /// Whether a peer reaches a name server, and this proxy has not for a while. Restarts that
+    /// period while this proxy has a name server, or no peer has one.
     fn lacks_name_server_alone(&self) -> bool {
         let (peers, now) = (self.peers.states(), since_boot());
         let peer_has_one = peers.responses.iter().any(|it| it.serving && !it.lacks_name_server);
