@@ -137,7 +137,7 @@ impl JournalSetup {
         let files = JournalDirectory::prepare(store.disk(), data_dir, account, Arc::clone(&clock));
         let files = files.context("cannot prepare journal/ in the data directory")?;
         let states = read_states(data_dir)?;
-        let mut key_ids = states.iter().flat_map(|it| [it.last.key_id, it.last.header.base.key_id]);
+        let mut key_ids = states.iter().flat_map(|it| it.last.key_ids());
         if keys.has_account() && parts.peers.is_enabled() && key_ids.any(|id| id == PLAINTEXT) {
             keys.transition.resume();
         }

@@ -33,6 +33,13 @@ pub(super) struct LastEntry {
     pub(super) header: EntryHeader,
 }
 
+impl LastEntry {
+    /// The keys of this entry and of its base.
+    pub(super) fn key_ids(&self) -> [u32; 2] {
+        [self.key_id, self.header.base.key_id]
+    }
+}
+
 /// The effect of a valid entry.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Observed {

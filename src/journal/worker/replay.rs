@@ -172,8 +172,7 @@ impl Worker {
         };
         // A proxy with an account does not trust the copies of an unencrypted journal.
         Ok(saved.filter(|saved| {
-            let last = &saved.position.last;
-            let key_ids = [last.key_id, last.header.base.key_id];
+            let key_ids = saved.position.last.key_ids();
             let keys = &self.context.keys;
             key_ids
                 .into_iter()
