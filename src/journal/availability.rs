@@ -43,7 +43,8 @@ impl Journal {
         }
         let is_cut_off = self.is_cut_off() || self.is_cut_off_from(broker);
         if !is_cut_off {
-            queue.skipped_changes.on_send_without_lease(self.context.settings.lease);
+            let (end, lease) = (queue.outbox.lock().stored_end(), self.context.settings.lease);
+            queue.skipped_changes.lock().on_send_without_lease(end, lease);
         }
         let deadline = since_boot() + self.context.settings.wait;
         while queue.outbox.lock().expects_lease(deadline) {

@@ -72,6 +72,14 @@ impl JournalContext {
         &*self.host.store
     }
 
+    pub(super) async fn read_bodies(&self, mut messages: Vec<Held>) -> anyhow::Result<Vec<Held>> {
+        for held in &mut messages {
+            let found = self.store().find_with_body(held.id).await?;
+            *held = found.context("a message has moved")?;
+        }
+        Ok(messages)
+    }
+
     pub(super) fn wall_ms(&self) -> i64 {
         self.parts.clock.wall_ms()
     }

@@ -45,7 +45,7 @@ pub(super) struct Queue {
     pub(super) wakeup: Notify,
     pub(super) report: Mutex<Report>,
     pub(super) superseded: Superseded,
-    pub(super) skipped_changes: SkippedChanges,
+    pub(super) skipped_changes: Mutex<SkippedChanges>,
     /// Set while this proxy follows or loads the queue.
     pub(super) copies: ArcSwapOption<Copies>,
     /// The copies from before the queue lost entries, while the worker keeps them.
@@ -283,7 +283,7 @@ pub(super) struct Queues {
     name: String,
     /// `--journal-wait`.
     pub(super) wait: Duration,
-    by_lane: DashMap<String, Arc<Queue>>,
+    pub(super) by_lane: DashMap<String, Arc<Queue>>,
     /// The outboxes have been told of every record before this position.
     log_end: AtomicU64,
     pub(super) loads: RunningLoads,
@@ -323,7 +323,7 @@ impl Queues {
             wakeup: Notify::new(),
             report: Mutex::default(),
             superseded: Superseded::default(),
-            skipped_changes: SkippedChanges::default(),
+            skipped_changes: Mutex::default(),
             copies: ArcSwapOption::empty(),
             old_copies: Mutex::default(),
             saved_copies: Mutex::default(),
@@ -453,11 +453,11 @@ impl Replicator for Queues {
                 cause: queue.explain_unreplicated(),
             })
         };
-        self.all().iter().filter_map(of_queue).collect()
+        self.all().iter().filter(|it| !it.superseded.is_set()).filter_map(of_queue).collect()
     }
 
-    fn is_superseded(&self, lane: &LaneKey) -> bool {
-        self.by_lane.get(&lane.broker).is_some_and(|queue| queue.superseded.is_set())
+    fn is_superseded(&self, lane_broker: &str) -> bool {
+        self.by_lane.get(lane_broker).is_some_and(|queue| queue.superseded.is_set())
     }
 
     fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {

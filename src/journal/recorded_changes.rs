@@ -24,8 +24,8 @@ impl Queues {
         &self,
         changes: &dyn Fn() -> Vec<KeyChange>,
     ) -> Option<BoxFuture<'static, ()>> {
-        for queue in self.all().iter().filter(|queue| queue.superseded.is_set()) {
-            queue.skipped_changes.record(changes);
+        for queue in self.by_lane.iter().filter(|queue| queue.superseded.is_set()) {
+            queue.skipped_changes.lock().record(changes);
         }
         let queues = self.taken_over();
         if queues.is_empty() {

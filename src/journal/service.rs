@@ -16,6 +16,7 @@ use super::outbox::{Confirmation, Mode};
 use super::peer_responses::PeerResponses;
 use super::queue::{Queue, Queues};
 use super::record::put_cancel;
+use super::worker::ChangeApplier;
 use crate::api::journal::Role;
 use crate::clock::since_boot;
 use crate::dispatch::permit::PermitSource;
@@ -340,6 +341,14 @@ impl Journal {
 
     /// Releases the owned queues. Call it after the last delivery, and before the store is closed.
     pub(crate) async fn stop(&self) {
+        for queue in &self.queues.all() {
+            // Its worker may be waiting for a connection.
+            let applier = ChangeApplier { context: &self.context, queue };
+            let applied = timeout(STOP_TIMEOUT, applier.apply_skipped_changes()).await;
+            if let Err(err) = applied.map_err(anyhow::Error::new).flatten() {
+                tracing::warn!("cannot apply a change to unjournaled messages: {err:#}");
+            }
+        }
         if timeout(LIST_TIMEOUT.get(), self.publish_last_holds()).await.is_err() {
             tracing::warn!("cannot list the last messages of an unreachable broker in time");
         }

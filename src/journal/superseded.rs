@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::clock::since_boot;
 use crate::store::KeyChange;
-use crate::sync::Mutex;
 
 /// Counts the changes of a queue's state. The count is odd while the queue is superseded.
 #[derive(Default)]
@@ -33,31 +32,29 @@ impl Superseded {
 /// The changes that have skipped a superseded queue soon after a send without a lease.
 ///
 /// The new owner records them too, but on its own clock. Within a lease or two, only this proxy can
-/// tell that the send came first. Times are on the [`since_boot`] clock.
-#[derive(Default)]
+/// tell that the send came first. They are applied after each attempt to connect, and at a stop.
+/// Times are on the [`since_boot`] clock.
+#[derive(Default, Clone)]
 pub(super) struct SkippedChanges {
-    needed_until: Mutex<Duration>,
-    changes: Mutex<Vec<(KeyChange, Duration)>>,
+    needed_until: Duration,
+    /// The log position of the first such send.
+    pub(super) first_lsn: u64,
+    /// Oldest first.
+    pub(super) changes: Vec<(KeyChange, Duration)>,
 }
 
 impl SkippedChanges {
-    pub(super) fn on_send_without_lease(&self, lease: Duration) {
-        *self.needed_until.lock() = since_boot() + 2 * lease;
-    }
-
-    pub(super) fn record(&self, changes: &dyn Fn() -> Vec<KeyChange>) {
-        let now = since_boot();
-        if now < *self.needed_until.lock() {
-            self.changes.lock().extend(changes().into_iter().map(|change| (change, now)));
+    pub(super) fn on_send_without_lease(&mut self, stored_end: u64, lease: Duration) {
+        if since_boot() >= self.needed_until && self.changes.is_empty() {
+            self.first_lsn = stored_end;
         }
+        self.needed_until = since_boot() + 2 * lease;
     }
 
-    /// Oldest first.
-    pub(super) fn all(&self) -> Vec<(KeyChange, Duration)> {
-        self.changes.lock().clone()
-    }
-
-    pub(super) fn clear(&self) {
-        *self.changes.lock() = Vec::new();
+    pub(super) fn record(&mut self, changes: &dyn Fn() -> Vec<KeyChange>) {
+        let now = since_boot();
+        if now < self.needed_until {
+            self.changes.extend(changes().into_iter().map(|change| (change, now)));
+        }
     }
 }

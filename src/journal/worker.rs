@@ -39,6 +39,7 @@ use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+pub(super) use self::missed_changes::ChangeApplier;
 use self::missed_changes::MissedChanges;
 use super::context::JournalContext;
 use super::entry::EntryCodec;

@@ -49,7 +49,11 @@ impl Store {
 
     /// False for a stale copy, which lookups for a user's request must skip.
     pub(super) fn is_current(&self, held: &Held) -> bool {
-        !self.shared.replicator.as_ref().is_some_and(|it| it.is_superseded(&held.hold.lane))
+        !self.is_superseded(&held.hold.lane.broker)
+    }
+
+    pub(super) fn is_superseded(&self, lane_broker: &str) -> bool {
+        self.shared.replicator.as_ref().is_some_and(|it| it.is_superseded(lane_broker))
     }
 
     pub(super) fn without_stale(&self, mut records: Vec<Found>) -> Vec<Found> {

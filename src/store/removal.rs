@@ -161,7 +161,8 @@ impl Removal {
             self.set_ended_as(ended_as);
         }
         let completion = reminder.as_requested_cancel().unwrap_or(Completion::MaybeDelivered);
-        self.set_reminder(reminder);
+        let broker = self.journal.as_ref().map(|(_, lane)| lane.broker.clone());
+        self.set_reminder(reminder, broker.unwrap_or_default());
         WaitingCancel { removal: self, completion, request: None }.start();
         true
     }
@@ -197,20 +198,27 @@ impl Removal {
         write(&self.queue, records, due, Box::new(on_durable));
     }
 
-    fn complete_unconfirmed(&mut self, due: Due, completion: Completion, done: DurableCallback) {
+    fn complete_unconfirmed(
+        &mut self,
+        due: Due,
+        completion: Completion,
+        broker: &str,
+        done: DurableCallback,
+    ) {
         let maybe_sent = completion == Completion::MaybeDelivered;
         let mut records = self.records(CancelCause::Unconfirmed { maybe_sent });
         if let Some(last) = records.last() {
             let reminder =
                 last.with_extended_retention(self.history.now_ms(), REMINDER_RETENTION_MS);
-            self.set_reminder(reminder);
+            self.set_reminder(reminder, broker.to_owned());
             records.push(reminder);
         }
         write(&self.queue, records, Some(due), done);
     }
 
-    fn set_reminder(&mut self, reminder: CancelRecord) {
-        let guard = self.withdrawn.insert_unconfirmed(self.identity.id(), self.identity.hashes());
+    fn set_reminder(&mut self, reminder: CancelRecord, broker: String) {
+        let guard =
+            self.withdrawn.insert_unconfirmed(self.identity.id(), broker, self.identity.hashes());
         self.reminder = Some((reminder, guard));
     }
 
@@ -262,8 +270,9 @@ impl WaitingCancel {
         let extra_cancels = self.removal.extra_cancels();
         let names = self.removal.names.take();
         let waiting = Arc::new(Mutex::new(Some(self)));
-        let delayed = Arc::clone(&waiting);
-        let on_delay = move || delayed.lock().iter_mut().for_each(Self::complete_unconfirmed);
+        let (delayed, broker) = (Arc::clone(&waiting), lane.broker.clone());
+        let on_delay =
+            move || delayed.lock().iter_mut().for_each(|it| it.complete_unconfirmed(&broker));
         let then = move |replicated| {
             if let Some(cancel) = waiting.lock().take() {
                 cancel.finish(replicated);
@@ -273,10 +282,10 @@ impl WaitingCancel {
         replicator.on_cancel(&lane, tombstone, &extra_cancels, fallback, Box::new(then));
     }
 
-    fn complete_unconfirmed(&mut self) {
+    fn complete_unconfirmed(&mut self, broker: &str) {
         if let Some((due, done)) = self.request.take() {
             let done = Box::new(move |outcome| done(outcome, None));
-            self.removal.complete_unconfirmed(due, self.completion, done);
+            self.removal.complete_unconfirmed(due, self.completion, broker, done);
         }
     }
 

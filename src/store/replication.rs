@@ -108,7 +108,7 @@ pub(crate) trait Replicator: Send + Sync {
     fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels>;
 
     /// Whether another proxy has taken over the lane's messages, so that those here are stale.
-    fn is_superseded(&self, lane: &LaneKey) -> bool;
+    fn is_superseded(&self, lane_broker: &str) -> bool;
 
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.

@@ -35,8 +35,12 @@ impl Store {
     }
 
     /// Fails if an unconfirmed cancel matches. Its message is neither pending nor in the history.
+    /// Once a peer has taken the message over, that peer responds for it.
     pub(crate) fn check_confirmed(&self, query: &HistoryQuery) -> Result<(), LookupError> {
-        let has_hash = |hash| self.shared.withdrawn.has_unconfirmed_hash(hash);
+        let has_hash = |hash| {
+            let brokers = self.shared.withdrawn.brokers_with_unconfirmed(hash);
+            brokers.iter().any(|broker| !self.is_superseded(broker))
+        };
         match self.unconfirmed_cancels() > 0 && query.hashes().into_iter().any(has_hash) {
             true => Err(LookupError::Unconfirmed),
             false => Ok(()),

@@ -1,6 +1,8 @@
 //! The messages that are withdrawn while a cancel, reschedule or transfer is in progress. No
 //! component owns them, which must not be mistaken for their completion.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,15 +20,16 @@ pub(super) struct WithdrawnSet {
     unconfirmed: DashSet<TimerId>,
     /// The length of `unconfirmed`. Calling `len` would lock every shard.
     unconfirmed_count: AtomicUsize,
-    /// The number of unconfirmed cancels per id or key hash. It is needed because a lookup cannot
-    /// find a message whose record is gone.
-    unconfirmed_hashes: DashMap<u64, u32>,
+    /// The number of unconfirmed cancels per lane broker, and per id or key hash. It is needed
+    /// because a lookup cannot find a message whose record is gone.
+    unconfirmed_hashes: DashMap<String, HashMap<u64, u32>>,
 }
 
 /// Keeps a message among the unconfirmed cancels until it is dropped.
 pub(super) struct UnconfirmedGuard {
     set: Arc<WithdrawnSet>,
     id: TimerId,
+    broker: String,
     hashes: Vec<u64>,
 }
 
@@ -47,22 +50,26 @@ impl WithdrawnSet {
     pub(super) fn insert_unconfirmed(
         self: &Arc<Self>,
         id: TimerId,
+        broker: String,
         hashes: Vec<u64>,
     ) -> UnconfirmedGuard {
+        let mut counts = self.unconfirmed_hashes.entry(broker.clone()).or_default();
         for hash in &hashes {
-            *self.unconfirmed_hashes.entry(*hash).or_default() += 1;
+            *counts.entry(*hash).or_default() += 1;
         }
         self.unconfirmed.insert(id);
         self.unconfirmed_count.fetch_add(1, Ordering::SeqCst);
-        UnconfirmedGuard { set: Arc::clone(self), id, hashes }
+        UnconfirmedGuard { set: Arc::clone(self), id, broker, hashes }
     }
 
     pub(super) fn is_unconfirmed(&self, id: TimerId) -> bool {
         self.unconfirmed_count() > 0 && self.unconfirmed.contains(&id)
     }
 
-    pub(super) fn has_unconfirmed_hash(&self, hash: u64) -> bool {
-        self.unconfirmed_hashes.contains_key(&hash)
+    /// The lane brokers that have an unconfirmed cancel with this hash.
+    pub(super) fn brokers_with_unconfirmed(&self, hash: u64) -> Vec<String> {
+        let matching = self.unconfirmed_hashes.iter().filter(|it| it.contains_key(&hash));
+        matching.map(|it| it.key().clone()).collect()
     }
 
     pub(super) fn unconfirmed_count(&self) -> usize {
@@ -95,12 +102,16 @@ impl Drop for WithdrawnGuard {
 
 impl Drop for UnconfirmedGuard {
     fn drop(&mut self) {
-        for hash in &self.hashes {
-            self.set.unconfirmed_hashes.remove_if_mut(hash, |_, count| {
-                *count -= 1;
-                *count == 0
-            });
-        }
+        self.set.unconfirmed_hashes.remove_if_mut(&self.broker, |_, counts| {
+            for hash in &self.hashes {
+                if let Entry::Occupied(count) = counts.entry(*hash).and_modify(|it| *it -= 1)
+                    && *count.get() == 0
+                {
+                    count.remove();
+                }
+            }
+            counts.is_empty()
+        });
         self.set.unconfirmed.remove(&self.id);
         self.set.unconfirmed_count.fetch_sub(1, Ordering::SeqCst);
     }

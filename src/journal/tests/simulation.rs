@@ -76,8 +76,9 @@ fn a_group_stays_safe_and_available_through_each_event() {
 #[test]
 fn a_change_reaches_a_send_that_a_proxy_accepted_while_cut_off_from_its_broker() {
     for seed in [77_310_008, 77_310_040] {
-        let outcome = group::run(seed, group::Event::CutOffFromOneBroker, None);
-        assert_eq!(outcome.violation, None, "{seed}");
+        for event in [group::Event::CutOffFromOneBroker, group::Event::RestartWhileCutOff] {
+            assert_eq!(group::run(seed, event, None).violation, None, "{seed}, {event:?}");
+        }
     }
 }
 

@@ -13,7 +13,9 @@ use futures_util::future::try_join_all;
 use super::read::QueueTail;
 use super::{Claim, Worker};
 use crate::clock::{EpochMs, since_boot};
+use crate::journal::context::JournalContext;
 use crate::journal::host::Connection;
+use crate::journal::queue::Queue;
 use crate::journal::record::Record;
 use crate::journal::view::{LastEntry, QueueView};
 use crate::remoting::stored;
@@ -93,6 +95,10 @@ struct Pass {
 }
 
 impl Worker {
+    pub(super) fn applier(&self) -> ChangeApplier<'_> {
+        ChangeApplier { context: &self.context, queue: &self.queue }
+    }
+
     /// Call it when the queue has another writer's entry after those of `claim`. The queue has no
     /// message from the position `unjournaled_from` on.
     pub(super) async fn begin_missed_changes(
@@ -123,6 +129,7 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<()> {
         let started = since_boot();
+        self.applier().apply_skipped_changes().await?;
         if let Some(mut missed) = self.missed_changes.take() {
             let result = self.run_pass(&mut missed, connection).await;
             self.missed_changes = Some(missed);
@@ -142,34 +149,17 @@ impl Worker {
             let tail = self.read_tail(connection).await?;
             let mut position = tail.last.clone();
             if tail.last.as_ref().is_some_and(|last| !self.is_writer(&last.header)) {
-                self.list_unjournaled(missed).await?;
+                self.applier().list_unjournaled(missed).await?;
                 if !missed.messages.is_empty() {
                     let pass = self.read_missed(missed, connection, &tail).await?;
                     position = pass.last.clone().filter(|_| !pass.is_incomplete).or(position);
-                    self.apply_pass(missed, pass).await?;
+                    self.applier().apply_pass(missed, pass).await?;
                 }
             }
             missed.position = position;
         }
         missed.unlisted = missed.unlisted.end..stored_end;
         missed.is_ordered = true;
-        self.queue.skipped_changes.clear();
-        Ok(())
-    }
-
-    async fn list_unjournaled(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
-        let first_id = missed.unlisted.start;
-        while !missed.unlisted.is_empty() {
-            let order = PageOrder::Lsn(missed.unlisted.clone());
-            let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
-            for (_, held) in &page.messages {
-                // Skip messages from another store: the changes were applied there.
-                if held.id.0 >= first_id && !held.hold.has_origin() {
-                    missed.add(held);
-                }
-            }
-            missed.unlisted.start = page.next.map_or(missed.unlisted.end, |(_, lsn)| lsn.0 + 1);
-        }
         Ok(())
     }
 
@@ -189,12 +179,6 @@ impl Worker {
             }
         };
         let mut pass = Pass { last: view.last.clone(), ..Pass::default() };
-        if !missed.is_ordered {
-            for (change, at) in self.queue.skipped_changes.all() {
-                let age_ms = i64::try_from(since_boot().saturating_sub(at).as_millis())?;
-                missed.select(change, self.context.wall_ms() - age_ms, &mut pass.actions);
-            }
-        }
         let own = view.header().filter(|header| self.is_writer(header));
         let mut owned_until_ms = own.map_or(EpochMs::MIN, |header| header.delivered_until_ms());
         while let Some(page) = self.read_at(connection, view.next).await? {
@@ -225,6 +209,52 @@ impl Worker {
         }
         Ok(Pass { is_incomplete: true, ..pass })
     }
+}
+
+/// Finds and changes the unjournaled messages of one queue in the store.
+pub(in crate::journal) struct ChangeApplier<'a> {
+    pub(in crate::journal) context: &'a JournalContext,
+    pub(in crate::journal) queue: &'a Queue,
+}
+
+impl ChangeApplier<'_> {
+    /// Applies the changes that this proxy has seen while its lookups skipped the queue. It needs no
+    /// connection, so they are on disk before the outage ends.
+    pub(in crate::journal) async fn apply_skipped_changes(&self) -> anyhow::Result<()> {
+        let started = since_boot();
+        let skipped = self.queue.skipped_changes.lock().clone();
+        if skipped.changes.is_empty() {
+            return Ok(());
+        }
+        self.context.store().sync().await?;
+        let first = skipped.first_lsn.max(self.queue.outbox.lock().protected().end);
+        let mut missed = MissedChanges::from_base(first..self.queue.outbox.lock().stored_end());
+        self.list_unjournaled(&mut missed).await?;
+        let mut pass = Pass::default();
+        for (change, at) in &skipped.changes {
+            let age_ms = i64::try_from(since_boot().saturating_sub(*at).as_millis())?;
+            missed.select(*change, self.context.wall_ms() - age_ms, &mut pass.actions);
+        }
+        self.apply_pass(&missed, pass).await?;
+        self.queue.skipped_changes.lock().changes.retain(|(_, at)| *at >= started);
+        Ok(())
+    }
+
+    async fn list_unjournaled(&self, missed: &mut MissedChanges) -> anyhow::Result<()> {
+        let first_id = missed.unlisted.start;
+        while !missed.unlisted.is_empty() {
+            let order = PageOrder::Lsn(missed.unlisted.clone());
+            let page = self.context.store().list(&self.queue.lane_broker, order, false).await?;
+            for (_, held) in &page.messages {
+                // Skip messages from another store: the changes were applied there.
+                if held.id.0 >= first_id && !held.hold.has_origin() {
+                    missed.add(held);
+                }
+            }
+            missed.unlisted.start = page.next.map_or(missed.unlisted.end, |(_, lsn)| lsn.0 + 1);
+        }
+        Ok(())
+    }
 
     async fn apply_pass(&self, missed: &MissedChanges, mut pass: Pass) -> anyhow::Result<()> {
         if pass.is_incomplete && !missed.is_ordered {
@@ -250,8 +280,8 @@ impl Worker {
         }
         let unclear = pending.iter().filter(|(_, action)| *action == Action::SetAside);
         let unclear = unclear.map(|(found, _)| found.held.clone()).collect();
-        let unclear = self.read_bodies(unclear).await?;
-        self.context.set_aside(&self.queue, unclear, SET_ASIDE_CAUSE).await?;
+        let unclear = self.context.read_bodies(unclear).await?;
+        self.context.set_aside(self.queue, unclear, SET_ASIDE_CAUSE).await?;
         let changes = pending.iter().map(|(found, action)| self.apply_action(found, *action));
         try_join_all(changes).await?;
         let messages = pending.len();

@@ -13,6 +13,7 @@ use crate::store::BrokerTotals;
 impl Worker {
     /// Applies the operator's requests that do not need the broker.
     pub(super) async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
+        self.applier().apply_skipped_changes().await?;
         let claim = match phase {
             Phase::Claimed(claim) => claim,
             Phase::Standby(standby) => return self.stand_by_offline(standby).await,

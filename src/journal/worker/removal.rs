@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
@@ -306,21 +306,13 @@ impl Worker {
         Ok(())
     }
 
-    pub(super) async fn read_bodies(&self, mut messages: Vec<Held>) -> anyhow::Result<Vec<Held>> {
-        for held in &mut messages {
-            let found = self.context.store().find_with_body(held.id).await?;
-            *held = found.context("a message has moved")?;
-        }
-        Ok(messages)
-    }
-
     pub(super) async fn set_aside(
         &self,
         mut messages: Vec<Held>,
         has_bodies: bool,
     ) -> anyhow::Result<()> {
         if !has_bodies {
-            messages = self.read_bodies(messages).await?;
+            messages = self.context.read_bodies(messages).await?;
         }
         let cause = "cannot tell whether the journal's new owner has these messages";
         self.context.set_aside(&self.queue, messages, cause).await

@@ -57,7 +57,7 @@ impl Replicator for BlockedJournal {
         None
     }
 
-    fn is_superseded(&self, _: &LaneKey) -> bool {
+    fn is_superseded(&self, _: &str) -> bool {
         false
     }
 

@@ -19,6 +19,7 @@ use super::world::{BROKERS, Defect, LEASE, Shared, TICK, World};
 use crate::api::journal::Replication;
 use crate::journal::service::is_in_handover;
 use crate::journal::view::takeover_timeout;
+use crate::peers::Extent;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const KEYS: usize = 8;
@@ -41,6 +42,8 @@ pub(super) enum Event {
     CutOffFromBrokers,
     /// The machine loses its way to the first broker only.
     CutOffFromOneBroker,
+    /// The same, and its proxy restarts before the link returns.
+    RestartWhileCutOff,
     FullDisk,
     /// The first broker responds with this code.
     Unreplicated(i32),
@@ -161,6 +164,9 @@ impl Run {
         self.until = self.world.now() + duration;
         tracing::info!(event = ?self.event, machine, ?duration, "injecting");
         self.inject(machine);
+        if self.event == Event::RestartWhileCutOff {
+            return self.restart_while_cut_off(machine);
+        }
         self.run_for(duration);
         if self.event.is_planned() {
             self.await_exit(machine);
@@ -172,6 +178,32 @@ impl Run {
             self.world.start_process(machine);
         }
         self.run_for(LEASE);
+    }
+
+    fn restart_while_cut_off(&mut self, machine: usize) {
+        self.until += 10 * LEASE;
+        self.inject(machine);
+        self.run_for(3 * LEASE);
+        self.world.machines[machine].process.as_mut().unwrap().begin_shutdown();
+        self.await_exit(machine);
+        if self.world.has_failed() {
+            return;
+        }
+        self.world.start_process(machine);
+        while self.world.now() < self.until + 3 * LEASE && !self.world.has_failed() {
+            self.run_for(LEASE / 2);
+            self.synchronize(machine);
+        }
+    }
+
+    /// A proxy without clients learns its peers' scopes only from its background requests.
+    fn synchronize(&self, machine: usize) {
+        let process = |at: usize| self.world.machines[at].process.as_ref().unwrap();
+        let others = (0..self.world.shared.names.len()).filter(|at| *at != machine);
+        let scopes =
+            others.map(|at| process(at).enter(|app| app.journal.scope(Extent::Names).scope));
+        let scopes = scopes.collect();
+        process(machine).enter(|app| app.journal.context.parts.peers.set_last_scopes(scopes));
     }
 
     fn restart_during_outage(&mut self, first: usize) {
@@ -245,7 +277,7 @@ impl Run {
                 shared.state.lock().cut_until[machine] = until;
             }
             Event::CutOffFromBrokers => shared.state.lock().cut_until[machine] = until,
-            Event::CutOffFromOneBroker => {
+            Event::CutOffFromOneBroker | Event::RestartWhileCutOff => {
                 shared.state.lock().link_cut_until.insert((machine, BROKERS[0].to_owned()), until);
             }
             Event::FullDisk => shared.state.lock().full_until[machine] = until,

@@ -111,18 +111,43 @@ fn a_name_server_is_found_although_its_first_address_drops_packets() {
     test.apply(A, "replace");
 }
 
-#[test]
-fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies() {
+/// A pair with two brokers. Only `a` reaches `broker-a` through the returned link.
+fn pair_with_link() -> (Test, Forwarder, impl Sized) {
     let mut test = Test::with_journals(Setup::default());
     let other = Model::start(Setup::default());
     other.create_topic(TOPIC);
     test.broker.add_broker(&other);
-    // Only `a` reaches `broker-a` through this link.
     let link = Forwarder::to(test.broker.address());
     let namesrv = Forwarder::to(test.broker.namesrv());
     namesrv.replace(test.broker.address(), link.address);
     test.group.members[A].settings.upstream = namesrv.address.to_string();
     test.group.start_pair();
+    (test, link, (other, namesrv))
+}
+
+#[test]
+fn a_cancel_that_a_cut_has_interrupted_is_confirmed_after_the_takeover() {
+    let (mut test, link, _servers) = pair_with_link();
+    test.apply(A, "replace");
+    link.switch(None);
+    test.send(B, &named(NAME, "cancel", 0));
+    test.group.await_owner(B, A);
+    test.apply(B, "cancel");
+
+    test.group.stop(A);
+    test.group.start(A);
+    let owns_other =
+        || test.group.own_queues(A).iter().any(|it| it["role"] == "owner").then_some(());
+    poll_until(TIMEOUT, || "the handback on broker-b".into(), owns_other);
+    let last = test.apply(B, "replace");
+    link.switch(Some(test.broker.address().to_string()));
+    test.group.await_pair();
+    test.finish(&[&last]);
+}
+
+#[test]
+fn a_proxy_that_is_cut_off_from_one_broker_does_not_answer_from_its_stale_copies() {
+    let (mut test, link, _servers) = pair_with_link();
     let first = test.apply(A, "replace");
     let pending = named("other", "replace", HOUR);
     test.accept(A, &pending);

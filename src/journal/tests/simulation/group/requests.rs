@@ -187,7 +187,8 @@ impl Proxy {
     /// Returns whether every match has completed in time.
     async fn withdraw(&self, change: &Change) -> bool {
         let queues = &self.app.journal.queues;
-        let selects = |hold: &Hold| change.selects(hold) && !queues.is_superseded(&hold.lane);
+        let selects =
+            |hold: &Hold| change.selects(hold) && !queues.is_superseded(&hold.lane.broker);
         let mut open = BTreeSet::new();
         {
             let directory = self.app.store.disk.directory.lock();
