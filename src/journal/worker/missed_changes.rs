@@ -107,6 +107,8 @@ impl Worker {
         connection: &Connection,
         unjournaled_from: u64,
     ) -> anyhow::Result<()> {
+        // First, because a reschedule moves its message to the end of the log.
+        self.applier().apply_skipped_changes().await?;
         if self.missed_changes.is_none() && self.queue.is_own() {
             let own = self.view.last.as_ref().filter(|last| claim.is_own_entry(&last.header));
             let own = own.unwrap_or(&claim.state.last).clone();
@@ -129,12 +131,12 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<()> {
         let started = since_boot();
-        self.applier().apply_skipped_changes().await?;
         if let Some(mut missed) = self.missed_changes.take() {
             let result = self.run_pass(&mut missed, connection).await;
             self.missed_changes = Some(missed);
             result.context("cannot apply the changes from a takeover")?;
         }
+        self.applier().apply_skipped_changes().await?;
         self.queue.outbox.lock().deliver_unjournaled_until(started + self.context.settings.lease);
         Ok(())
     }

@@ -325,8 +325,7 @@ fn a_stop_ends_the_pending_requests_of_consumers() {
             if language == "JAVA" {
                 assert_eq!(read_frame(&mut client), is_balanced.then(String::new));
             } else {
-                // The close has arrived with the response.
-                client.set_nonblocking(true).unwrap();
+                // An ordinary close follows the response, not a later reset.
                 assert_eq!(client.read(&mut [0]).unwrap(), 0);
             }
         }

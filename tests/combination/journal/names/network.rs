@@ -16,7 +16,7 @@ use crate::journal::{A, B, Side, TOPIC};
 use crate::model::Model;
 use crate::raw_http;
 use crate::runner::TIMEOUT;
-use crate::scenario::{HOUR, Setup};
+use crate::scenario::{HOUR, Kind, Setup};
 use crate::wire::response::OK;
 
 const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -129,10 +129,13 @@ fn pair_with_link() -> (Test, Forwarder, impl Sized) {
 fn a_cancel_that_a_cut_has_interrupted_is_confirmed_after_the_takeover() {
     let (mut test, link, _servers) = pair_with_link();
     test.apply(A, "replace");
+    let [old, new] = ["replace", "keep"].map(|mode| named("other", mode, HOUR));
+    test.accept(A, &old);
     link.switch(None);
-    test.send(B, &named(NAME, "cancel", 0));
+    test.sender.send(B, Kind::Batch, &[NAME, "other"].map(|name| named(name, "cancel", 0)));
     test.group.await_owner(B, A);
     test.apply(B, "cancel");
+    let kept = if test.accept(B, &new).remark.contains("kept") { &old } else { &new };
 
     test.group.stop(A);
     test.group.start(A);
@@ -142,7 +145,7 @@ fn a_cancel_that_a_cut_has_interrupted_is_confirmed_after_the_takeover() {
     let last = test.apply(B, "replace");
     link.switch(Some(test.broker.address().to_string()));
     test.group.await_pair();
-    test.finish(&[&last]);
+    test.finish(&[kept, &last]);
 }
 
 #[test]
