@@ -262,9 +262,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: corrupt or missing data was found on disk"
           description: >-
-            The log names the file. Stop the proxy, run `rocketmq-timer-proxy verify`, and move the
-            data directory to another disk. With a journal, start on an empty directory there, which
-            recovers the journaled messages. Keep the old one, which may have others.
+            The log names the file. Without a journal, first run `rocketmq-timer-proxy evacuate` to a
+            proxy on another disk. Then restart on an empty directory on a sound disk; a journal
+            recovers its messages there. Keep the old directory, which may have others.
       - alert: TimerProxyWrongCluster
         expr: rocketmq_timer_proxy:cause{code="wrong-cluster"}
         for: 1m

@@ -157,9 +157,9 @@ condition_codes! {
     Damage = "damage" {
         severity: Page,
         title: "Corrupt records were found on disk",
-        remedy: "The log names the file. Stop the proxy, run `verify`, and move the data \
-             directory to another disk. With a journal, start on an empty directory there, which \
-             recovers the journaled messages. Keep the old one, which may have others.",
+        remedy: "The log names the file. Without a journal, first `evacuate` the messages to a \
+             proxy on another disk. Then restart on an empty directory on a sound disk; a journal \
+             recovers its messages there. Keep the old directory, which may have others.",
     }
     SlotsSetAside = "slots-set-aside" {
         severity: Page,

@@ -131,11 +131,14 @@ fn corruption_before_the_first_scrape() {
     start_damaged(&mut test);
     test.expect("TimerProxyDamage page damage");
     test.expect_messages(0, 3);
+    test.hold_everywhere(HOUR);
+    test.start(B);
+    let target = test.proxies[B].take().unwrap();
+    let output = test.command(A, &["evacuate", "--to", &target.admin]);
+    assert_eq!(Endpoint::of(&target).api("GET", "status", "").json()["pending"], 3, "{output}");
     test.proxy(A).terminate();
     assert!(test.proxies[A].take().unwrap().exit_within(TIMEOUT).success());
-    let moved = test.path(A, "moved");
-    fs::rename(&test.settings[A].data_dir, &moved).unwrap();
-    test.settings[A].data_dir = moved;
+    test.settings[A].data_dir = test.path(A, "empty");
     test.start(A);
     test.expect_recovery();
     test.expect_messages(0, 3);
