@@ -24,8 +24,8 @@ def order_paid(order_id: str) -> None:
 
 
 def send(body: str, properties: dict[str, str]) -> None:
-    """Retries for 45 s, which outlasts a takeover."""
-    deadline = time.time() + 45
+    """Retries for 60 s, which outlasts a takeover."""
+    deadline = time.time() + 60
     if properties.get("SCHEDULE_MODE") != "cancel":
         if "__STARTDELIVERTIME" not in properties:
             raise ValueError("set __STARTDELIVERTIME")
