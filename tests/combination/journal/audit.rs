@@ -108,10 +108,12 @@ impl Group {
         if copies.iter().any(|copy| content(copy) != content(record)) {
             report.add(Violation::Altered, &details);
         }
-        // A broker commits an overdue transaction as often as it is told to. A commit that was on
-        // disk but not journaled is held again by the proxy that gets the check-back.
+        // A broker commits an overdue transaction as often as it is told to, and that leaves no
+        // record at a proxy. A commit that was on disk but not journaled is held again by the proxy
+        // that gets the check-back.
         let is_repeated_commit = was_reported_again
-            && (self.may_repeat_commits || copies.iter().all(|it| it.sys_flag & COMMITTED != 0));
+            && (self.may_repeat_commits
+                || copies.iter().rev().skip(1).all(|it| it.sys_flag & COMMITTED != 0));
         for repeated in &times[..times.len().saturating_sub(1)] {
             match self.faults.iter().find(|fault| fault.contains(repeated)) {
                 Some(fault) => {

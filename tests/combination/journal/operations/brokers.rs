@@ -184,7 +184,9 @@ fn a_slave_replaces_its_lost_master() {
     site.expected_conditions.clear();
     site.start_pair();
     site.event("a master is lost, and its slave is promoted", |site| {
+        let start_ms = now_ms();
         site.servers.kill(master);
+        site.group.note_fault(start_ms);
         site.servers.stop(slave);
         site.servers.nodes[slave].settings = MASTER.into();
         site.servers.start(&[slave]);
@@ -192,6 +194,7 @@ fn a_slave_replaces_its_lost_master() {
         std::fs::remove_dir_all(&site.servers.nodes[master].store).unwrap();
         site.servers.nodes[master].settings = SLAVE.into();
         site.servers.start(&[master]);
+        site.await_standbys();
         site.hold_everywhere();
         site.restart_both(Disk::Empty);
     });
