@@ -26,6 +26,8 @@ use crate::wire::{ONE_WAY, Packet, request};
 const NONE: i64 = 0;
 /// A route refresh, the detection of the fault, and a client's timeout.
 const ROUTE_REFRESH: i64 = 45;
+/// This client refreshes its routes on the thread that sends heartbeats to the silent proxy.
+const PYTHON_ROUTE_REFRESH: i64 = 60;
 const UNHEALTHY_PROXY: i64 = 40;
 const SINGLE_ADDRESS: i64 = 12;
 /// A proxy that is down for good.
@@ -172,6 +174,8 @@ fn three_proxies() {
         site.servers.stop(1);
         site.servers.start(&[1]);
     });
+    // Until their next refresh, clients have routes without that broker.
+    last(35);
     site.event_leaving("a machine drops all packets", ROUTE_REFRESH, WITHOUT_PEER, |site| {
         site.silence(C);
         last(50);

@@ -16,6 +16,7 @@ use test_support::tmpfs::Tmpfs;
 use super::consumers::Receipts;
 use super::network::Network;
 use super::requests::{self, Failures, Request};
+use super::{PYTHON_ROUTE_REFRESH, ROUTE_REFRESH};
 use crate::child_guard::{ChildGuard, now_ms, poll_until, tail};
 use crate::cluster::{from_env, scratch_dir};
 use crate::journal::operations::claims::rows;
@@ -36,6 +37,8 @@ const JAVA_NAMES: [&str; 3] = ["java4", "orderly", "java5"];
 const PLANNED_WAIT_S: i64 = 25;
 /// A pull that a silent proxy has received times out after 30 s, and is repeated after a pause.
 const PULL_TIMEOUT_S: i64 = 35;
+/// That client fails a send while another thread connects, also without a proxy.
+const PYTHON_CONNECT_FAILURES: usize = 2;
 /// They say nothing about the event: the brokers have no slave, and a failed send is remembered.
 const HARMLESS_CONDITIONS: [&str; 2] = ["journal-not-replicated", "sends-rejected"];
 
@@ -354,9 +357,11 @@ impl Deployment {
         );
         self.violations.extend(remaining.map(|condition| format!("{name}: {condition} remains")));
         self.audit_consumers(name, limit_s, &period, &requests);
-        if [sends, go, python, named, cancels]
-            .iter()
-            .any(|it| it.failed > 0 && it.window_ms >= limit_s * 1_000)
+        let exceeds =
+            |it: &Failures, limit_s: i64| it.failed > 0 && it.window_ms >= limit_s * 1_000;
+        let python_limit_s = if limit_s == ROUTE_REFRESH { PYTHON_ROUTE_REFRESH } else { limit_s };
+        if [sends, go, named, cancels].iter().any(|it| exceeds(it, limit_s))
+            || (python.failed > PYTHON_CONNECT_FAILURES && exceeds(&python, python_limit_s))
         {
             self.report_failures(name, &requests);
         }
