@@ -142,6 +142,13 @@ impl Group {
 
     /// Makes the proxies peers and each other's standby, and starts them.
     fn start_pair(&mut self) {
+        self.start_unready_pair();
+        // A new standby cannot take over before it has read its peer's backfill.
+        let are_ready = || (!self.waits_for_journal(A) && !self.waits_for_journal(B)).then_some(());
+        poll_until(TIMEOUT, || "both journals to be ready".into(), are_ready);
+    }
+
+    fn start_unready_pair(&mut self) {
         for (side, other) in [(A, B), (B, A)] {
             let peers = format!("--peers={}", self.members[other].endpoint.admin);
             self.flags(side).extend([peers, format!("--standby-for={}", NAMES[other])]);

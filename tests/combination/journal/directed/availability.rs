@@ -131,7 +131,7 @@ fn a_third_proxy_needs_no_restart_of_the_others() {
 fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
     let mut test = Test::new(Setup::default());
     test.group.members[A].settings.min_free = "1TiB".into();
-    test.group.start_pair();
+    test.group.start_unready_pair();
     let mut connection = TcpStream::connect(&test.group.members[A].endpoint.namesrv).unwrap();
     // An idle connection would last for two minutes.
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();

@@ -192,7 +192,7 @@ fn pair_with_paused_backfill() -> Test {
     test.group.stop(A);
     *test.group.flags(A) = flags;
     test.broker.configure(|it| it.disk_usage = 0.87);
-    test.group.start_pair();
+    test.group.start_unready_pair();
     test.group.await_problem(B, A, "has not written all of its earlier messages");
     assert!(test.group.waits_for_journal(B));
     test
