@@ -7,6 +7,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
+use super::stamp_bound::is_in_future;
 use super::table::{NameGuard, Progress, Stamper};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
@@ -112,7 +113,7 @@ impl NamedSend {
     fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
         let is_overtaken = |(name, before): (&NameGuard, &Stamp)| {
             let stamp = name.floor();
-            let is_later = i64::try_from(stamp.time / 1_000).is_ok_and(|ms| ms > self.arrival_ms);
+            let is_later = is_in_future(stamp.time, self.arrival_ms);
             stamp != *before && stamp.store != store && is_later
         };
         match self.names.iter().zip(&self.floors).any(is_overtaken) {

@@ -13,7 +13,7 @@ use crate::clock::EpochMs;
 use crate::dispatch::override_store::OverrideStore;
 use crate::journal::Journal;
 
-/// How far the bound is ahead of the saved stamp. One stamp is saved in this time.
+/// How far the bound is ahead of the saved stamp. Stamps within it need no write.
 const LEAD_US: u64 = 10_000_000;
 
 pub(super) struct StampBound {
@@ -39,10 +39,10 @@ impl StampBound {
         self.save(stamp.time).await
     }
 
-    /// Makes `time` the saved stamp, unless a later one is.
+    /// Saves `time`, unless a later stamp is saved. Zero means that there was no half message.
     pub(super) async fn save(&self, time: u64) -> Result<(), String> {
         let bound = time.saturating_add(LEAD_US);
-        if bound <= self.overrides.snapshot().half_stamp_bound.max(LEAD_US) {
+        if time == 0 || bound <= self.overrides.snapshot().half_stamp_bound {
             return Ok(());
         }
         let saved = self
