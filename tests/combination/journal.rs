@@ -144,8 +144,7 @@ impl Group {
     fn start_pair(&mut self) {
         self.start_unready_pair();
         // A new standby cannot take over before it has read its peer's backfill.
-        let are_ready = || (!self.waits_for_journal(A) && !self.waits_for_journal(B)).then_some(());
-        poll_until(TIMEOUT, || "both journals to be ready".into(), are_ready);
+        [A, B].into_iter().for_each(|side| self.await_journal_readiness(side));
     }
 
     fn start_unready_pair(&mut self) {
@@ -276,6 +275,13 @@ impl Group {
         poll_until(TIMEOUT, || "/ready".into(), ready).json()["missing"]
             .to_string()
             .contains("journal")
+    }
+
+    /// A new directory must also have read its peers' queues to their ends.
+    #[track_caller]
+    fn await_journal_readiness(&self, at: Side) {
+        let is_ready = || (!self.waits_for_journal(at)).then_some(());
+        poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
     }
 
     fn logs(&self) -> String {

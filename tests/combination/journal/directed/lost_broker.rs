@@ -158,7 +158,7 @@ fn the_copies_of_a_dropped_queue_survive_a_rolling_update_on_empty_disks() {
     test.group.lose(A);
     test.group.start(A);
     test.drop_first_queue(A);
-    test.await_journal_readiness(A);
+    test.group.await_journal_readiness(A);
     test.group.stop(B);
     assert!(set_aside(&test, A).contains(test.producer.messages[message].record.key()));
     test.await_status(A, "import --again");

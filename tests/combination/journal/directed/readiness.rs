@@ -70,7 +70,7 @@ fn a_new_standby_waits_for_a_frozen_owner_whose_broker_has_lost_its_store() {
     assert!(test.group.waits_for_journal(B));
 
     test.group.process(A).signal(Signal::CONT);
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     assert_eq!(test.group.journal(B, A)["copies"], 1);
     test.group.lose(A);
     test.group.await_owner(B, A);
@@ -82,7 +82,7 @@ fn the_first_proxy_of_an_installation_is_ready_before_its_peer_starts() {
     let mut test = Test::quick();
     test.configure_pair(&[]);
     test.start_owner();
-    test.await_journal_readiness(A);
+    test.group.await_journal_readiness(A);
     test.send(A, OK);
 }
 
@@ -91,8 +91,8 @@ fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled()
     let mut test = Test::quick();
     test.configure_pair(&["--wait-for-peers"]);
     test.start_both();
-    test.await_journal_readiness(A);
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(A);
+    test.group.await_journal_readiness(B);
     test.hold();
     test.group.lose(B);
     test.group.crash(A);
@@ -103,7 +103,7 @@ fn with_wait_for_peers_a_stopped_peer_delays_readiness_until_that_is_overruled()
     assert!(test.group.waits_for_journal(B));
 
     test.overrule_wait(B, A);
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_new_standby_waits_for_a_broker_without_a_master_while_its_peer_has_messages
     }
     test.group.members[B].settings.upstream = test.broker.namesrv();
     test.group.start(B);
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     assert_eq!(test.group.journal(B, A)["copies"], 1);
 }
 
@@ -135,7 +135,7 @@ fn the_printed_takeovers_end_the_wait_for_a_broker_without_a_master() {
         let problems = queue["problems"].to_string();
         test.run_command(B, problems.split('`').find(|it| it.starts_with(start)).unwrap());
     }
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     assert_eq!(test.group.journal(A, A)["messages"], 1);
     assert_eq!(test.deliveries(0), 0);
 }
@@ -149,7 +149,7 @@ fn two_new_directories_do_not_wait_for_a_broker_without_a_master() {
         test.group.start(side);
     }
     for side in [A, B] {
-        test.await_journal_readiness(side);
+        test.group.await_journal_readiness(side);
     }
 }
 
@@ -176,7 +176,7 @@ fn a_new_directory_waits_while_its_peer_has_set_its_lost_messages_aside() {
 
     test.restore_set_aside(A, message);
     test.run_remedy(B, "journal --acknowledge-loss b");
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     test.deliver(A, message);
 }
 
@@ -204,7 +204,7 @@ fn the_printed_command_ends_the_wait_for_the_backfill_of_a_lost_disk() {
     test.group.lose(A);
     test.group.await_owner(B, A);
     test.run_remedy(B, "journal --force-takeover a");
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     assert!((0..4).all(|it| test.deliveries(it) == 0));
 }
 
@@ -217,7 +217,7 @@ fn a_new_standby_waits_for_the_backfill_of_its_peer() {
 
     test.group.process(A).signal(Signal::CONT);
     test.broker.configure(|it| it.disk_usage = 0.5);
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
     test.group.await_pair();
     test.group.await_journal(B, A, |it| it["copies"] == 4);
 }

@@ -37,13 +37,6 @@ impl Test {
         flags.push(format!("{flag}={value}"));
     }
 
-    /// A new directory must also have read its peers' queues to their ends.
-    #[track_caller]
-    pub(super) fn await_journal_readiness(&self, at: Side) {
-        let is_ready = || (!self.group.waits_for_journal(at)).then_some(());
-        poll_until(TIMEOUT, || "the journal to be ready".into(), is_ready);
-    }
-
     pub(super) fn status(&self, at: Side) -> String {
         self.group.api(at, "GET", "status", "").body
     }
@@ -119,7 +112,7 @@ fn a_proxy_that_cannot_read_its_queue_is_not_ready() {
     assert!(!test.status(A).contains(NOTHING_LOST));
     test.force_takeover();
     test.group.await_owner(A, A);
-    test.await_journal_readiness(A);
+    test.group.await_journal_readiness(A);
 }
 
 #[test]
@@ -159,7 +152,7 @@ fn an_empty_disk_reports_the_queue_of_an_unlisted_broker_until_it_returns() {
     test.await_problem(A, "broker-a", "journal --drop a --broker broker-a");
     assert_eq!(test.producer.try_cancel(A, By::Id, message), "undecided");
     assert!(!test.status(A).contains(NOTHING_LOST));
-    test.await_journal_readiness(A);
+    test.group.await_journal_readiness(A);
     assert_eq!(test.group.api(A, "POST", "journal/retire?name=a", "").status, 409);
 
     test.group.stop(A);
@@ -232,7 +225,7 @@ fn another_teams_cluster_does_not_matter() {
     assert_eq!(test.producer.cancel(A, By::RecallHandle, recalled), "never");
     test.await_only_queue(A, "broker-a");
     test.await_not_found(A);
-    test.await_journal_readiness(A);
+    test.group.await_journal_readiness(A);
 
     test.group.await_journal(B, A, |it| it["copies"] == 1);
     test.group.lose(A);

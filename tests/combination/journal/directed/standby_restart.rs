@@ -118,5 +118,5 @@ fn a_new_standby_is_not_ready_while_only_its_peer_has_some_messages() {
 
     test.broker.configure(|it| it.disk_usage = 0.5);
     test.group.await_journal(B, A, |it| it["copies"] == 4 && it["problems"][0].is_null());
-    test.await_journal_readiness(B);
+    test.group.await_journal_readiness(B);
 }
