@@ -119,7 +119,10 @@ fn the_remedy_of_an_import_resends_only_the_chosen_messages() {
     let remedy = host.expect("import backup", 0, "copy only their lines to a new file");
     let trailer = remedy.split_once("append the line ").unwrap().1.split(", and").next().unwrap();
     let line = export.lines().find(|it| it.contains("restored")).unwrap();
-    host.write("chosen", format!("{line}\n{}\n", trailer.replace("COUNT", "1")));
+    let trailer = trailer.replace("COUNT", "1");
+    host.write("chosen", format!("{line}\n"));
+    host.expect("send --from chosen", 1, &format!("append {trailer}"));
+    host.write("chosen", format!("{line}\n{trailer}\n"));
     host.expect("send --from chosen", 0, "1 sent");
     let list = host.expect("list", 0, "restored");
     assert_eq!((list.matches("kept").count(), list.contains("dropped")), (1, false), "{list}");
