@@ -98,7 +98,7 @@ impl Failover {
             return Ok(());
         }
         timeout(NEXT_POLL_DELAY, self.collect_long_polls(client)).await.unwrap_or(Ok(()))?;
-        // C++ clients before 2.0 repeat a poll at once. They use a new connection for it only if
+        // C++ clients up to 1.2.4 repeat a poll at once. They use a new connection for it only if
         // the close arrives in the same packet as the response.
         SockRef::from(client.socket()).set_tcp_cork(true)?;
         client.write_all(&self.reject_long_polls()).await?;

@@ -11,7 +11,7 @@ use crate::journal::queue::Queue;
 use crate::store::BrokerTotals;
 
 impl Worker {
-    /// Applies the operator's requests that do not need the broker.
+    /// Applies the skipped changes, and the operator's requests that do not need the broker.
     pub(super) async fn work_offline(&mut self, phase: &mut Phase) -> anyhow::Result<()> {
         self.applier().apply_skipped_changes().await?;
         let claim = match phase {

@@ -26,7 +26,7 @@ use crate::wire::{ONE_WAY, Packet, request};
 const NONE: i64 = 0;
 /// A route refresh, the detection of the fault, and a client's timeout.
 const ROUTE_REFRESH: i64 = 45;
-/// This client refreshes its routes on the thread that sends heartbeats to the silent proxy.
+/// The Python client refreshes its routes on the thread that sends heartbeats to the silent proxy.
 const PYTHON_ROUTE_REFRESH: i64 = 60;
 const UNHEALTHY_PROXY: i64 = 40;
 const SINGLE_ADDRESS: i64 = 12;

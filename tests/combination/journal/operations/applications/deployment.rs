@@ -37,7 +37,7 @@ const JAVA_NAMES: [&str; 3] = ["java4", "orderly", "java5"];
 const PLANNED_WAIT_S: i64 = 25;
 /// A pull that a silent proxy has received times out after 30 s, and is repeated after a pause.
 const PULL_TIMEOUT_S: i64 = 35;
-/// That client fails a send while another thread connects, also without a proxy.
+/// The Python client fails a send while another thread connects, also without a proxy.
 const PYTHON_CONNECT_FAILURES: usize = 2;
 /// They say nothing about the event: the brokers have no slave, and a failed send is remembered.
 const HARMLESS_CONDITIONS: [&str; 2] = ["journal-not-replicated", "sends-rejected"];
