@@ -17,9 +17,10 @@ use super::cluster_binding::ClusterBinding;
 use super::connect_options::ConnectOptions;
 use super::known_brokers::{KnownBroker, KnownBrokers};
 use crate::metrics::Metrics;
+use crate::util::slowdown::RequestTimeout;
 
 /// How long a broker may take to show that it is still running.
-const BROKER_TIMEOUT: Duration = Duration::from_millis(500);
+const BROKER_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct NameServerCheck {
@@ -65,7 +66,8 @@ impl NameServerCheck {
         known: impl IntoIterator<Item = (String, KnownBroker)>,
     ) -> Option<String> {
         let check = async |(address, broker): (String, KnownBroker)| {
-            let is_running = timeout(BROKER_TIMEOUT, self.is_running(&address, &broker)).await;
+            let is_running =
+                timeout(BROKER_TIMEOUT.get(), self.is_running(&address, &broker)).await;
             matches!(is_running, Ok(Ok(true))).then_some(address)
         };
         let checks: FuturesUnordered<_> = known.into_iter().map(check).collect();
@@ -74,7 +76,7 @@ impl NameServerCheck {
 
     async fn is_running(&self, address: &str, known: &KnownBroker) -> Result<bool, UpstreamError> {
         // These limits exceed that of the caller, so a timeout does not close a shared connection.
-        let limit = BROKER_TIMEOUT * 2;
+        let limit = BROKER_TIMEOUT.get() * 2;
         if let Some(client) = known.connection.as_ref().filter(|it| it.is_open()) {
             return client.read_broker_config(limit).await.map(|_| true);
         }

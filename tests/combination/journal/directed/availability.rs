@@ -36,6 +36,12 @@ impl Test {
     fn route_at(&self, at: Side) -> Option<String> {
         broker_address(&self.group.members[at].endpoint.namesrv, TOPIC)
     }
+
+    /// A proxy's route may still name its peer just after it has become ready.
+    fn address_of(&self, side: Side) -> Option<String> {
+        let address = || self.group.members[side].endpoint.broker_address(TOPIC, None);
+        Some(poll_until(TIMEOUT, || "a route".into(), address))
+    }
 }
 
 #[test]
@@ -138,12 +144,10 @@ fn a_proxy_below_its_minimum_of_free_space_sends_its_clients_away() {
     let read = connection.read(&mut [0]).map_err(|err| err.kind());
     assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
     // C++ and Python clients connect to the same name server again.
-    let of_b = test.route_at(B);
-    assert!(of_b.is_some());
-    assert_eq!(test.route_at(A), of_b);
-    for side in [A, B] {
-        assert_eq!(test.route_for_go(side), of_b);
-    }
+    let of_b = test.address_of(B);
+    let routes = || [test.route_at(A), test.route_for_go(A), test.route_for_go(B)];
+    let name_b = || routes().iter().all(|it| *it == of_b).then_some(());
+    poll_until(TIMEOUT, || format!("{:?}", routes()), name_b);
 }
 
 #[test]
@@ -154,11 +158,11 @@ fn all_proxies_give_a_go_client_the_same_serving_proxy() {
         test.group.start_pair();
         let common = || test.route_for_go(A).filter(|it| test.route_for_go(B).as_ref() == Some(it));
         let route = poll_until(TIMEOUT, || "a common route".into(), common);
-        let is_of_a = (test.route_at(A) == Some(route.clone())) == flag.ends_with("false");
+        let is_of_a = test.address_of(A) == Some(route);
         let (named, other) = if is_of_a { (A, B) } else { (B, A) };
         test.group.crash(named);
         let own =
-            || test.route_for_go(other).filter(|it| Some(it) == test.route_at(other).as_ref());
+            || test.route_for_go(other).filter(|it| Some(it) == test.address_of(other).as_ref());
         poll_until(TIMEOUT, || "the survivor's route".into(), own);
     }
 }
@@ -167,7 +171,7 @@ fn all_proxies_give_a_go_client_the_same_serving_proxy() {
 fn a_group_lists_a_consumer_that_has_moved_once() {
     let list = |test: &Test| {
         let mut client =
-            Client::connect(&test.route_at(A).unwrap(), Transactions::default()).unwrap();
+            Client::connect(&test.address_of(A).unwrap(), Transactions::default()).unwrap();
         let request = Packet::new(request::CONSUMER_LIST, &[("consumerGroup", "shop")]);
         text(&client.call(request, TIMEOUT).unwrap().body)
     };
@@ -199,7 +203,8 @@ fn a_group_gets_its_first_account_one_proxy_at_a_time() {
     test.group.lose(B);
     [A, B].into_iter().for_each(|side| test.group.start(side));
     test.group.await_pair();
-    assert_eq!(test.group.api(A, "GET", "status", "").json()["pending"], 4);
+    let status = || test.group.api(A, "GET", "status", "").json();
+    poll_until(TIMEOUT, || status().to_string(), || (status()["pending"] == 4).then_some(()));
     test.finish();
 }
 
@@ -208,8 +213,7 @@ fn routes_name_a_peer_while_it_serves() {
     let mut test = Test::new(Setup::default());
     test.group.flags(A).push("--route-to-peer".into());
     test.group.start_pair();
-    let of_b = test.route_at(B);
-    assert!(of_b.is_some());
+    let of_b = test.address_of(B);
     poll_until(TIMEOUT, || "the route to b".into(), || (test.route_at(A) == of_b).then_some(()));
     test.group.crash(B);
     poll_until(TIMEOUT, || "the route to a".into(), || (test.route_at(A) != of_b).then_some(()));
@@ -218,11 +222,15 @@ fn routes_name_a_peer_while_it_serves() {
 
 #[test]
 fn the_first_route_of_a_starting_proxy_names_its_peer() {
-    let mut test = Test::pair();
+    let mut test = Test::new(Setup::default());
     test.group.flags(A).push("--route-to-peer".into());
+    test.group.start_pair();
+    // Its peers learn a little later that a proxy is ready.
+    let names_b = || (test.route_at(A) == test.address_of(B)).then_some(());
+    poll_until(TIMEOUT, || "the route to b".into(), names_b);
     test.group.stop(A);
     test.group.await_owner(B, A);
-    let (namesrv, of_b) = (test.group.members[A].endpoint.namesrv.clone(), test.route_at(B));
+    let (namesrv, of_b) = (test.group.members[A].endpoint.namesrv.clone(), test.address_of(B));
     let first = std::thread::spawn(move || {
         poll_until(TIMEOUT, || "a route".into(), || broker_address(&namesrv, TOPIC))
     });
@@ -239,10 +247,13 @@ fn a_proxy_is_not_ready_while_only_its_peer_has_a_name_server() {
         link
     });
     test.group.start_pair();
-    let ready =
-        || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "").unwrap();
+    let ready = || raw_http::request(&test.group.members[A].endpoint.admin, "GET", "/ready", "");
     let await_status = |status| {
-        poll_until(2 * TIMEOUT, || ready().body, || (ready().status == status).then_some(()))
+        poll_until(
+            2 * TIMEOUT,
+            || format!("status {status}"),
+            || ready().filter(|it| it.status == status),
+        );
     };
     await_status(200);
     links[A].switch(None);
@@ -300,10 +311,15 @@ fn a_stop_ends_the_pending_requests_of_consumers() {
             // The consumers must move long before it ends.
             test.group.flags(A).push("--lame-duck=1h".into());
         }
+        for side in [A, B] {
+            // A lapsed lease would close the connections too.
+            test.group.flags(side).retain(|flag| !flag.starts_with("--journal-lease"));
+            test.group.flags(side).push("--journal-lease=20s".into());
+        }
         test.group.start_pair();
         test.broker.inject(&[LITE_PULL], Fault::DropRequest);
         let clients = ["JAVA", "GO"].map(|language| {
-            let mut client = TcpStream::connect(test.route_at(A).unwrap()).unwrap();
+            let mut client = TcpStream::connect(test.address_of(A).unwrap()).unwrap();
             client.set_read_timeout(Some(TIMEOUT)).unwrap();
             write_request(&mut client, request::CONSUMER_LIST, language);
             read_frame(&mut client).unwrap();

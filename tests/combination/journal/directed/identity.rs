@@ -215,7 +215,7 @@ fn another_clusters_name_server_is_not_believed_at_the_address_of_ours() {
 fn proxies_of_two_clusters_do_not_become_peers() {
     let older = from_env("ROCKETMQ_TIMER_PROXY_TEST_RELEASED_0CD96F6");
     for production_binary in [None, Some(older)] {
-        let (mut test, staging) = (Test::quick(), other_cluster());
+        let (mut test, staging) = (Test::new(Setup::default()), other_cluster());
         let production = &mut test.group.members[A];
         if let Some(binary) = production_binary {
             production.settings.binary = binary;
@@ -260,7 +260,7 @@ fn an_older_stranger_is_no_peer_while_its_name_server_cannot_be_asked() {
 
 #[test]
 fn an_older_stranger_that_could_not_be_reached_does_not_stay_a_peer() {
-    let (mut test, staging) = (Test::quick(), other_cluster());
+    let (mut test, staging) = (Test::new(Setup::default()), other_cluster());
     let [own, theirs] = [A, B].map(|side| test.group.members[side].endpoint.admin.clone());
     test.group.flags(A).push(format!("--peers={own}"));
     test.start_owner();
@@ -301,7 +301,7 @@ fn a_web_server_gets_no_token() {
             drop(stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"));
         }
     });
-    let mut test = Test::quick();
+    let mut test = Test::new(Setup::default());
     let [tokens, token] = ["tokens", "token"].map(|it| test.group.members[A].dir.path().join(it));
     std::fs::write(&tokens, format!("operator full {TOKEN}\n")).unwrap();
     std::fs::write(&token, TOKEN).unwrap();
