@@ -19,6 +19,8 @@ pub(super) struct BatchTarget {
     pub(super) kind: BrokerKind,
     /// The name of its cluster.
     pub(super) cluster: String,
+    /// With one thread, it stores concurrent requests in order.
+    pub(super) send_threads: Option<usize>,
     /// Whether it has accepted at least one batch.
     pub(super) has_accepted_batch: bool,
 }
@@ -26,7 +28,9 @@ pub(super) struct BatchTarget {
 impl BatchTarget {
     /// Whether this still describes the broker, which may have restarted.
     pub(super) fn applies_to(&self, config: &BrokerConfig) -> bool {
-        self.kind == config.kind && supports_batches(config)
+        self.kind == config.kind
+            && self.send_threads == config.send_threads
+            && supports_batches(config)
     }
 }
 
@@ -66,6 +70,7 @@ impl BatchSupport {
             self.target = Some(Arc::new(BatchTarget {
                 kind: config.kind,
                 cluster: cluster()?,
+                send_threads: config.send_threads,
                 has_accepted_batch: false,
             }));
         }

@@ -7,9 +7,10 @@
 //!
 //! Pure functions, used by [`super::broker_worker`]. See `docs/design/dispatch.md`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch_support::BatchTarget;
 use super::forward::{self, Credentials};
@@ -72,25 +73,35 @@ pub(super) enum Combine {
     SameBornTime,
     /// Messages with any born timestamp. Used in bursts, when single sends are too slow.
     AnyBornTime,
+    /// Also messages that are not adjacent. Those with a common key keep their order.
+    AnyPosition,
 }
 
-/// Groups adjacent compatible messages, preserving their order. `target` is `None` if the broker
-/// does not support batches.
+/// Groups compatible messages. `target` is `None` if the broker does not support batches.
 pub(super) fn pack(
     messages: impl IntoIterator<Item = (SendJob, Command)>,
     target: Option<&BatchTarget>,
     combine: Combine,
 ) -> VecDeque<SendGroup> {
     let mut groups: VecDeque<SendGroup> = VecDeque::new();
+    let mut last_group_of_key = HashMap::new();
     for (job, send) in messages {
         let entry = target.and_then(|_| entry_fields(&send.header));
-        let last = groups
-            .back_mut()
-            .filter(|last| last.grant() == job.credentials.grant && last.can_add(entry, combine));
-        if let Some(last) = last {
-            last.jobs.push(job);
-            last.sends.push(send);
-            last.entries.extend(entry);
+        let (keys, mut earliest) = match combine {
+            Combine::AnyPosition => (key_hashes(&send.header), 0),
+            _ => (Vec::new(), groups.len().saturating_sub(1)),
+        };
+        for group in keys.iter().filter_map(|key| last_group_of_key.get(key)) {
+            earliest = earliest.max(*group);
+        }
+        let fits =
+            |it: &SendGroup| it.grant() == job.credentials.grant && it.can_add(entry, combine);
+        let index = (earliest..groups.len()).find(|at| fits(&groups[*at])).unwrap_or(groups.len());
+        last_group_of_key.extend(keys.into_iter().map(|key| (key, index)));
+        if let Some(group) = groups.get_mut(index) {
+            group.jobs.push(job);
+            group.sends.push(send);
+            group.entries.extend(entry);
         } else {
             groups.push_back(SendGroup {
                 jobs: vec![job],
@@ -101,6 +112,21 @@ pub(super) fn pack(
         }
     }
     groups
+}
+
+/// Whether two of the groups have messages with a common key.
+pub(super) fn share_a_key(groups: &VecDeque<SendGroup>) -> bool {
+    let mut group_of_key = HashMap::new();
+    groups.iter().enumerate().any(|(index, group)| {
+        let mut keys = group.sends.iter().flat_map(|send| key_hashes(&send.header));
+        keys.any(|key| *group_of_key.entry(key).or_insert(index) != index)
+    })
+}
+
+fn key_hashes(header: &Header) -> Vec<u64> {
+    let keys = Send::of(header).and_then(|send| send.properties().get(name::KEYS));
+    let words = keys.unwrap_or_default().split(|byte| *byte == b' ');
+    words.filter(|word| !word.is_empty()).map(xxh3_64).collect()
 }
 
 /// Reads the batch entry fields. Returns `None` if the message requires a plain send.
@@ -154,7 +180,7 @@ impl SendGroup {
     fn can_add(&self, entry: Option<EntryFields>, combine: Combine) -> bool {
         let Some((first, entry)) = self.entries.first().zip(entry) else { return false };
         first.shared == entry.shared
-            && (combine == Combine::AnyBornTime || first.born_ms == entry.born_ms)
+            && (combine != Combine::SameBornTime || first.born_ms == entry.born_ms)
     }
 
     /// The inverse of [`pack`].

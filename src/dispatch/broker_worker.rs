@@ -1,8 +1,8 @@
 //! The per-broker task that connects, reads bodies, sends requests and reports the outcomes.
 //!
 //! All I/O for a broker happens here, so a slow broker delays no other. Jobs are read in chunks and
-//! sent in arrival order. Jobs that a lane started together form a round. If a round needs several
-//! requests, each waits for the previous response. Poison message suspects are sent separately.
+//! sent in arrival order. Jobs that a lane started together form a [`SendRound`].
+//! Poison message suspects are sent separately.
 //! [`super::dispatcher`] decides what happens after an attempt.
 
 use std::collections::VecDeque;
@@ -37,12 +37,17 @@ use crate::upstream::broker_metadata::BrokersWithoutAcl;
 use crate::upstream::client::Client;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::pool::Pool;
+use crate::util::slowdown::RequestTimeout;
 
 /// Messages per disk read. Kept small because the first message waits for the whole read.
 const READ_CHUNK_MESSAGES: usize = 64;
 /// How often the master is looked up again while attempts are in flight and none completes. A
 /// frozen leader causes no error before the request timeout, and may be replaced much sooner.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Flow control counts a round as one request. So a round is pipelined only while fewer requests
+/// than this are in flight, and only after a response that took less than this time.
+const PIPELINE_BELOW_REQUESTS: usize = 128;
+const PIPELINE_BELOW_LATENCY: RequestTimeout = RequestTimeout::from_millis(100);
 
 pub(super) struct BrokerWorker<S> {
     pub(super) broker: String,
@@ -136,7 +141,7 @@ impl<S: Source> BrokerWorker<S> {
                 }
                 Some(result) = requests.next() => {
                     progressed = true;
-                    let rest = self.on_request_done(result);
+                    let rest = self.on_request_done(result, requests.len()).into_iter();
                     requests.extend(rest.map(|round| Either::Right(self.send_next(round))));
                 }
                 isolated_result = await_task(&mut isolated), if isolated.is_some() => {
@@ -321,8 +326,8 @@ impl<S: Source> BrokerWorker<S> {
         round.send_next(Arc::clone(&self.clock), self.retries.clone())
     }
 
-    /// Reports the finished jobs. Returns the round if it has more to send.
-    fn on_request_done(&mut self, result: RequestResult) -> Option<SendRound> {
+    /// Reports the finished jobs. Returns the rest of their round, in parts that run concurrently.
+    fn on_request_done(&mut self, result: RequestResult, in_flight: usize) -> Vec<SendRound> {
         let RequestResult { jobs, outcome, rest, batch_rejected_by, batch_accepted } = result;
         self.record_batch_rejection(batch_rejected_by);
         if batch_accepted {
@@ -330,11 +335,16 @@ impl<S: Source> BrokerWorker<S> {
         }
         let can_continue = outcome.lane_can_continue() && self.stopping.stage() < Stage::Draining;
         jobs.into_iter().for_each(|job| self.report(job, outcome.clone()));
-        if can_continue {
-            return (!rest.is_done()).then_some(rest);
+        if !can_continue || rest.is_done() {
+            rest.into_jobs().for_each(|job| self.report(job, SendOutcome::NotStarted));
+            return Vec::new();
         }
-        rest.into_jobs().for_each(|job| self.report(job, SendOutcome::NotStarted));
-        None
+        let has_capacity = in_flight < PIPELINE_BELOW_REQUESTS
+            && matches!(outcome, SendOutcome::Judged { latency, .. } if latency < PIPELINE_BELOW_LATENCY.get());
+        if has_capacity && rest.may_pipeline(self.clock.wall_ms()) {
+            return rest.split().collect();
+        }
+        vec![rest]
     }
 
     /// Releases the job's reserved memory and reports its outcome.

@@ -23,8 +23,8 @@ use crate::store::{Due, Lsn, Place};
 
 /// Maximum interval between checks of a wall clock that was set back.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Without batching, a message this late no longer waits for the previous response.
-const PIPELINE_AFTER_MS: EpochMs = 1_000;
+/// A message this late no longer waits for one that cannot share its request.
+pub(super) const PIPELINE_AFTER_MS: EpochMs = 1_000;
 const MAX_BATCH_MESSAGES: usize = 256;
 /// A burst begins when this many messages are waiting. It ends when the lane has none waiting.
 const BURST_MESSAGES: usize = 256;

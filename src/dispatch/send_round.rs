@@ -1,6 +1,9 @@
 //! Sends a round: the messages that a lane started together. Its requests are sent sequentially to
 //! preserve their order. Messages are combined during a burst, or once the round turns out slow.
 //!
+//! A late round may have many short batches, as when half of the bodies are compressed. They are
+//! merged for a broker with several send threads, and pipelined for a broker with one.
+//!
 //! A rejected batch is split and retried immediately, without counting as a rejection of its
 //! messages. Driven by [`super::broker_worker`].
 
@@ -11,11 +14,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::batch_support::BatchTarget;
-use super::batching::{Combine, SendGroup, pack};
+use super::batching::{Combine, SendGroup, pack, share_a_key};
 use super::classify::{Judgement, judge, judge_batch, judge_batch_of_one};
 use super::forward::forbid_topic_creation;
+use super::lane::PIPELINE_AFTER_MS;
 use super::send_attempt::{Classifier, SendJob, SendOutcome, deliver};
-use crate::clock::Clock;
+use crate::clock::{Clock, EpochMs};
 use crate::metrics::{ByWhy, Why};
 use crate::remoting::command::Command;
 use crate::upstream::broker_stores::may_have_new_store;
@@ -32,8 +36,11 @@ pub(super) struct SendRound {
     /// Set if the broker supports batches.
     target: Option<Arc<BatchTarget>>,
     groups: VecDeque<SendGroup>,
-    /// When to combine the remaining messages. `None` once they were combined or split.
-    combine_at: Option<Instant>,
+    /// How the groups were packed. `None` once a rejected batch was split.
+    combine: Option<Combine>,
+    started: Instant,
+    /// The groups were regrouped, and may be stored in any order.
+    is_unordered: bool,
 }
 
 /// The result of one request in a round.
@@ -56,23 +63,68 @@ impl SendRound {
     ) -> Self {
         let in_burst = messages.iter().any(|(job, _)| job.attempt.in_burst);
         let combine = if in_burst { Combine::AnyBornTime } else { Combine::SameBornTime };
-        let combine_at = (!in_burst).then(|| Instant::now() + SLOW_ROUND);
         let mut groups = pack(messages, target.as_deref(), combine);
         let can_share = Some(groups.iter().any(SendGroup::is_batch));
         for job in groups.iter_mut().flat_map(|group| &mut group.jobs) {
             job.can_share = can_share;
         }
-        Self { client, target, groups, combine_at }
+        Self {
+            client,
+            target,
+            groups,
+            combine: Some(combine),
+            started: Instant::now(),
+            is_unordered: false,
+        }
     }
 
-    fn combine_if_slow(&mut self) {
-        if self.groups.len() >= SLOW_ROUND_REQUESTS
-            && self.combine_at.take_if(|at| *at <= Instant::now()).is_some()
-        {
-            let rest = std::mem::take(&mut self.groups);
-            let messages = rest.into_iter().flat_map(SendGroup::into_messages);
-            self.groups = pack(messages, self.target.as_deref(), Combine::AnyBornTime);
-        }
+    fn combine_if_slow(&mut self, wall_ms: EpochMs) {
+        let combine = match self.combine {
+            None | Some(Combine::AnyPosition) => return,
+            _ if self.groups.len() < SLOW_ROUND_REQUESTS => return,
+            _ if self.is_late(wall_ms) && self.send_threads() > Some(1) => Combine::AnyPosition,
+            Some(Combine::SameBornTime) if self.started.elapsed() >= SLOW_ROUND => {
+                Combine::AnyBornTime
+            }
+            Some(_) => return,
+        };
+        let rest = std::mem::take(&mut self.groups);
+        let messages = rest.into_iter().flat_map(SendGroup::into_messages);
+        self.groups = pack(messages, self.target.as_deref(), combine);
+        self.combine = Some(combine);
+        self.is_unordered = combine == Combine::AnyPosition && !share_a_key(&self.groups);
+    }
+
+    fn is_late(&self, wall_ms: EpochMs) -> bool {
+        let next = self.groups.front().and_then(|group| group.jobs.first());
+        next.is_some_and(|job| job.attempt.due.due_ms.saturating_add(PIPELINE_AFTER_MS) <= wall_ms)
+    }
+
+    fn send_threads(&self) -> Option<usize> {
+        self.target.as_ref()?.send_threads
+    }
+
+    /// Whether the remaining requests need not wait for each other.
+    pub(super) fn may_pipeline(&self, wall_ms: EpochMs) -> bool {
+        let is_allowed = match self.combine {
+            Some(Combine::AnyBornTime) => self.send_threads() == Some(1),
+            Some(Combine::AnyPosition) => self.is_unordered,
+            Some(Combine::SameBornTime) | None => false,
+        };
+        is_allowed && self.groups.len() >= SLOW_ROUND_REQUESTS && self.is_late(wall_ms)
+    }
+
+    /// Returns one round for each remaining request.
+    pub(super) fn split(self) -> impl Iterator<Item = Self> {
+        let Self { client, target, groups, combine, started, is_unordered } = self;
+        groups.into_iter().map(move |group| Self {
+            client: client.clone(),
+            target: target.clone(),
+            groups: [group].into(),
+            combine,
+            started,
+            is_unordered,
+        })
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -94,7 +146,7 @@ impl SendRound {
         let mut outcome = SendOutcome::NotStarted;
         let mut batch_rejected_by = None;
         let mut batch_accepted = false;
-        self.combine_if_slow();
+        self.combine_if_slow(clock.wall_ms());
         while let Some(mut group) = self.groups.pop_front() {
             outcome = self.send(&group, &*clock).await;
             if outcome.is_denied() && group.use_fallback() {
@@ -116,7 +168,7 @@ impl SendRound {
                 }
             }
             if let SendOutcome::Judged { judgement: Judgement::Apart, .. } = outcome {
-                self.combine_at = None;
+                self.combine = None;
                 let split_count = group.jobs.len() as u64;
                 retries.get_or_create(&Why { why: "batch" }).inc_by(split_count);
                 let later = std::mem::take(&mut self.groups);

@@ -40,6 +40,8 @@ pub(crate) struct BrokerConfig {
     pub(crate) max_message_size: Option<usize>,
     /// `mappedFileSizeCommitLog`. A broker acknowledges a larger request, but does not store it.
     pub(crate) commit_log_file_size: Option<usize>,
+    /// `sendMessageThreadPoolNums`.
+    pub(crate) send_threads: Option<usize>,
     pub(crate) levels: DelayLevels,
     /// Whether the broker reports new levels that take effect only when it restarts.
     pub(crate) has_pending_levels: bool,
@@ -154,6 +156,7 @@ impl BrokerConfig {
             commit_log_file_size: text
                 .number("mappedFileSizeCommitLog")
                 .or_else(|| text.number("mapedFileSizeCommitLog")),
+            send_threads: text.number("sendMessageThreadPoolNums"),
             levels: text
                 .value("messageDelayLevel")
                 .and_then(|levels| parse_delay_levels(std::str::from_utf8(levels).ok()?).ok())
@@ -294,6 +297,7 @@ mod tests {
                 stamp: Arc::new(stamp),
                 max_message_size: Some(65_536),
                 commit_log_file_size: None,
+                send_threads: None,
                 levels: DelayLevels::Table(vec![1_000, 300_000]),
                 has_pending_levels: false,
                 acl: BrokerAclMode::Disabled,

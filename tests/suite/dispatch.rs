@@ -10,6 +10,7 @@ mod failover;
 mod fake_store;
 mod harness;
 mod levels;
+mod mixed_bursts;
 mod moved_topics;
 mod ordered;
 mod queues;

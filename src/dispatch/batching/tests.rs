@@ -48,6 +48,7 @@ fn batch_target(release: i32) -> BatchTarget {
     BatchTarget {
         kind: BrokerKind::of_version(release),
         cluster: "c".to_owned(),
+        send_threads: None,
         has_accepted_batch: false,
     }
 }
@@ -140,6 +141,18 @@ fn fields_that_the_broker_stores_split_batches_in_order() {
         assert_eq!(grouped_lsns(&groups), [vec![0], vec![1, 2], vec![3, 4]], "{letter}");
         assert!(groups.iter().all(SendGroup::is_batch));
     }
+}
+
+#[test]
+fn a_message_never_overtakes_one_with_a_common_key() {
+    let messages =
+        [("0", "a "), ("1", "b c "), ("0", "d "), ("0", "c e"), ("1", "a"), ("1", "e"), ("0", "")];
+    let sends =
+        messages.map(|(flag, keys)| send(310, &[("f", flag), ("i", &format!("KEYS\u{1}{keys}"))]));
+    let groups = pack((0..).map(job).zip(sends), Some(&batch_target(407)), Combine::AnyPosition);
+    assert_eq!(grouped_lsns(&groups), [vec![0, 2, 6], vec![1, 4], vec![3], vec![5]]);
+    assert!(share_a_key(&groups));
+    assert!(!share_a_key(&groups.into_iter().step_by(2).collect()));
 }
 
 #[test]
