@@ -3,12 +3,14 @@
 
 mod acknowledgments;
 mod lease;
+mod linger;
 mod tracking;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::linger::Linger;
 pub(super) use self::tracking::LocalCompletion;
 use super::coverage::Coverage;
 use super::record::{put_cancel, put_hold, put_tombstone};
@@ -81,11 +83,23 @@ enum ChangeKind {
     },
 }
 
+impl Change {
+    /// How many messages or other records have a request that waits for this change.
+    fn requests(&self) -> usize {
+        match self.kind {
+            ChangeKind::Completion { is_delivery: true, .. } => 0,
+            _ => self.keys.len().max(1),
+        }
+    }
+}
+
 /// The first changes, which stay in the outbox until they are confirmed.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) records: Vec<u8>,
     pub(super) keys: Vec<MessageKey>,
+    /// See [`Change::requests`].
+    pub(super) requests: usize,
     pub(super) last_number: u64,
     /// The new [`Coverage::end`].
     pub(super) end: u64,
@@ -114,6 +128,7 @@ pub(super) struct Outbox {
     /// Counts the leases that were revoked or have run out.
     ended_leases: u64,
     changes: VecDeque<Change>,
+    linger: Linger,
     pub(super) cancels: WaitingCancels,
     /// The messages that completed without a tombstone while this proxy followed the queue. They
     /// are still pending in the queue, so they must be loaded again.
@@ -312,7 +327,9 @@ impl Outbox {
         self.buffered_bytes += records.len();
         let number = self.last_number;
         let since = since_boot();
-        self.changes.push_back(Change { number, records, keys, since, kind });
+        let change = Change { number, records, keys, since, kind };
+        self.linger.on_queued(change.requests());
+        self.changes.push_back(change);
     }
 
     /// Leaves all holds so far to be read from the store.
@@ -417,12 +434,21 @@ impl Outbox {
         self.update_permit();
     }
 
-    /// When the first change should be appended.
-    pub(super) fn next_append(&self) -> Option<Duration> {
-        let first = self.changes.front()?;
-        let may_wait =
-            |it: &Change| matches!(it.kind, ChangeKind::Completion { is_delivery: true, .. });
-        Some(first.since + DELIVERY_LINGER * u32::from(self.changes.iter().all(may_wait)))
+    /// Call it when `batch` is confirmed. Its append began at `sent`.
+    pub(super) fn linger_after(&mut self, batch: &Batch, sent: Duration) {
+        self.linger = Linger::after(batch.requests, sent..since_boot());
+    }
+
+    /// When the first change should be appended. A full entry does not wait.
+    pub(super) fn next_append(&self, max_bytes: usize) -> Option<Duration> {
+        let since = self.changes.front()?.since;
+        Some(if self.buffered_bytes >= max_bytes {
+            since
+        } else if self.changes.iter().all(|change| change.requests() == 0) {
+            since + DELIVERY_LINGER
+        } else {
+            self.linger.deadline().unwrap_or(since)
+        })
     }
 
     /// Copies changes until they exceed `max_bytes`, but at least one. `None` while records from
@@ -439,6 +465,7 @@ impl Outbox {
         }) {
             batch.records.extend_from_slice(&change.records);
             batch.keys.extend_from_slice(&change.keys);
+            batch.requests += change.requests();
             batch.last_number = change.number;
         }
         let first_remaining = changes.find_map(|change| match change.kind {

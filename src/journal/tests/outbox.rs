@@ -313,14 +313,46 @@ fn a_change_of_mode_ends_the_lease_but_a_repetition_does_not() {
 #[test]
 fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
     let mut outbox = owner();
-    assert_eq!(outbox.next_append(), None);
+    assert_eq!(outbox.next_append(usize::MAX), None);
     complete(&mut outbox, 1, Completion::Delivered);
-    let lingering = outbox.next_append().unwrap();
+    let lingering = outbox.next_append(usize::MAX).unwrap();
     complete(&mut outbox, 2, Completion::Delivered);
-    assert_eq!(outbox.next_append(), Some(lingering));
+    assert_eq!(outbox.next_append(usize::MAX), Some(lingering));
     complete(&mut outbox, 3, Completion::Cancelled);
-    let urgent = outbox.next_append().unwrap();
+    let urgent = outbox.next_append(usize::MAX).unwrap();
     assert!(urgent < lingering && urgent <= since_boot(), "{urgent:?} {lingering:?}");
+}
+
+/// Runs synchronous senders for a second, and returns the holds of each append. An append takes
+/// 4 ms, and a sender needs 1 ms for its next hold. Half of the senders start 2 ms late.
+async fn holds_per_append(senders: u64) -> Vec<usize> {
+    crate::clock::simulate_boot(Some(tokio::time::Instant::now()));
+    let (mut outbox, mut lsns, mut sizes) = (owner(), 1.., Vec::new());
+    let mut sends_at = Vec::from_iter((0..senders).map(|it| it % 2 * 2));
+    let mut append = None;
+    for now_ms in 0..1_000 {
+        for _ in sends_at.extract_if(.., |at_ms| *at_ms <= now_ms) {
+            store(&mut outbox, lsns.next().unwrap());
+        }
+        if let Some((batch, sent_ms)) = append.take_if(|(_, sent_ms)| now_ms == *sent_ms + 4) {
+            outbox.confirm(&ack(&batch, Some(0)));
+            outbox.linger_after(&batch, Duration::from_millis(sent_ms));
+            sends_at.extend(batch.keys.iter().map(|_| now_ms + 1));
+            sizes.push(batch.keys.len());
+        }
+        if append.is_none() && outbox.next_append(usize::MAX).is_some_and(|at| at <= since_boot()) {
+            append = outbox.batch(0, usize::MAX).zip(Some(now_ms));
+        }
+        tokio::time::advance(Duration::from_millis(1)).await;
+    }
+    crate::clock::simulate_boot(None);
+    sizes
+}
+
+#[tokio::test(start_paused = true)]
+async fn synchronous_senders_share_one_append_and_a_lone_one_never_waits() {
+    assert_eq!(holds_per_append(32).await[1..], [32; 199]);
+    assert_eq!(holds_per_append(1).await, [1; 200]);
 }
 
 /// Returns the calls to the store, in order.

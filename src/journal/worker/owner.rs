@@ -132,7 +132,9 @@ impl Worker {
             session.release = self.begin_release(claim, &header);
         }
         let now = since_boot();
-        let next_change = self.queue.outbox.lock().next_append();
+        // The changes before a release do not linger.
+        let full_bytes = if session.release.is_some() { 0 } else { connection.facts().part_bytes };
+        let next_change = self.queue.outbox.lock().next_append(full_bytes);
         if let Some((kind, deadline)) = session.release
             && ((now >= deadline && !self.must_flush_cancels(deadline)) || self.is_drained())
         {
@@ -236,6 +238,7 @@ impl Worker {
                 code,
                 lease: session.release.is_none().then_some(appended.sent + lease),
             });
+            outbox.linger_after(batch, appended.sent);
             drop(outbox);
             self.extend_fence(appended.sent);
             session.next_heartbeat = appended.sent + lease / HEARTBEATS_PER_LEASE;
