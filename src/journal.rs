@@ -37,6 +37,7 @@ mod outbox;
 mod owner_state;
 mod peer_responses;
 mod queue;
+mod queue_ends;
 mod readiness;
 mod reassignments;
 mod record;

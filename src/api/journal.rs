@@ -85,7 +85,7 @@ pub(crate) struct JournalQueue {
     /// Null until the broker has responded.
     pub(crate) replication: Option<Replication>,
     /// For an owner, the age of the oldest change that is not journaled. For a standby, the time
-    /// since it last reached the end of the queue; null until then.
+    /// since the queue had only entries that it has applied; null until it has first caught up.
     pub(crate) lag_ms: Option<u64>,
     /// Pending messages in this proxy's store. They are counted every 1 to 60 s.
     pub(crate) messages: u64,

@@ -97,7 +97,10 @@ impl Journal {
 
 pub(super) fn lag_of(queue: &Queue, report: &Report) -> Option<Duration> {
     match report.role {
-        Role::Standby => report.caught_up_at.map(|at| since_boot().saturating_sub(at)),
+        Role::Standby => {
+            let current_at = report.caught_up_at?.max(report.applied_until.unwrap_or_default());
+            Some(since_boot().saturating_sub(current_at))
+        }
         Role::Retired => None,
         _ if queue.mode() == Mode::Journaled => Some(queue.outbox.lock().lag()),
         _ => None,

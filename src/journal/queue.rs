@@ -127,6 +127,8 @@ pub(super) struct Report {
     pub(super) position: Option<OwnerPosition>,
     /// A standby has read every entry that was stored before this time.
     pub(super) caught_up_at: Option<Duration>,
+    /// Like `caught_up_at`, but it also advances while a standby is behind. Only for display.
+    pub(super) applied_until: Option<Duration>,
     /// Entries are missing, so the owner may have more messages than this standby has copies.
     pub(super) lacks_copies: bool,
     /// The last entry shows that its writer's backfill is unfinished.

@@ -352,7 +352,7 @@ pub(super) const JOURNAL_STANDBY: MetricInfo =
 pub(super) const JOURNAL_LAG_SECONDS: MetricInfo = (
     "journal_lag_seconds",
     "At an owner, the age of the oldest change that is not in the queue. At a standby, the time \
-     since it last reached the end of the queue",
+     since the queue had only entries that it has applied",
 );
 
 pub(super) const JOURNAL_UNPROTECTED: MetricInfo = (

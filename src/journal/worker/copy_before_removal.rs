@@ -61,8 +61,9 @@ impl Worker {
         connection: &Connection,
     ) -> anyhow::Result<()> {
         self.prepare_replay(standby, connection).await?;
+        let mut prefetched = None;
         while !self.is_done() {
-            match self.copy_page(standby, connection).await? {
+            match self.copy_page(standby, connection, &mut prefetched).await? {
                 Some(true) => break,
                 Some(false) => {}
                 None => self.start_replay(standby, connection).await?,

@@ -28,7 +28,15 @@ const MAX_UNREADABLE: usize = 64;
 pub(super) struct EntryPage {
     pub(super) entries: Vec<Entry>,
     pub(super) is_last: bool,
+    /// The end of the queue at the first pull.
+    pub(super) queue_end: u64,
     bytes: usize,
+}
+
+/// The next page, read while the previous one was applied.
+pub(super) struct PrefetchedPage {
+    pub(super) started: Duration,
+    pub(super) result: anyhow::Result<Option<EntryPage>>,
 }
 
 /// The end of a queue.
@@ -104,7 +112,7 @@ impl Worker {
                 };
                 let entries = (next..).zip(&pulled.bodies).map(open).collect();
                 let bytes = pulled.bodies.iter().map(Bytes::len).sum();
-                return Ok(Some(EntryPage { entries, is_last, bytes }));
+                return Ok(Some(EntryPage { entries, is_last, queue_end: pulled.max, bytes }));
             } else if next < pulled.min || (next > pulled.max && Instant::now() >= deadline) {
                 return Ok(None);
             } else if Instant::now() >= deadline {

@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use futures_util::future::{OptionFuture, join};
 use tokio::task::spawn_blocking;
 
-use super::read::INDEX_LAG;
+use super::read::{INDEX_LAG, PrefetchedPage};
 use super::{Obstacle, Standby, Worker};
 use crate::clock::since_boot;
 use crate::dispatch::overrides::Overrides;
@@ -19,6 +20,7 @@ use crate::journal::host::{Connection, OnOpenError};
 use crate::journal::keys::PLAINTEXT;
 use crate::journal::last_holds::LastHolds;
 use crate::journal::owner_state::file_stem;
+use crate::journal::queue_ends::QueueEnds;
 use crate::journal::record::Record;
 use crate::journal::view::QueueView;
 
@@ -41,6 +43,7 @@ pub(super) struct Replay {
     pub(super) is_refilling: bool,
     /// The replay has reached the end of the queue at least once.
     has_caught_up: bool,
+    ends: QueueEnds,
 }
 
 impl Replay {
@@ -153,6 +156,7 @@ impl Worker {
             gap: None,
             is_refilling: tail.is_refilling(),
             has_caught_up: false,
+            ends: QueueEnds::default(),
         });
         self.view = QueueView::at(last.offset + 1, Some(last), since_boot());
         Ok(!has_later_base)
@@ -222,6 +226,7 @@ impl Worker {
             gap: None,
             is_refilling: tail.is_refilling(),
             has_caught_up: false,
+            ends: QueueEnds::default(),
         });
         Ok(())
     }
@@ -245,14 +250,21 @@ impl Worker {
         self.queue.copies.store(None);
     }
 
-    /// Returns whether the page was the last, or `None` if the replay must start again.
+    /// Returns whether the page was the last, or `None` if the replay must start again. A
+    /// prefetched page never counts as the last, because the queue may have grown since.
     pub(super) async fn copy_page(
         &mut self,
         standby: &mut Standby,
         connection: &Connection,
+        prefetched: &mut Option<PrefetchedPage>,
     ) -> anyhow::Result<Option<bool>> {
         self.check_space(standby, connection).await?;
-        let Some(page) = self.read_ahead(connection).await? else { return Ok(None) };
+        let is_current = prefetched.is_none();
+        let PrefetchedPage { started, result } = match prefetched.take() {
+            Some(page) => page,
+            None => self.fetch_page(connection).await,
+        };
+        let Some(page) = result? else { return Ok(None) };
         for (offset, entry) in (self.view.next..).zip(&page.entries) {
             self.note_entry(entry, offset);
         }
@@ -295,9 +307,12 @@ impl Worker {
             position: ReplayPosition { last, base_offset: replay.base_offset },
             overrides: has_overrides.then(|| replay.overrides.clone()),
         });
-        if (update.is_some() || !records.is_empty())
-            && let Err(err) = copies.run(move |copies| copies.apply(&records, update)).await
-        {
+        let has_changes = update.is_some() || !records.is_empty();
+        let apply = has_changes.then(|| copies.run(move |copies| copies.apply(&records, update)));
+        let fetch = (!page.is_last).then(|| self.fetch_page(connection));
+        let (applied, next) = join(OptionFuture::from(apply), OptionFuture::from(fetch)).await;
+        *prefetched = next;
+        if let Some(Err(err)) = applied {
             self.drop_unwritable_replay(standby, connection).await;
             return Err(err.context("cannot write to journal/copies"));
         }
@@ -305,9 +320,17 @@ impl Worker {
             // The store may have just removed these messages, and their entries may expire.
             copies.flush_or_warn().await;
         }
+        replay.ends.observe(page.queue_end, started);
+        let applied_until = replay.ends.apply(self.view.next);
+        self.report(|it| it.applied_until = applied_until.or(it.applied_until));
         self.reclaim_space(standby);
         self.report_replay(standby);
-        Ok(Some(page.is_last))
+        Ok(Some(page.is_last && is_current))
+    }
+
+    async fn fetch_page(&self, connection: &Connection) -> PrefetchedPage {
+        let started = since_boot();
+        PrefetchedPage { started, result: self.read_ahead(connection).await }
     }
 
     fn report_replay(&self, standby: &Standby) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::read::PrefetchedPage;
 use super::{Claim, POLL_INTERVAL, Standby, Worker};
 use crate::api::journal::{Replication, Role};
 use crate::clock::{EpochMs, since_boot};
@@ -47,11 +48,12 @@ impl Worker {
         self.prepare_replay(standby, connection).await?;
         self.set_role(Role::Standby);
         let mut watch = OwnerWatch::default();
+        let mut prefetched: Option<PrefetchedPage> = None;
         while !self.is_done() && self.follow_location() {
-            let started = since_boot();
+            let started = prefetched.as_ref().map_or_else(since_boot, |it| it.started);
             let started_ms = self.context.wall_ms();
             self.apply_missed_changes(connection).await?;
-            let Some(is_last) = self.copy_page(standby, connection).await? else {
+            let Some(is_last) = self.copy_page(standby, connection, &mut prefetched).await? else {
                 self.start_replay(standby, connection).await?;
                 continue;
             };
