@@ -10,6 +10,8 @@ use crate::timers::export_format::{self, LineFormat};
 
 /// A quarter of what an import of any release accepts. A larger line gets its own page.
 pub(super) const MAX_PAGE_BYTES: usize = 16 << 20;
+/// About the size of the fields that are neither header nor body.
+const LINE_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct EncodedPage {
@@ -21,11 +23,14 @@ pub(super) struct EncodedPage {
 
 /// Encodes as many messages as fit a page, and at least one.
 pub(super) fn encode_page<'a>(
-    messages: impl Iterator<Item = &'a Held>,
+    messages: impl Iterator<Item = &'a Held> + Clone,
     account: Option<&ProxyAccount>,
     format: LineFormat,
 ) -> EncodedPage {
+    let estimate =
+        |it: &Held| it.hold.body.len() * 4 / 3 + 2 * it.hold.header.len() + LINE_OVERHEAD_BYTES;
     let mut page = EncodedPage::default();
+    page.lines.reserve(messages.clone().map(estimate).sum::<usize>().min(MAX_PAGE_BYTES));
     for mut held in messages.map(Cow::Borrowed) {
         // The importer derives this mark again. Release 89519ed would index it wrongly.
         if held.hold.original_id().is_some() {

@@ -117,9 +117,25 @@ impl Line<'_> {
     }
 
     /// Appends the line and its ending.
-    pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<(), String> {
-        serde_json::to_writer(&mut *out, self).map_err(|err| err.to_string())?;
-        out.push(b'\n');
+    pub(super) fn write(mut self, out: &mut Vec<u8>) -> Result<(), String> {
+        // The serializer would examine the body byte by byte. Without an early exit, this is vectorized.
+        let is_escaped = |any, byte| any | matches!(byte, ..b' ' | b'"' | b'\\');
+        let text = self.body.take_if(|it| !it.bytes().fold(false, is_escaped));
+        let base64 = self.body_base64.take();
+        let last_fields = [("marks", self.marks.take()), ("seal", self.seal.take())];
+        serde_json::to_writer(&mut *out, &self).map_err(|err| err.to_string())?;
+        assert_eq!(out.pop(), Some(b'}'));
+        for (name, body) in [("body", text.as_deref()), ("bodyBase64", base64.as_deref())] {
+            for part in body.into_iter().flat_map(|body| [",\"", name, "\":\"", body, "\""]) {
+                out.extend_from_slice(part.as_bytes());
+            }
+        }
+        for (name, value) in last_fields {
+            if let Some(value) = value {
+                out.extend(format!(",\"{name}\":{}", serde_json::Value::from(value)).bytes());
+            }
+        }
+        out.extend_from_slice(b"}\n");
         Ok(())
     }
 }
