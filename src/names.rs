@@ -31,6 +31,7 @@ use crate::journal::Journal;
 use crate::metrics::schedule::NameMetrics;
 use crate::peers::Peers;
 use crate::timers::TimerService;
+use crate::util::log_limit::LogLimiter;
 
 pub(crate) struct NameService {
     timers: Arc<TimerService>,
@@ -38,6 +39,7 @@ pub(crate) struct NameService {
     overrides: Arc<OverrideStore>,
     journal: Option<Arc<Journal>>,
     metrics: NameMetrics,
+    log: LogLimiter,
     table: Arc<NameTable>,
     stamp_bound: StampBound,
     send_rounds: RoundQueue,
@@ -64,6 +66,7 @@ impl NameService {
             overrides,
             journal,
             metrics,
+            log: LogLimiter::default(),
             table: Arc::default(),
             send_rounds,
             commit_rounds,

@@ -312,7 +312,13 @@ impl NameService {
             let records = records.filter(|_| plan.sources.len() == 1);
             self.withdraw(&send, steps, records, &mut applied).await;
         }
-        self.metrics.unconfirmed.inc_by(applied.undecided.is_some().into());
+        if let Some(cause) = &applied.undecided {
+            self.metrics.unconfirmed.inc();
+            // Java clients do not show the remark of code 10.
+            if let Some(unlogged) = self.log.may_log("unconfirmed", crate::clock::since_boot()) {
+                tracing::warn!(cause, unlogged, "a named send is unconfirmed");
+            }
+        }
         Ok(applied)
     }
 
