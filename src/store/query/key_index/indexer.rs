@@ -67,7 +67,6 @@ impl KeyIndexer {
     /// The thread's loop. After a failure it reopens or rebuilds the index; only lookups are
     /// affected.
     pub(crate) fn run(self) {
-        lower_thread_priority();
         let (clock, mut backoff) = (SystemClock::new(), REBUILD_BACKOFF);
         let mut next_log = Duration::ZERO;
         let mut log_recovery = false;
@@ -137,6 +136,8 @@ impl KeyIndexer {
             // An open that returns an error does not count as an unclean start.
             _ => self.open(&live, &first, source).inspect_err(|_| drop(clear_starts(&self.dir)))?,
         };
+        // Not earlier, because requests wait for the database to open.
+        lower_thread_priority();
         let table = Arc::new(table);
         let topics = table.topics()?.into_iter().collect();
         let mut reading =
