@@ -19,7 +19,7 @@ usage() {
 		Usage: deploy/package.sh [--out DIR] [--binary FILE] [--image]
 
 		Builds one static binary for this machine's processor, and packs it as a tarball, a Debian
-		package and an RPM, each with a SHA-256 checksum. Needs Debian 12.
+		package and an RPM, with its debug symbols beside them. Each file has a SHA-256 checksum. Needs Debian 12.
 
 		  --out DIR      where the files go [default: the current directory]
 		  --binary FILE  pack this binary instead of building one
@@ -58,6 +58,7 @@ main() {
     VERSION+=$(git -C "$ROOT" log -1 --date=format:%Y%m%d%H%M%S --format='+%cd.%h' 2>/dev/null || true)
     mkdir "$SCRATCH/out"
     install_files "$binary" "$SCRATCH/usr"
+    objcopy --only-keep-debug --compress-debug-sections "$binary" "$SCRATCH/out/$NAME-$VERSION-linux-$(uname -m).debug"
     build_tarball
     build_deb
     build_rpm

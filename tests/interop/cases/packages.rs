@@ -58,7 +58,7 @@ fn packages_and_systemd_unit_are_valid() {
         run(Command::new("sha256sum").arg("--check").arg(checksum).current_dir(dir.path()));
         path
     };
-    let [package, tarball, rpm] = ["deb", "gz", "rpm"].map(find);
+    let [package, tarball, rpm, symbols] = ["deb", "gz", "rpm", "debug"].map(find);
     check_tarball(&tarball);
     check_rpm(&rpm);
     let depends = run(Command::new("dpkg-deb").args(["--field"]).arg(&package).arg("Depends"));
@@ -67,6 +67,10 @@ fn packages_and_systemd_unit_are_valid() {
     run(Command::new("dpkg-deb").arg("--extract").arg(&package).arg(&root));
     let program = root.join("usr/bin/rocketmq-timer-proxy");
     assert!(run(Command::new(&program).arg("--version")).contains(env!("CARGO_PKG_VERSION")));
+    let [stripped, symbols] =
+        [&program, &symbols].map(|it| run(Command::new("readelf").arg("-nS").arg(it)));
+    let build_id = stripped.lines().find(|line| line.contains("Build ID")).unwrap();
+    assert!(symbols.contains(build_id) && symbols.contains(".symtab"), "{symbols}");
 
     for file in
         ["man/man1/rocketmq-timer-proxy.1.gz", "bash-completion/completions/rocketmq-timer-proxy"]
