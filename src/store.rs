@@ -94,6 +94,7 @@ pub(crate) use self::query::history::{
 };
 pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;
+pub(crate) use self::query::open_files::max_open_slot_files;
 pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::totals::BrokerTotals;
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};

@@ -3,6 +3,7 @@
 
 use crate::net::connection_gate::ClientPort;
 use crate::net::descriptor_budget::Shares;
+use crate::store::max_open_slot_files;
 
 pub(super) const MAX_CLIENTS: u64 = 10_000;
 /// This many clients are accepted, however low the limit is.
@@ -12,8 +13,8 @@ const MIN_CLIENTS: u64 = 16;
 const PROCESS: u64 = 32;
 /// The tables of RocksDB, its logs, and the outputs of a flush and a compaction.
 const KEY_INDEX: u64 = 72;
-/// The lookup cache, the files awaiting a sync, a batch of indexes, and the readers.
-const SLOT_FILES: u64 = 64 + 64 + 64 + 24;
+/// The files awaiting a sync, a batch of indexes, and the readers.
+const SLOT_FILES: u64 = 64 + 64 + 24;
 /// A client's query by key has a broker connection of its own.
 const QUERY_CONNECTIONS: u64 = 32;
 /// State files, the history, scans, the scrubber, DNS, and an evacuation.
@@ -119,7 +120,8 @@ impl Plan {
     }
 
     fn reserve(&self, limit: u64) -> u64 {
-        FIXED_RESERVE + HEADROOM + self.growing + self.admin_descriptors(limit)
+        let by_limit = self.admin_descriptors(limit) + max_open_slot_files(limit);
+        FIXED_RESERVE + HEADROOM + self.growing + by_limit
     }
 
     fn admin_descriptors(&self, limit: u64) -> u64 {

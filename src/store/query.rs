@@ -11,7 +11,7 @@ pub(super) mod key_index;
 pub(super) mod key_progress;
 mod log_key_index;
 mod log_lookup;
-mod open_files;
+pub(super) mod open_files;
 pub(super) mod page;
 pub(super) mod scan;
 mod slot_lookup;

@@ -7,12 +7,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use lru::LruCache;
+use rustix::process::{Resource, getrlimit};
 
 use crate::store::far::SlotFile;
 use crate::sync::Mutex;
 
-/// Enough for delays of up to ten hours.
-const MAX_OPEN_FILES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(63);
+/// The size of the cache under an open file limit: enough for delays of ten hours to a year.
+pub(crate) fn max_open_slot_files(limit: u64) -> u64 {
+    (limit / 16).saturating_sub(320).clamp(64, 704)
+}
+
+/// Read each time, because `prlimit` can change the limit.
+fn capacity() -> NonZeroUsize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    NonZeroUsize::new(max_open_slot_files(limit) as usize).unwrap_or(NonZeroUsize::MIN)
+}
 
 pub(super) struct OpenSlotFiles(Mutex<State>);
 
@@ -25,7 +34,7 @@ struct State {
 
 impl Default for OpenSlotFiles {
     fn default() -> Self {
-        Self(Mutex::new(State { open: LruCache::new(MAX_OPEN_FILES), current: HashSet::new() }))
+        Self(Mutex::new(State { open: LruCache::new(capacity()), current: HashSet::new() }))
     }
 }
 
@@ -52,6 +61,7 @@ impl OpenSlotFiles {
         for number in obsolete {
             state.open.pop(&number);
         }
+        state.open.resize(capacity());
         state.current = current;
     }
 }

@@ -27,13 +27,13 @@ use crate::support::{TEST_TIMEOUT, bytes, variable};
 const MAX_CLIENTS: u64 = 10_000;
 /// Clients that act at the same time. One by one, thousands would outlast the idle timeouts.
 const BATCH: usize = 100;
-const FORMULA: &str = "1,600 + clients x (1 + 2 x brokers) + 10 x brokers + segments";
+const FORMULA: &str = "2,240 + clients x (1 + 2 x brokers) + 10 x brokers + segments";
 /// Far messages reach their slot file at a checkpoint, 15 s after the last.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// [`FORMULA`] for one broker and 16 segments.
 fn documented_limit(clients: u64) -> u64 {
-    1_600 + clients * 3 + 10 + 16
+    2_240 + clients * 3 + 10 + 16
 }
 
 /// How many clients the capacity guide promises for this limit.
