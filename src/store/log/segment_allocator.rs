@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const MAX_RECYCLABLE_SEGMENTS: usize = 4;
 /// Idle time after which reclaimed segments are removed. The last one is kept until it is reused.
 const RECYCLE_IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Small, because the writer's syncs wait behind each step.
+pub(in crate::store) const ZERO_FILL_STEP_BYTES: u64 = 256 << 10;
 
 enum AllocatorTask {
     Prepare(SegmentSeq),
@@ -36,11 +39,14 @@ enum AllocatorTask {
 pub(crate) struct SegmentAllocator {
     tasks: Option<Sender<AllocatorTask>>,
     spares: Receiver<io::Result<Segment>>,
+    /// Set while nobody waits for the requested segment.
+    has_time: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for SegmentAllocator {
     fn drop(&mut self) {
+        self.has_time.store(false, Ordering::Relaxed);
         self.tasks = None;
         if let Some(thread) = self.thread.take() {
             // A panic in the thread would have aborted the process.
@@ -55,6 +61,7 @@ struct AllocatorThread {
     disk: Disk,
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
+    has_time: Arc<AtomicBool>,
     /// Segments to recycle or remove, oldest first. The order matters, because a newer segment may
     /// contain the completions of an older one.
     reclaimed: VecDeque<Arc<Segment>>,
@@ -74,27 +81,32 @@ impl SegmentAllocator {
     ) -> io::Result<Self> {
         let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
+        let has_time = Arc::default();
         let worker = AllocatorThread {
             log_dir,
             format,
             disk,
             clock,
             spares: outgoing,
+            has_time: Arc::clone(&has_time),
             reclaimed: VecDeque::new(),
             pending_removal: None,
             sync_failure: None,
         };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
-        Ok(Self { tasks: Some(tasks), spares, thread: Some(thread) })
+        Ok(Self { tasks: Some(tasks), spares, has_time, thread: Some(thread) })
     }
 
     /// Requests preallocation of segment `seq`. Collect it with [`SegmentAllocator::spare`].
-    pub(crate) fn prepare(&self, seq: SegmentSeq) {
+    /// Until then a new file is filled with zeros, unless it `is_urgent`.
+    pub(crate) fn prepare(&self, seq: SegmentSeq, is_urgent: bool) {
+        self.has_time.store(!is_urgent, Ordering::Relaxed);
         self.send(AllocatorTask::Prepare(seq));
     }
 
     /// Returns the requested segment, blocking if its allocation has not finished.
     pub(crate) fn spare(&self) -> io::Result<Segment> {
+        self.has_time.store(false, Ordering::Relaxed);
         self.spares.recv().unwrap_or_else(|_| Err(io::Error::other("the segment allocator exited")))
     }
 
@@ -168,7 +180,28 @@ impl AllocatorThread {
         if let Some(err) = &self.sync_failure {
             return Err(with_context(self.log_dir.display(), err));
         }
-        Segment::create(&self.log_dir, seq, &self.format, self.clock.wall_ms(), &self.disk)
+        let segment =
+            Segment::create(&self.log_dir, seq, &self.format, self.clock.wall_ms(), &self.disk)?;
+        self.fill_with_zeros(&segment)?;
+        Ok(segment)
+    }
+
+    /// Blocks that have been written sync faster than those that are only reserved.
+    fn fill_with_zeros(&self, Segment { file, path, .. }: &Segment) -> io::Result<()> {
+        // The first step has the header.
+        let steps = 1..self.format.segment_bytes / ZERO_FILL_STEP_BYTES;
+        for step in steps.take_while(|_| self.has_time.load(Ordering::Relaxed)) {
+            // The segment is valid without it.
+            if self
+                .disk
+                .zero(file, path, step * ZERO_FILL_STEP_BYTES, ZERO_FILL_STEP_BYTES)
+                .is_err()
+            {
+                break;
+            }
+            self.disk.sync(file, path)?;
+        }
+        Ok(())
     }
 
     fn recycle(&self, old: Segment, seq: SegmentSeq) -> io::Result<Segment> {
@@ -217,11 +250,38 @@ impl AllocatorThread {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::FileExt;
+    use std::path::Path;
+    use std::sync::atomic::AtomicU64;
 
     use super::*;
     use crate::clock::SystemClock;
+    use crate::disk::{DiskOp, Fault};
 
     const FORMAT: Format = Format::for_test(5, 8192);
+
+    #[test]
+    fn a_new_segment_is_filled_unless_it_is_urgent() {
+        struct Written(AtomicU64);
+        impl Fault for Written {
+            fn before(&self, _: DiskOp, _: &Path) -> io::Result<()> {
+                Ok(())
+            }
+
+            fn writes(&self, _: &Path, bytes: u64) {
+                self.0.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }
+        let (dir, written) = (tempfile::tempdir().unwrap(), Arc::new(Written(0.into())));
+        let format = Format::for_test(5, 4 * ZERO_FILL_STEP_BYTES);
+        let (disk, clock) = (Disk::new(written.clone()), Arc::new(SystemClock::new()));
+        let allocator = SegmentAllocator::start(dir.path().into(), format, disk, clock).unwrap();
+        for (is_urgent, steps) in [(true, 0), (false, 3)] {
+            allocator.prepare(SegmentSeq(steps), is_urgent);
+            let segment = allocator.spares.recv().unwrap().unwrap();
+            assert_eq!(segment.check(&format).unwrap(), Ok(()));
+            assert_eq!(written.0.load(Ordering::Relaxed) / ZERO_FILL_STEP_BYTES, steps);
+        }
+    }
 
     #[test]
     fn segments_reclaimed_together_are_all_recycled() {
@@ -230,7 +290,7 @@ mod tests {
         let clock = Arc::new(SystemClock::new());
         let allocator = SegmentAllocator::start(log_dir, FORMAT, Disk::default(), clock).unwrap();
         let next = |seq| {
-            allocator.prepare(SegmentSeq(seq));
+            allocator.prepare(SegmentSeq(seq), true);
             allocator.spare().unwrap()
         };
         let reclaimed: Vec<_> = (0..MAX_RECYCLABLE_SEGMENTS as u64).map(next).collect();

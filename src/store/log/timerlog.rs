@@ -144,7 +144,7 @@ impl Timerlog {
 
     fn request_spare(&mut self) {
         let last = self.spares.back().map_or(self.open.seq, |spare| spare.seq);
-        self.allocator.prepare(last.next());
+        self.allocator.prepare(last.next(), self.spares.is_empty());
         self.allocating = true;
     }
 
@@ -454,12 +454,12 @@ impl Timerlog {
         let next = Arc::new(next);
         self.segments.insert(Arc::clone(&next));
         let sealed = std::mem::replace(&mut self.open, next);
+        let contents = self.segments.open_next(self.open.seq, SegmentContents::default());
+        self.allocator.seal(sealed.seq, contents);
         let opened_ms = std::mem::replace(&mut self.opened_ms, now_ms);
         if !self.allocating && now_ms.saturating_sub(opened_ms) < SLOW_FILL_MS {
             self.request_spare();
         }
-        let contents = self.segments.open_next(self.open.seq, SegmentContents::default());
-        self.allocator.seal(sealed.seq, contents);
         self.usage.entry(sealed.seq).or_default().sealed_ms = now_ms;
         self.end = HEADER_LEN;
         let start = self.format.lsn(self.open.seq, self.end);

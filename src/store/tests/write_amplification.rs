@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use super::far::{DAY, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
 use crate::disk::DiskOp;
+use crate::store::log::segment_allocator::ZERO_FILL_STEP_BYTES;
 
 /// The messages accepted between two far rounds at 1,000 per second.
 const COUNT: usize = 15_000;
@@ -25,6 +26,10 @@ impl Fault for WriteCounter {
         let (dir, file) = (path.parent().unwrap(), path.file_name().unwrap().to_str().unwrap());
         let dir = dir.file_name().unwrap().to_str().unwrap();
         let kind = file.trim_start_matches(|c: char| c.is_ascii_digit());
+        // Only a growing log fills segments with zeros.
+        if kind == ".log" && bytes == ZERO_FILL_STEP_BYTES {
+            return;
+        }
         *self.0.lock().unwrap().entry(format!("{dir} {kind}")).or_default() += bytes;
     }
 }
