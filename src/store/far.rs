@@ -93,7 +93,7 @@ use crate::disk::failure::is_temporary;
 use crate::metrics::Metrics;
 use crate::sync::Mutex;
 
-/// Maximum time that updates wait in the inbox before a round starts.
+/// How long updates wait in the inbox before a round starts or is postponed.
 const MAX_ROUND_DELAY_MS: i64 = 15_000;
 /// Retry interval while the disk is full. Holds are rejected until a round finds free space.
 const DISK_FULL_RETRY_MS: i64 = 3_000;
@@ -169,6 +169,9 @@ pub(super) struct Far {
     oldest: Lsn,
     /// When to run the next round if nothing triggers one earlier.
     round_at: Option<EpochMs>,
+    last_round_ms: EpochMs,
+    /// When a round was last postponed.
+    postponed_ms: EpochMs,
     /// Whether the last round failed because the disk was full.
     disk_full: bool,
     /// Whether a write or sync of the far levels has failed.
@@ -220,6 +223,8 @@ impl Far {
             oldest: recovered.oldest,
             // The first round reports to the timerlog which messages are in slot files.
             round_at: Some(EpochMs::MIN),
+            last_round_ms: EpochMs::MIN,
+            postponed_ms: EpochMs::MIN,
             disk_full: false,
             failed: false,
             next_spill_at: EpochMs::MIN,
@@ -269,17 +274,7 @@ impl Far {
             if status.should_flush && !self.disk_full {
                 continue;
             }
-            let round = status.since_ms.map(|since| since.saturating_add(MAX_ROUND_DELAY_MS));
-            let spill_at = self.should_spill().then_some(self.next_spill_at);
-            let deadlines = [
-                round.filter(|_| !self.disk_full),
-                self.round_at,
-                self.loader.deadline(),
-                self.compactor.deadline(),
-                spill_at,
-            ];
-            let boundary_at = self.boundaries.next_advance_ms();
-            self.ctx.inbox.wait(deadlines.into_iter().flatten().chain([boundary_at]).min());
+            self.ctx.inbox.wait(self.next_deadline(self.ctx.clock.wall_ms(), status));
         }
     }
 
@@ -332,6 +327,7 @@ impl Far {
 
     /// Copies new messages, seals the files that the near boundary has reached, and commits both.
     fn round(&mut self) -> io::Result<()> {
+        self.last_round_ms = self.ctx.clock.wall_ms();
         self.drain_inbox();
         loop {
             // A disk that was just full probably has little free space.

@@ -167,8 +167,7 @@ impl Far {
         }
         let rewrite = self.compactor.rewrite.as_mut().zip(source);
         let is_behind = rewrite.is_some_and(|(it, source)| it.growth.needs_step(source.len));
-        let is_urgent = is_behind
-            || self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free);
+        let is_urgent = is_behind || self.is_short_of_space();
         let interval_ms = step_interval_ms(self.compactor.peak_backlog);
         Ok(Some(if is_urgent { MIN_STEP_INTERVAL_MS } else { interval_ms }))
     }

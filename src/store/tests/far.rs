@@ -49,6 +49,29 @@ impl StoreFixture {
 }
 
 #[test]
+fn a_few_cancels_in_many_files_postpone_the_next_round() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let ids =
+        Vec::from_iter((10..90).map(|days| fixture.hold(hold(NOW + days * DAY, b"x")).unwrap()));
+    fixture.flush_to_slots(0);
+    let found = fixture.find(ids[0]).unwrap();
+    for id in ids {
+        withdraw::cancel(&mut fixture, &mut Vec::new(), id);
+    }
+    for lists in [0, 0, 80] {
+        fixture.await_writer();
+        fixture.clock.advance(ROUND_INTERVAL);
+        // The far thread answers these, and runs a job between them.
+        for _ in 0..2 {
+            assert!(!block_on(fixture.store.is_pending(&found)).unwrap());
+        }
+        assert_eq!(far_files(dir.path(), ".ends"), lists);
+    }
+    fixture.close();
+}
+
+#[test]
 fn every_level_releases_at_the_exact_due_time() {
     for (delay, slot_files) in [(11 * MINUTE, 1), (30 * HOUR, 1), (20 * DAY, 1), (400 * DAY, 1)] {
         let dir = tempfile::tempdir().unwrap();
