@@ -257,7 +257,7 @@ impl Store {
                 Withdrawn::Here { due, maybe_sent } => {
                     let maybe_sent =
                         withdrawn.take_maybe_sent(id) || maybe_sent || maybe_sent_earlier;
-                    let guard = withdrawn.insert(id);
+                    let guard = withdrawn.insert(id, due.lsn);
                     let ended = Box::new(move |ended: Result<_, _>| {
                         guard.release(ended.is_ok(), maybe_sent);
                         drop(reply.send(ended.map(|()| Changed::Done { maybe_sent })));

@@ -69,7 +69,7 @@ pub(super) use super::far::completion_file::{completion_file_path, release_marke
 use super::far::copy_from_log::{CopyStats, DISK_FULL_PASS_BYTES, MAX_PASS_BYTES, count_fitting};
 pub(super) use super::far::index_entry::SlotEntry;
 pub(super) use super::far::loss_markers::dropped_losses;
-pub(super) use super::far::pending_reader::PendingReader;
+pub(super) use super::far::pending_reader::{PendingReader, completed_in_sealed};
 pub(super) use super::far::slot_file::{SlotFile, slot_path};
 pub(super) use super::far::stale_checkpoint::find_uncovered_file;
 pub(super) use super::far::unsealed_slots::{UnsealedSlots, grant_from_file};

@@ -133,22 +133,23 @@ fn open(
             corrupt_count: metrics.store_damaged.clone(),
         };
         let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts)));
+        let finder = Finder::new(source.clone(), Arc::clone(&keys));
         let shared = Arc::new(Inner {
             far: Arc::downgrade(&far),
-            unsealed: Arc::default(),
+            unsealed: Arc::clone(&finder.unsealed),
             queue: Arc::new(queue),
             timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
             lanes: Arc::new(LaneIds::default()),
             counts: Arc::clone(&counts),
             reader: Reader::start(&source)?,
-            finder: Finder::new(source.clone(), Arc::clone(&keys)),
+            withdrawn: Arc::clone(&finder.withdrawn),
+            finder,
             history: Arc::clone(&history),
             disk: disk.clone(),
             max_record_bytes: format.largest_record(),
             space: Arc::new(FreeSpace::from_options(&options, disk.clone(), metrics)),
             closed: ended_rx,
             delivery_waiters: Arc::default(),
-            withdrawn: Arc::default(),
             replicator: replicator.clone(),
             at_start: Arc::default(),
         });

@@ -176,9 +176,15 @@ impl Search<'_> {
             if is_last && !may_have_newer {
                 return Ok(self.finish());
             }
-            let size = if is_last { BATCHED_PAGE_RECORDS } else { PAGE_RECORDS };
+            let skips_completed = self.progress.completed >= max_completed(self.query);
+            let size = match (is_last, skips_completed) {
+                (true, _) => BATCHED_PAGE_RECORDS,
+                (false, true) => PAGE_RECORDS,
+                (false, false) => self.open.len().clamp(BATCHED_PAGE_RECORDS, PAGE_RECORDS),
+            };
+            let from = self.progress.next;
             let next =
-                PageRequest { from: self.progress.next, ..PageRequest::first(self.query, size) };
+                PageRequest { from, skips_completed, ..PageRequest::first(self.query, size) };
             page = within(max_wait, self.store.shared.finder.read_page_of(next)).await?;
             may_have_newer = false;
         }
@@ -190,6 +196,7 @@ impl Search<'_> {
         let store = self.store;
         let probes: Vec<_> = page.found.iter().map(|record| store.is_pending(record)).collect();
         let completed_before = self.progress.completed;
+        self.progress.completed += page.skipped;
         for (record, probe) in page.found.into_iter().zip(probes) {
             if probe.await? || store.is_withdrawn(record.held.id) {
                 self.open.push(record);

@@ -6,6 +6,7 @@
 
 mod batcher;
 mod bulk_lookup;
+mod completed_records;
 pub(super) mod history;
 pub(super) mod key_index;
 pub(super) mod key_progress;
@@ -31,11 +32,14 @@ use self::key_progress::ProgressCache;
 use self::log_key_index::{ActiveKeyIndex, SealedIndexCache};
 use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
+use super::far::UnsealedSlots;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::lookup_names::LookupNames;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
+use super::withdrawn::WithdrawnSet;
+use crate::sync::Mutex;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
 const KEY_PROGRESS_BYTES: usize = 16 << 20;
@@ -209,6 +213,8 @@ pub(super) struct Finder {
     active_index: Arc<ActiveKeyIndex>,
     sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
+    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
+    pub(super) withdrawn: Arc<WithdrawnSet>,
     key_progress: Arc<ProgressCache>,
     name_progress: Arc<ProgressCache>,
     batcher: Arc<Batcher<Self>>,
@@ -227,6 +233,8 @@ impl Finder {
             active_index: Arc::default(),
             sealed_indexes: Arc::default(),
             key_index,
+            unsealed: Arc::default(),
+            withdrawn: Arc::default(),
             key_progress: Arc::new(ProgressCache::new(KEY_PROGRESS_BYTES)),
             name_progress: Arc::new(ProgressCache::new(NAME_PROGRESS_BYTES)),
             batcher: Arc::default(),

@@ -362,6 +362,7 @@ impl Recoverer<'_> {
     ) -> Result<(), OpenError> {
         let seq = segment.seq;
         let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
+        completed.iter().for_each(|(hold, _)| segment.completed.lock().insert(hold.offset.into()));
         let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
         let checkpoint = &progress.far.checkpoint;
         // The checkpoint covers the message and does not list it as impossible to copy.

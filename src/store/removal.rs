@@ -68,7 +68,7 @@ impl Store {
         let withdrawn = &self.shared.withdrawn;
         let maybe_sent =
             withdrawn.take_maybe_sent(held.id) || maybe_sent || held.hold.is_maybe_sent();
-        let guard = withdrawn.insert(held.id);
+        let guard = withdrawn.insert(held.id, due.lsn);
         let done =
             move |outcome: Result<(), HoldError>, _| guard.release(outcome.is_ok(), maybe_sent);
         let mut removal = self.removal(held, due.lsn);

@@ -44,7 +44,7 @@ impl Store {
         let (sender, mut receiver) = oneshot::channel();
         let withdrawn = Arc::clone(&self.shared.withdrawn);
         let then = move |_: &CommitQueue, due, maybe_sent, done: DurableCallback| {
-            let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id));
+            let ((hold, len), guard) = (rewrite.finish(maybe_sent), withdrawn.insert(id, lsn));
             let message = WithdrawnMessage {
                 held: Held { id, hold },
                 due,

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dashmap::{DashMap, DashSet};
 
-use super::message::TimerId;
+use super::message::{Lsn, TimerId};
 
 #[derive(Default)]
 pub(super) struct WithdrawnSet {
-    guards: DashMap<TimerId, u32>,
+    /// The number of guards of each message, and the latest record that they have withdrawn.
+    guards: DashMap<TimerId, (u32, Lsn)>,
     /// Pending messages with an unconfirmed delivery attempt that could not be recorded, because
     /// the disk was full.
     maybe_sent: DashSet<TimerId>,
@@ -37,14 +38,20 @@ pub(super) struct UnconfirmedGuard {
 pub(super) struct WithdrawnGuard(Arc<WithdrawnSet>, TimerId);
 
 impl WithdrawnSet {
-    pub(super) fn insert(self: &Arc<Self>, id: TimerId) -> WithdrawnGuard {
-        *self.guards.entry(id).or_default() += 1;
+    pub(super) fn insert(self: &Arc<Self>, id: TimerId, lsn: Lsn) -> WithdrawnGuard {
+        self.guards.entry(id).and_modify(|it| *it = (it.0 + 1, it.1.max(lsn))).or_insert((1, lsn));
         WithdrawnGuard(Arc::clone(self), id)
     }
 
     pub(super) fn contains(&self, id: TimerId) -> bool {
         // Check `guards` first, because a cancel becomes unconfirmed before that guard is dropped.
         self.guards.contains_key(&id) || self.is_unconfirmed(id)
+    }
+
+    /// The latest record of each message in the set. `None` if that of some message is unknown.
+    pub(super) fn records(&self) -> Option<Vec<Lsn>> {
+        let records = self.guards.iter().map(|it| it.1).collect();
+        (self.unconfirmed_count() == 0).then_some(records)
     }
 
     pub(super) fn insert_unconfirmed(
@@ -93,7 +100,7 @@ impl WithdrawnGuard {
 
 impl Drop for WithdrawnGuard {
     fn drop(&mut self) {
-        self.0.guards.remove_if_mut(&self.1, |_, guards| {
+        self.0.guards.remove_if_mut(&self.1, |_, (guards, _)| {
             *guards -= 1;
             *guards == 0
         });

@@ -12,10 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use super::checkpoint::FileState;
 use super::completion_file;
+use crate::clock::EpochMs;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u32_at, u64_at, verify_crc};
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
@@ -109,6 +111,16 @@ impl EarlyCompletions {
     pub(super) fn confirmed(&self, number: u32) -> impl Iterator<Item = Place> {
         let keys = self.files.get(&number).into_iter().flat_map(|file| &file.keys);
         keys.filter(|key| !self.unconfirmed.contains(key)).copied()
+    }
+
+    /// Like [`Self::confirmed`], for a range of due times.
+    pub(super) fn due_in(&self, number: u32, due_ms: Range<EpochMs>) -> impl Iterator<Item = Lsn> {
+        let range = (due_ms.start, Lsn(0))..(due_ms.end, Lsn(0));
+        let keys = self.files.get(&number).map(|file| file.keys.range(range));
+        keys.into_iter()
+            .flatten()
+            .filter(|key| !self.unconfirmed.contains(key))
+            .map(|(_, lsn)| *lsn)
     }
 
     /// Copies the completions of one file to another, except the sorted keys `except`.

@@ -52,6 +52,22 @@ pub(super) fn pending_in_block<'a>(
     header.entries.iter().filter(is_pending)
 }
 
+/// The records in the completed set of a sealed file. `None` if that or the index is unreadable.
+pub(in super::super) fn completed_in_sealed(
+    dir: &Path,
+    state: &FileState,
+    format: &Format,
+) -> Option<Vec<Lsn>> {
+    let index = SlotIndex::open(dir, state.number, state.len, format).ok()??;
+    let completed = CompletedSet::read(dir, state, index.entries, format).ok()??;
+    let mut lsns = Vec::new();
+    for chunk in 0..index.chunks() {
+        let entries = (chunk * CHUNK_ENTRIES..).zip(index.chunk(chunk).ok()??);
+        lsns.extend(entries.filter(|(at, _)| completed.contains(*at)).map(|(_, it)| it.lsn));
+    }
+    Some(lsns)
+}
+
 // === impl PendingReader ===
 
 /// Why some or all messages of a slot file cannot be listed.

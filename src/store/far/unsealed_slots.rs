@@ -7,7 +7,9 @@ use super::checkpoint::Checkpoint;
 use super::early_completions::EarlyCompletions;
 use super::files_by_time::FilesByTime;
 use super::purged::Purged;
+use crate::clock::EpochMs;
 use crate::store::counts::PendingCounts;
+use crate::store::level::TEN_MINUTES;
 use crate::store::message::{Due, Home, LaneKey, Lsn, Place};
 use crate::store::near::lane_ids::LaneIds;
 use crate::store::near::order_gate::Withdrawal;
@@ -34,6 +36,14 @@ impl UnsealedSlots {
         self.files = FilesByTime::new(checkpoint.files.iter().chain(&checkpoint.set_aside));
         self.retained.clone_from(&checkpoint.retained);
         self.shared = shared;
+    }
+
+    /// The durably completed records that are due in the ten minutes from `start_ms`.
+    pub(crate) fn completed_from(&self, start_ms: EpochMs) -> impl Iterator<Item = Lsn> {
+        let files = self.files.covering(start_ms);
+        files.flat_map(move |it| {
+            self.completions.due_in(it.number, start_ms..start_ms + TEN_MINUTES)
+        })
     }
 
     /// Returns the file of a pending message. `None`: only the far thread can decide.

@@ -19,12 +19,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
+use super::completed_offsets::CompletedOffsets;
 use super::lock_and_format::Format;
 pub(crate) use super::lock_and_format::SegmentSeq;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, access, temporary};
 use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::message::{Lsn, TimerId};
+use crate::sync::Mutex;
 
 /// Number of zero bytes written after the last record. No record starts with them.
 pub(crate) const END_MARKER_LEN: usize = 8;
@@ -114,11 +116,12 @@ pub(crate) struct Segment {
     pub(crate) file: File,
     /// Whether it contains RESCHEDULE records, whose timer id differs from their LSN.
     pub(crate) rescheduled: AtomicBool,
+    pub(crate) completed: Mutex<CompletedOffsets>,
 }
 
 impl Segment {
     fn new(seq: SegmentSeq, path: PathBuf, file: File) -> Self {
-        Self { seq, path, file, rescheduled: AtomicBool::new(false) }
+        Self { seq, path, file, rescheduled: AtomicBool::new(false), completed: Mutex::default() }
     }
 
     /// Creates segment `seq`: reserves its blocks, then syncs the header and the directory.

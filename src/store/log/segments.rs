@@ -30,6 +30,16 @@ impl Segments {
         self.files.write().insert(segment.seq, segment);
     }
 
+    /// Takes segments and offsets. Ignores those that have been reclaimed.
+    pub(crate) fn mark_completed(&self, records: impl Iterator<Item = (SegmentSeq, u64)>) {
+        let files = self.files.read();
+        for (seq, offset) in records {
+            if let Some(segment) = files.get(&seq) {
+                segment.completed.lock().insert(offset);
+            }
+        }
+    }
+
     pub(crate) fn move_into(&self, other: &Self) {
         let mine = std::mem::take(&mut *self.files.write());
         other.files.write().extend(mine);

@@ -26,11 +26,19 @@ pub(in crate::store) struct PageRequest {
     pub(in crate::store) limit: usize,
     /// Earlier records to read as well, if they still exist.
     pub(in crate::store) earlier: Vec<Lsn>,
+    /// Whether records may be left out if they have completed.
+    pub(in crate::store) skips_completed: bool,
 }
 
 impl PageRequest {
     pub(in crate::store) fn first(query: &KeyQuery, limit: usize) -> Self {
-        Self { query: query.clone(), from: Lsn(0), limit, earlier: Vec::new() }
+        Self {
+            query: query.clone(),
+            from: Lsn(0),
+            limit,
+            earlier: Vec::new(),
+            skips_completed: false,
+        }
     }
 
     /// The records that the request names by position. An id is the LSN of a first record.
@@ -48,6 +56,8 @@ impl PageRequest {
 pub(in crate::store) struct Page {
     /// The matching records, in no order. A rescheduled message has several.
     pub(in crate::store) found: Vec<Found>,
+    /// The number of completed records that were left out.
+    pub(in crate::store) skipped: usize,
     /// Where the next page starts. All earlier records have been covered.
     pub(in crate::store) next: Lsn,
     /// Whether the page has all remaining records that existed when the search began.
@@ -148,9 +158,12 @@ impl Finder {
         Ok(PageSearch { request, in_log })
     }
 
-    /// An id that is in the log needs no key index. Slot files could only add a copy that was
-    /// transferred back from another proxy.
+    /// A store without slot files needs no key index, and neither does an id that is in the log.
+    /// Slot files could only add a copy of it that was transferred back from another proxy.
     fn without_key_index(&self, search: PageSearch) -> Result<Attempt, LookupError> {
+        if self.key_index.latest()?.files.is_empty() {
+            return self.read_candidates(&search, Vec::new()).map(Attempt::Done);
+        }
         let request = &search.request;
         if let Some(id) = request.query.id.filter(|_| request.from == Lsn(0))
             && self.find_in_log(id, OnCorrupt::Fail)?.is_some()
@@ -217,6 +230,12 @@ impl Finder {
         unread.extend(in_slots.iter().map(|it| it.lsn));
         let cut = unread.range(request.from..).nth(request.limit).copied();
         unread.retain(|lsn| cut.is_none_or(|cut| *lsn < cut));
+        let candidates = unread.len();
+        if request.skips_completed && candidates > 0 {
+            let completed = self.completed_among(&unread, &in_slots);
+            unread.retain(|lsn| !completed.contains(lsn));
+        }
+        let skipped = candidates - unread.len();
         let convert = |held: Held, lsn| request.query.matches(&held).then(|| Found::new(held, lsn));
         let mut found = Vec::new();
         for record in &in_log.records {
@@ -232,6 +251,6 @@ impl Finder {
             self.read_locations(in_slots, OnCorrupt::Fail, convert)?.into_values().flatten(),
         );
         let next = cut.map_or(in_log.end, |cut| cut.min(in_log.end));
-        Ok(Page { found, next, is_last: cut.is_none() })
+        Ok(Page { found, skipped, next, is_last: cut.is_none() })
     }
 }

@@ -395,6 +395,19 @@ fn a_rebuild_is_retried_until_the_cause_is_gone() {
 }
 
 #[test]
+fn a_store_without_slot_files_does_not_wait_for_its_index() {
+    let dir = tempfile::tempdir().unwrap();
+    block_index(dir.path());
+    let fixture = StoreFixture::open(options(dir.path()));
+    let id = fixture.hold(keyed_hold(NOW + 60_000, "T", "U", "a")).unwrap();
+    assert_eq!(fixture.find_key(None, "a", 9), [id]);
+    fixture.hold(keyed_hold(NOW + DAY, "T", "V", "a")).unwrap();
+    fixture.flush_to_slots(1);
+    assert_eq!(block_on(fixture.store.find_key(None, b"a", 9)), Err(NotReady));
+    fixture.close();
+}
+
+#[test]
 fn the_store_closes_while_rebuilds_keep_failing() {
     let dir = tempfile::tempdir().unwrap();
     block_index(dir.path());

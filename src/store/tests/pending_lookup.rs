@@ -87,6 +87,48 @@ fn pages_have_each_record_once_on_every_level() {
     fixture.close();
 }
 
+/// Reads the key's records after a restart at `now_ms`. Returns how many were read and skipped.
+fn read_and_skipped(delay_ms: i64, now_ms: EpochMs, leaves_log: bool) -> (usize, usize) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = StoreFixture::open(options(dir.path()));
+    let ids = Vec::from_iter((0..20).map(|_| fixture.hold(hold(NOW + delay_ms, b"x")).unwrap()));
+    let first_segment = fixture.store.shared.finder.files().segments.numbers()[0];
+    while leaves_log && fixture.store.shared.finder.files().segments.get(first_segment).is_some() {
+        fixture.hold(Hold { keys: Bytes::new(), ..hold(NOW + 9 * DAY, &[0; 9_000]) }).unwrap();
+        fixture.flush_to_slots(0);
+    }
+    for id in &ids[1..] {
+        cancel(&mut fixture, &mut Vec::new(), *id);
+    }
+    let count = |fixture: &StoreFixture| {
+        let request = || PageRequest { skips_completed: true, ..PageRequest::first(&query(), 99) };
+        let finder = &fixture.store.shared.finder;
+        let page = retry_until_ready(|| block_on(finder.read_page_of(request())));
+        (page.found.len(), page.skipped)
+    };
+    if leaves_log {
+        fixture.flush_to_slots(0);
+    }
+    wait_until("the completions", || count(&fixture).1 == 19);
+    fixture.close();
+    let fixture = StoreFixture::open(options(dir.path()));
+    fixture.clock.set_wall(now_ms);
+    if now_ms > NOW {
+        wait_until("the sealed file", || fixture.metrics.store_near.get() == 1);
+    }
+    let counts = count(&fixture);
+    fixture.close();
+    counts
+}
+
+#[test]
+fn completed_records_are_not_read_on_any_level() {
+    assert_eq!(read_and_skipped(4 * MINUTE, NOW, false), (1, 19), "near");
+    assert_eq!(read_and_skipped(DAY, NOW, false), (1, 19), "far, in the log");
+    assert_eq!(read_and_skipped(DAY, NOW, true), (1, 19), "unsealed");
+    assert_eq!(read_and_skipped(DAY, NOW + DAY - 1, true), (1, 19), "sealed");
+}
+
 #[test]
 fn only_pending_messages_count_toward_the_limit() {
     let dir = tempfile::tempdir().unwrap();
@@ -148,6 +190,9 @@ fn a_withdrawn_message_is_not_taken_for_completed() {
     let withdraw = key.fixture.store.withdraw_for_transfer(lsn, held, false);
     let withdrawn = block_on(withdraw).unwrap().unwrap();
     assert_eq!(key.open(), expected);
+    let request = PageRequest { skips_completed: true, ..PageRequest::first(&query(), 999) };
+    let page = block_on(key.fixture.store.shared.finder.read_page_of(request)).unwrap();
+    assert!(page.skipped > 0 && page.found.iter().any(|it| it.lsn == lsn));
     withdrawn.put_back();
     wait_until("its return", || !key.fixture.store.is_withdrawn(key.oldest));
     assert_eq!(key.open(), expected);
