@@ -15,9 +15,9 @@ pub(super) struct Linger {
 }
 
 impl Linger {
-    /// Waits for as many requests as the append had, for at most half of its duration.
+    /// Waits for as many requests as the append had, for at most its duration.
     pub(super) fn after(requests: usize, append: Range<Duration>) -> Self {
-        let wait = (append.end.saturating_sub(append.start) / 2).min(MAX_LINGER);
+        let wait = append.end.saturating_sub(append.start).min(MAX_LINGER);
         Self { missing_requests: requests, deadline: append.end + wait }
     }
 

@@ -324,7 +324,7 @@ fn only_the_tombstones_of_deliveries_wait_for_more_changes() {
 }
 
 /// Runs synchronous senders for a second, and returns the holds of each append. An append takes
-/// 4 ms, and a sender needs 1 ms for its next hold. Half of the senders start 2 ms late.
+/// 4 ms, and a sender needs 3 ms for its next hold. Half of the senders start 2 ms late.
 async fn holds_per_append(senders: u64) -> Vec<usize> {
     crate::clock::simulate_boot(Some(tokio::time::Instant::now()));
     let (mut outbox, mut lsns, mut sizes) = (owner(), 1.., Vec::new());
@@ -337,7 +337,7 @@ async fn holds_per_append(senders: u64) -> Vec<usize> {
         if let Some((batch, sent_ms)) = append.take_if(|(_, sent_ms)| now_ms == *sent_ms + 4) {
             outbox.confirm(&ack(&batch, Some(0)));
             outbox.linger_after(&batch, Duration::from_millis(sent_ms));
-            sends_at.extend(batch.keys.iter().map(|_| now_ms + 1));
+            sends_at.extend(batch.keys.iter().map(|_| now_ms + 3));
             sizes.push(batch.keys.len());
         }
         if append.is_none() && outbox.next_append(usize::MAX).is_some_and(|at| at <= since_boot()) {
@@ -351,8 +351,8 @@ async fn holds_per_append(senders: u64) -> Vec<usize> {
 
 #[tokio::test(start_paused = true)]
 async fn synchronous_senders_share_one_append_and_a_lone_one_never_waits() {
-    assert_eq!(holds_per_append(32).await[1..], [32; 199]);
-    assert_eq!(holds_per_append(1).await, [1; 200]);
+    assert_eq!(holds_per_append(32).await[1..], [32; 142]);
+    assert_eq!(holds_per_append(1).await, [1; 143]);
 }
 
 /// Returns the calls to the store, in order.
