@@ -283,9 +283,8 @@ impl Timerlog {
             return Err(err);
         }
         self.end += len;
-        let completions = self.batch.completions.iter();
-        self.segments.mark_completed(completions.map(|(lsn, _)| self.format.locate(*lsn)));
         let (end, completed) = (self.end, &mut self.batch.completions);
+        self.segments.mark_completed(completed.iter().map(|(lsn, _)| self.format.locate(*lsn)));
         let has_cancels = std::mem::take(&mut self.batch.has_cancels);
         self.segments.with_open(|_, contents| {
             contents.end = end;
