@@ -58,10 +58,10 @@ TEXT
 
 run_default() {
     prepare_main_paths
-    build_tests --lib --bins --test suite --test crash --test interop
+    build_tests --lib --bins --test suite --test allocations --test crash --test interop
     start_group unit memory --lib --bins -- --test-threads 3
     start_group suite memory --test suite -- --test-threads 6 "${SLOW_SUITE_TESTS[@]/#/--skip=}"
-    start_group crash memory --test crash -- --test-threads 1
+    start_group crash memory --test allocations --test crash -- --test-threads 1
     start_group main-paths disk --test interop -- --test-threads 1 "${MAIN_PATHS[@]}"
     await_groups
 }

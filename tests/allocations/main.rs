@@ -1,0 +1,106 @@
+//! Counts the proxy's allocations per request. The counter covers the process, so there is one test.
+
+#![allow(clippy::unwrap_used, reason = "tests and their helpers fail by panicking")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rocketmq_timer_proxy::app::App;
+use rocketmq_timer_proxy::clock::ManualClock;
+use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
+use rocketmq_timer_proxy::remoting::command::Command;
+use rocketmq_timer_proxy::remoting::route::broker_addresses;
+use test_support::bytes;
+use test_support::client::{RawClient, send_v2};
+use test_support::peer::ScriptedPeer;
+
+const IN_FLIGHT: i32 = 32;
+
+static ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// Set on the thread of the client and the broker.
+    static IS_EXCLUDED: Cell<bool> = const { Cell::new(false) };
+}
+
+struct CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+#[expect(unsafe_code, reason = "the trait is unsafe")]
+// SAFETY: every call goes to the system's allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.fetch_add(usize::from(!IS_EXCLUDED.get()), Ordering::Relaxed);
+        // SAFETY: the caller has the same obligations.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller has the same obligations.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+/// The lowest count of many rounds, because background work can only add to it.
+async fn allocations_per_send(client: &mut RawClient, property: &str) -> usize {
+    let mut lowest = usize::MAX;
+    for round in 0..100 {
+        let frames = (0..IN_FLIGHT).flat_map(|opaque| {
+            let key = format!("{round}-{opaque}");
+            let properties = format!("KEYS\u{1}order-{key}\u{2}UNIQ_KEY\u{1}{key}\u{2}{property}");
+            let mut send = send_v2("Orders", 0, &properties, "body");
+            send.header.opaque = opaque;
+            send.encode()
+        });
+        let frames = Vec::from_iter(frames);
+        ALLOCATIONS.store(0, Ordering::Relaxed);
+        client.send_bytes(&frames).await;
+        for opaque in 0..IN_FLIGHT {
+            assert_eq!(client.response(opaque).await.header.code, 0);
+        }
+        lowest = lowest.min(ALLOCATIONS.load(Ordering::Relaxed));
+    }
+    lowest / IN_FLIGHT as usize
+}
+
+#[tokio::test]
+async fn requests_stay_within_their_allocations() {
+    IS_EXCLUDED.set(true);
+    let broker = ScriptedPeer::broker().await;
+    let cluster = serde_json::json!({"brokerAddrTable": {
+        "a": {"brokerAddrs": {"0": broker.address()}, "brokerName": "a", "cluster": "c"}
+    }});
+    let namesrv = ScriptedPeer::name_server("{}", &cluster.to_string()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut settings = Settings::new(&namesrv.address()).unwrap();
+    settings.config.listen.set_port(0);
+    settings.config.admin.set_port(0);
+    settings.config.broker_ports = BrokerPorts::Any;
+    settings.config.data_dir = dir.path().join("data");
+    settings.config.min_free = 0;
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let start = runtime.spawn(async {
+        let mut app =
+            App::start(settings, Arc::new(ManualClock::new(1_800_000_000_000))).await.unwrap();
+        app.ready().await.unwrap();
+        app
+    });
+    let app = start.await.unwrap();
+    let cluster =
+        RawClient::connect(app.namesrv).await.call(Command::request(106, &[], bytes("")), 1).await;
+    let (_, address) = broker_addresses(&cluster.body).unwrap().pop_first().unwrap();
+    let mut client = RawClient::connect(address).await;
+
+    let relayed = allocations_per_send(&mut client, "").await;
+    let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}3600").await;
+    drop(client);
+    runtime.spawn(app.stop()).await.unwrap();
+    runtime.shutdown_background();
+    println!("{relayed} allocations per relayed send, {held} per hold");
+    assert_eq!(relayed, 0);
+    assert!((1..=26).contains(&held));
+}
