@@ -21,8 +21,10 @@ mod ledger;
 mod load_generator;
 mod machine;
 mod options;
+mod pairs;
 mod process;
 mod report;
+mod sample;
 mod scenarios;
 mod stub_broker;
 mod stub_transactions;
@@ -86,8 +88,7 @@ fn measure(
     scratch: Arc<BenchResources>,
 ) -> anyhow::Result<ExitCode> {
     let machine = machine::describe(&options.data_dir);
-    let mut notes = environment_warnings(&options, &scratch);
-    notes.extend(machine::load_warning(&machine));
+    let notes = environment_warnings(&options, &scratch);
     notes.iter().for_each(|note| note!("note: {note}"));
     let bench = BenchContext {
         options,
@@ -116,19 +117,21 @@ fn run_scenarios(
         false => io::stdout().write_all(text.as_bytes()),
     };
     show(&format!("{}\n", machine::summary_line(machine)))?;
-    let (mut parts, mut violations) = (Map::new(), 0);
+    let (mut parts, mut verdicts, mut all_cases) = (Map::new(), Vec::new(), Vec::new());
     for part in scenarios {
         let cases = scenarios::measure(*part, bench)?;
-        violations += cases.iter().map(count_violations).sum::<u64>();
         show(&format!("\n{}: {}\n", part.name(), part.about()))?;
         cases.iter().try_for_each(|case| show(&format!("\n{}", case.table())))?;
         parts.insert(part.name().to_owned(), cases.iter().flat_map(Case::json).collect());
+        let (text, judged) = thresholds::evaluate(part.name(), &cases)?;
+        show(&format!("\n{text}"))?;
+        verdicts.extend(judged);
+        all_cases.extend(cases);
     }
-    let verdicts = thresholds::evaluate(&parts);
-    show(&format!(
-        "\nregression thresholds and targets (for two cores)\n\n{}",
-        thresholds::table(&verdicts)
-    ))?;
+    let [early, lost] =
+        ["early", "missing"].map(|name| all_cases.iter().map(|it| it.count(PROXY, name)).sum());
+    verdicts.insert(0, thresholds::of_count("early messages, all runs", early));
+    verdicts.insert(1, thresholds::of_count("lost messages, all runs", lost));
     if json {
         let version = env!("CARGO_PKG_VERSION");
         let runs = bench.options.runs;
@@ -137,15 +140,11 @@ fn run_scenarios(
         });
         writeln!(io::stdout(), "{report:#}")?;
     }
-    if violations > 0 {
+    if let violations @ 1.. = early + lost {
         note!("error: messages that the proxy delivered early or lost: {violations}");
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn count_violations(case: &Case) -> u64 {
-    case.count(PROXY, "early") + case.count(PROXY, "missing")
 }
 
 /// Warnings about conditions that distort the results.

@@ -12,7 +12,7 @@ use super::cluster::{self, TempTopic};
 use super::ledger::TimingLedger;
 use super::load_generator::Workload;
 use super::options::{Options, Target};
-use super::process::{ProxyProcess, cpu_us, memory_mib};
+use super::process::{IDLE_WINDOW, ProxyProcess, cpu_us, cpu_us_when_idle, memory_mib};
 use super::report::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
@@ -88,8 +88,17 @@ impl BenchContext {
 
     /// Sets up an empty proxy or a new topic, with a ledger for `messages` messages.
     pub(super) fn testbed(&self, subject: &Subject, messages: usize) -> anyhow::Result<Testbed> {
+        self.testbed_in("data", subject, messages)
+    }
+
+    pub(super) fn testbed_in(
+        &self,
+        dir: &str,
+        subject: &Subject,
+        messages: usize,
+    ) -> anyhow::Result<Testbed> {
         let start = |binary: &Path, flags: &[&str]| {
-            let (data, stub) = (self.scratch.fresh_dir("data")?, self.stub.address);
+            let (data, stub) = (self.scratch.fresh_dir(dir)?, self.stub.address);
             let proxy =
                 ProxyProcess::start(&self.scratch, binary, &data, stub, Duration::ZERO, flags)?;
             Ok(self.stub_testbed(proxy, Arc::new(TimingLedger::new(messages))))
@@ -202,8 +211,8 @@ impl Testbed {
 
     /// Adds the CPU time per message since [`Self::start_cpu_timer`] to `sample`.
     pub(super) fn add_cpu_time(&self, sample: Sample, messages: usize) -> Sample {
-        let used =
-            self.process.and_then(cpu_us).zip(self.start_cpu_us).map(|(now, then)| now - then);
+        let now = self.process.and_then(|id| cpu_us_when_idle(id, IDLE_WINDOW));
+        let used = now.zip(self.start_cpu_us).map(|(now, then)| now - then);
         sample.measured_opt("cpu_us_per_message", used.map(|used| used / messages.max(1) as f64))
     }
 

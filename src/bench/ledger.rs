@@ -206,6 +206,7 @@ mod tests {
         ledger.record_arrival(5, 13 * NANOS_PER_MS);
         let case = super::super::report::Case {
             name: String::new(),
+            control: None,
             subjects: vec![("proxy".to_owned(), vec![ledger.add_lateness(Sample::default())])],
         };
         let counts = ["messages", "early", "missing", "twice", "refused"];

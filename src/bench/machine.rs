@@ -11,8 +11,9 @@ use crate::clock::{Clock, SystemClock};
 
 /// How long the background CPU load is sampled before the benchmark.
 const LOAD_SAMPLE_DURATION: Duration = Duration::from_secs(1);
-/// A higher fraction of background CPU load causes a warning.
-const MAX_BACKGROUND_LOAD: f64 = 0.1;
+/// Columns of `/proc/stat`.
+const IDLE: usize = 3;
+pub(super) const STOLEN: usize = 7;
 
 /// Returns the CPU model, core count, memory, kernel version and background load.
 pub(super) fn describe(data_dir: &Path) -> Value {
@@ -29,7 +30,7 @@ pub(super) fn describe(data_dir: &Path) -> Value {
         "cores": available_parallelism().map_or(0, usize::from),
         "memory_mib": kib >> 10,
         "kernel": kernel.trim(),
-        "busy_before": sample_cpu_load(),
+        "busy_before": 1.0 - cpu_share(IDLE, || sleep(LOAD_SAMPLE_DURATION)).1,
         "load_before": load.split(' ').next().and_then(|load| load.parse::<f64>().ok()),
         "data_dir": data_dir.display().to_string(),
         "at_ms": SystemClock::new().wall_ms(),
@@ -46,28 +47,15 @@ pub(super) fn summary_line(machine: &Value) -> String {
     format!("{cpu}, {cores} cores, Linux {kernel}, background load {busy:.0} %")
 }
 
-/// Returns a warning if the background load is high enough to distort the results.
-pub(super) fn load_warning(machine: &Value) -> Option<String> {
-    let busy = machine["busy_before"].as_f64().filter(|busy| *busy > MAX_BACKGROUND_LOAD)? * 100.0;
-    Some(format!(
-        "the CPU was {busy:.0} % busy before the benchmark, so the results are unreliable"
-    ))
-}
-
-/// Samples the fraction of CPU time that is not idle, including I/O wait and steal time.
-fn sample_cpu_load() -> Option<f64> {
-    let (idle, total) = cpu_times()?;
-    sleep(LOAD_SAMPLE_DURATION);
-    let (idle_after, total_after) = cpu_times()?;
-    let elapsed_ticks = total_after.saturating_sub(total).max(1);
-    Some(1.0 - idle_after.saturating_sub(idle) as f64 / elapsed_ticks as f64)
-}
-
-/// Returns the idle and total ticks of all cores.
-fn cpu_times() -> Option<(u64, u64)> {
-    let text = fs::read_to_string("/proc/stat").ok()?;
-    let ticks = text.lines().next()?.split_whitespace().skip(1);
-    // Skip the guest columns, which are already included in user and nice.
-    let ticks: Vec<u64> = ticks.take(8).filter_map(|count| count.parse().ok()).collect();
-    Some((*ticks.get(3)?, ticks.iter().sum()))
+/// Also returns the fraction of all cores' time that went to one column of `/proc/stat` meanwhile.
+pub(super) fn cpu_share<T>(column: usize, work: impl FnOnce() -> T) -> (T, f64) {
+    let read = || {
+        let text = fs::read_to_string("/proc/stat").unwrap_or_default();
+        // The guest columns are already included in user and nice.
+        let ticks: Vec<f64> =
+            text.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
+        (ticks.get(column).copied().unwrap_or(f64::NAN), ticks.iter().sum::<f64>())
+    };
+    let (before, result, after) = (read(), work(), read());
+    (result, (after.0 - before.0) / (after.1 - before.1))
 }

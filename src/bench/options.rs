@@ -45,9 +45,24 @@ impl Options {
     /// An upper bound on the throughput of any subject.
     const MAX_MESSAGES_PER_SEC: f64 = 1_000_000.0;
 
-    /// An upper bound on the messages sent in one slice.
+    /// A rate is measured in short slices, so that the subjects meet the same noise.
+    pub(super) fn short_slice(&self) -> Duration {
+        self.slice.min(Duration::from_millis(250))
+    }
+
+    /// How many short slices take as long as all runs.
+    pub(super) fn pairs(&self) -> usize {
+        self.runs * self.slice.div_duration_f64(self.short_slice()).round() as usize
+    }
+
+    /// An estimate of the most messages that a subject accepts in all slices of a case.
+    pub(super) fn max_case_messages(&self) -> usize {
+        self.pairs() * self.max_slice_messages() / 6
+    }
+
+    /// An upper bound on the messages sent in one short slice.
     pub(super) fn max_slice_messages(&self) -> usize {
-        (self.slice.as_secs_f64() * Self::MAX_MESSAGES_PER_SEC) as usize
+        (self.short_slice().as_secs_f64() * Self::MAX_MESSAGES_PER_SEC) as usize
     }
 
     /// The number of messages in one slice of `steady`.

@@ -18,6 +18,10 @@ use crate::clock::{Clock, SystemClock};
 
 /// The prefix of the environment variables that set `serve` flags.
 const ENV_PREFIX: &str = "ROCKETMQ_TIMER_PROXY_";
+/// A process is idle if it uses less than a fifth of a core for some time. This is that time
+/// between slices.
+pub(super) const IDLE_WINDOW: Duration = Duration::from_millis(40);
+const MAX_IDLE_WINDOWS: usize = 50;
 
 /// A child process that is killed on drop.
 pub(super) struct ChildProcess {
@@ -111,7 +115,7 @@ impl ProxyProcess {
 
     /// Waits until at most `near` messages are in memory and the rest are in slot files.
     pub(super) fn await_slot_files(&self, near: usize) -> anyhow::Result<()> {
-        let stall_timeout = Duration::from_secs(60);
+        let stall_timeout = Duration::from_secs(360);
         self.await_metric("store_near", stall_timeout, |messages| messages <= near as f64)
     }
 
@@ -172,12 +176,28 @@ pub(super) fn start_copy_relay(
 // === Resource usage from /proc; `None` if the process has exited or is not accessible ===
 
 /// Total user and system CPU time, in microseconds.
+#[expect(unsafe_code, reason = "rustix cannot read the clock of another process")]
 pub(super) fn cpu_us(id: u32) -> Option<f64> {
-    let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-    // After the name in parentheses; fields 14 and 15 of proc(5), in ticks of 10 ms.
-    let fields = stat.rsplit_once(") ")?.1.split(' ');
-    let ticks: u64 = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
-    Some(ticks as f64 * 10_000.0)
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call writes one value and does not retain the pointer.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(id.cast_signed(), &mut clock) == 0
+            && libc::clock_gettime(clock, &mut time) == 0
+    };
+    is_read.then(|| time.tv_sec as f64 * 1e6 + time.tv_nsec as f64 / 1e3)
+}
+
+/// Like [`cpu_us`], once the process has finished its background work, such as a checkpoint or a
+/// broker's indexing. That work would otherwise slow the next subject.
+pub(super) fn cpu_us_when_idle(id: u32, window: Duration) -> Option<f64> {
+    for _ in 0..MAX_IDLE_WINDOWS {
+        let before = cpu_us(id)?;
+        thread::sleep(window);
+        if cpu_us(id)? - before < window.as_micros() as f64 / 5.0 {
+            break;
+        }
+    }
+    cpu_us(id)
 }
 
 /// Anonymous memory, in MiB.

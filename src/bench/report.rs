@@ -2,77 +2,18 @@
 //!
 //! Both formats use the same figure names, which end with the unit.
 
-use std::fmt::Write;
-
 use serde_json::{Map, Value as Json, json};
 
-/// The figures of one slice, in display order.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Sample(Vec<(&'static str, FigureValue)>);
-
-#[derive(Debug, Clone, Copy)]
-enum FigureValue {
-    /// Reported as the median of all runs.
-    Measured(f64),
-    /// Reported as the sum of all runs.
-    Counted(u64),
-}
-
-impl Sample {
-    /// Adds a measurement, unless it is not finite, which means that there was no data.
-    pub(super) fn measured(mut self, name: &'static str, value: f64) -> Self {
-        if value.is_finite() {
-            self.0.push((name, FigureValue::Measured(value)));
-        }
-        self
-    }
-
-    /// Adds a measurement if it is available.
-    pub(super) fn measured_opt(self, name: &'static str, value: Option<f64>) -> Self {
-        match value {
-            Some(value) => self.measured(name, value),
-            None => self,
-        }
-    }
-
-    /// Adds a count.
-    pub(super) fn counted(mut self, name: &'static str, value: usize) -> Self {
-        self.0.push((name, FigureValue::Counted(value as u64)));
-        self
-    }
-
-    /// Returns a measurement by name.
-    pub(super) fn get(&self, name: &str) -> Option<f64> {
-        self.0.iter().find_map(|(key, value)| match value {
-            FigureValue::Measured(value) if *key == name => Some(*value),
-            _ => None,
-        })
-    }
-
-    fn count(&self, name: &str) -> Option<u64> {
-        self.0.iter().find_map(|(key, value)| match value {
-            FigureValue::Counted(value) if *key == name => Some(*value),
-            _ => None,
-        })
-    }
-
-    /// Formats the first measurement for a progress line.
-    pub(super) fn headline(&self) -> String {
-        let first = self.0.iter().find_map(|(name, value)| match value {
-            FigureValue::Measured(value) => {
-                Some(format!("{} {}", format_number(*value), figure_label(name)))
-            }
-            FigureValue::Counted(_) => None,
-        });
-        first.unwrap_or_default()
-    }
-}
+use super::pairs::Ratio;
+use super::sample::FigureValue;
+pub(super) use super::sample::Sample;
 
 /// The results of one workload: one sample per subject and run.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) name: String,
     pub(super) subjects: Vec<(String, Vec<Sample>)>,
+    pub(super) control: Option<Ratio>,
 }
 
 /// One figure of one subject, aggregated over all runs.
@@ -82,16 +23,16 @@ enum Aggregate {
         median: f64,
         low: f64,
         high: f64,
-        /// The median of the per-run ratios to the first subject that has this figure.
-        ratio: Option<f64>,
+        /// Relative to the first subject that has this figure.
+        ratio: Option<Ratio>,
     },
     Counted(u64),
 }
 
 impl Case {
-    /// Sums one subject's count over all runs.
+    /// Sums a count over all runs of the subjects whose names begin with `subject`.
     pub(super) fn count(&self, subject: &str, name: &str) -> u64 {
-        let samples = self.subjects.iter().filter(|(key, _)| key == subject);
+        let samples = self.subjects.iter().filter(|(key, _)| key.starts_with(subject));
         samples.flat_map(|(_, samples)| samples).filter_map(|sample| sample.count(name)).sum()
     }
 
@@ -114,24 +55,18 @@ impl Case {
 
     fn aggregate(&self, subject: usize, figure: &str) -> Option<Aggregate> {
         let samples = &self.subjects.get(subject)?.1;
-        let values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(figure)).collect();
+        let mut values: Vec<f64> = samples.iter().filter_map(|sample| sample.get(figure)).collect();
         if values.is_empty() {
             let counts: Vec<u64> =
                 samples.iter().filter_map(|sample| sample.count(figure)).collect();
             return (!counts.is_empty()).then(|| Aggregate::Counted(counts.iter().sum()));
         }
-        let ratio_to_first = self.subjects.iter().take(subject).find_map(|(_, first)| {
-            let pairs = first.iter().zip(samples);
-            let ratios = pairs.filter_map(|(first, own)| {
-                let (first, own) = (first.get(figure)?, own.get(figure)?);
-                (first > 0.0 && own >= 0.0).then(|| own / first)
-            });
-            let ratios: Vec<f64> = ratios.collect();
-            (!ratios.is_empty()).then(|| median(ratios))
-        });
-        let low = values.iter().copied().fold(f64::INFINITY, f64::min);
-        let high = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
-        Some(Aggregate::Measured { median: median(values), low, high, ratio: ratio_to_first })
+        let ratio_to =
+            |(_, other): &(_, Vec<_>)| Ratio::of(samples.iter().zip(other), (figure, figure));
+        let ratio = self.subjects.iter().take(subject).find_map(ratio_to);
+        values.sort_by(f64::total_cmp);
+        let [low, median, high] = [0, values.len() / 2, values.len() - 1].map(|at| values[at]);
+        Some(Aggregate::Measured { median, low, high, ratio })
     }
 
     /// Formats a table with one row per figure and one column per subject.
@@ -150,14 +85,10 @@ impl Case {
             .collect();
         let mut table = format!("{}\n", self.name);
         for line in lines {
-            let mut row = String::new();
-            for (cell, width) in line.iter().zip(&widths) {
-                // Writing to a string cannot fail.
-                write!(row, "{cell:<width$}   ").unwrap_or_default();
-            }
-            table.push_str(row.trim_end());
-            table.push('\n');
+            let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}   "));
+            table.extend([cells.collect::<String>().trim_end(), "\n"]);
         }
+        table.extend(self.control.map(|it| format!("  compared with itself: {it}\n")));
         table
     }
 
@@ -168,7 +99,8 @@ impl Case {
             for figure in self.figures() {
                 let value = match self.aggregate(subject, figure) {
                     Some(Aggregate::Measured { median, low, high, ratio }) => {
-                        json!({"median": median, "low": low, "high": high, "ratio": ratio})
+                        let (ratio, interval) = ratio.map(|it| (it.median, it.interval)).unzip();
+                        json!({"median": median, "low": low, "high": high, "ratio": ratio, "interval": interval})
                     }
                     Some(Aggregate::Counted(count)) => json!(count),
                     None => continue,
@@ -180,24 +112,29 @@ impl Case {
     }
 }
 
+impl std::fmt::Display for Ratio {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} x", format_number(self.median))?;
+        let Some((low, high)) = self.interval else { return Ok(()) };
+        write!(f, " [{}, {}]", format_number(low), format_number(high))
+    }
+}
+
 fn format_cell(cell: Aggregate) -> String {
     match cell {
         Aggregate::Counted(count) => format_number(count as f64),
         Aggregate::Measured { median, low, high, ratio } => {
             let mut text = format_number(median);
             if low < high {
-                write!(text, " ({}..{})", format_number(low), format_number(high))
-                    .unwrap_or_default();
+                text += &format!(" ({}..{})", format_number(low), format_number(high));
             }
-            if let Some(ratio) = ratio {
-                write!(text, " = {} x", format_number(ratio)).unwrap_or_default();
-            }
+            text.extend(ratio.map(|ratio| format!(" = {ratio}")));
             text
         }
     }
 }
 
-fn figure_label(name: &str) -> String {
+pub(super) fn figure_label(name: &str) -> String {
     name.replace('_', " ")
 }
 
@@ -227,12 +164,6 @@ pub(super) fn format_count(count: usize) -> String {
     format_number(count as f64)
 }
 
-/// For an even number of values, returns the higher of the two middle ones.
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,6 +175,7 @@ mod tests {
         let other = |rate: f64| sample(rate, 0).measured("cpu_us", 3.25);
         Case {
             name: "4 x 64".to_owned(),
+            control: None,
             subjects: vec![
                 (
                     "bare".to_owned(),
@@ -278,7 +210,11 @@ mod tests {
     #[test]
     fn omits_latency_when_there_are_no_responses() {
         let sample = Sample::default().measured("answer_p50_ms", f64::NAN).counted("refused", 0);
-        let case = Case { name: String::new(), subjects: vec![("proxy".to_owned(), vec![sample])] };
+        let case = Case {
+            name: String::new(),
+            control: None,
+            subjects: vec![("proxy".to_owned(), vec![sample])],
+        };
         assert_eq!(case.figures(), ["refused"]);
     }
 

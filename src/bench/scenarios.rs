@@ -20,8 +20,14 @@ mod tls;
 mod transactions;
 
 use super::environment::BenchContext;
+use super::machine::{STOLEN, cpu_share};
 use super::options::{Options, Part};
-use super::report::{Case, Sample};
+use super::pairs::{Ratio, STEAL};
+use super::report::{Case, Sample, figure_label, format_number};
+
+/// From this many runs on, a case gets up to half as many again while its control exceeds the tolerance.
+const MIN_EXTENDED_RUNS: usize = 30;
+const CONTROL_TOLERANCE: f64 = 0.1;
 
 /// A scenario. The released [`Part`] cannot grow, so newer scenarios stand beside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,17 +95,18 @@ impl Scenario {
     /// The most messages that it has on disk at a time.
     pub(super) fn peak_messages(self, options: &Options) -> usize {
         match self {
-            Self::Part(Part::Disk | Part::Hold) => options.max_slice_messages() / 6,
+            Self::Part(Part::Disk) => options.max_slice_messages() / 6,
+            Self::Part(Part::Hold) => options.max_case_messages(),
             Self::Part(Part::Steady) => options.steady_messages(),
             Self::Part(Part::Storm) | Self::Mixed => options.messages,
             Self::Part(Part::Pending) | Self::Reclaim => options.pending + options.near,
             Self::Part(Part::Relay) => 0,
             Self::Orders => orders::SCALE * options.messages,
-            Self::Cancel => cancel::peak_pending(options) + options.max_slice_messages() / 6,
+            Self::Cancel => cancel::peak_pending(options) + options.max_case_messages(),
             // Their history stays, and replaced messages are removed with a lag.
             Self::Names => names::REPLACES * options.messages / 4,
             // The owner's store, and the standby's copies and store.
-            Self::Journal => (3 * options.pending).max(options.max_slice_messages() / 6),
+            Self::Journal => (3 * options.pending).max(options.max_case_messages()),
         }
     }
 }
@@ -114,7 +121,9 @@ pub(super) fn measure(scenario: Scenario, bench: &BenchContext) -> anyhow::Resul
         Scenario::Journal => journal::measure(bench),
         Scenario::Names => names::measure(bench),
         Scenario::Part(Part::Disk) => disk::measure(bench),
-        Scenario::Part(Part::Hold) => hold::measure(bench),
+        Scenario::Part(Part::Hold) => {
+            hold::measure(bench)?.into_iter().map(Ok).chain(batches::measure(bench)).collect()
+        }
         Scenario::Part(Part::Steady) => steady_load::measure(bench),
         Scenario::Part(Part::Storm) => burst::measure(bench),
         Scenario::Part(Part::Pending) => pending::measure(bench),
@@ -136,12 +145,24 @@ fn alternate<S>(
 ) -> anyhow::Result<Case> {
     let scenario = scenario.into().name();
     let mut samples: Vec<_> = subjects.iter().map(|(name, _)| (name.clone(), Vec::new())).collect();
-    for run in 1..=runs {
-        for ((name, subject), (_, samples)) in subjects.iter().zip(&mut samples) {
-            let sample = slice(subject)?;
-            note!("{scenario}, {case}, run {run} of {runs}: {name}: {}", sample.headline());
-            samples.push(sample);
+    let mut order = Vec::from_iter(0..subjects.len());
+    let mut control = None;
+    for run in 1..=if runs < MIN_EXTENDED_RUNS { runs } else { runs + runs / 2 } {
+        for &index in &order {
+            let (name, subject) = &subjects[index];
+            let (sample, stolen) = cpu_share(STOLEN, || slice(subject));
+            let sample = sample?.measured(STEAL, 100.0 * stolen);
+            if let Some((figure, value)) = sample.first_measurement() {
+                let (value, figure) = (format_number(value), figure_label(figure));
+                note!("{scenario}, {case}, run {run} of {runs}: {name}: {value} {figure}");
+            }
+            samples[index].1.push(sample);
+        }
+        order.reverse();
+        control = Ratio::control(&samples);
+        if run >= runs && control.is_some_and(|it| it.is_one(CONTROL_TOLERANCE)) {
+            break;
         }
     }
-    Ok(Case { name: case, subjects: samples })
+    Ok(Case { name: case, subjects: samples, control })
 }

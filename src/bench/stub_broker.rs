@@ -167,7 +167,9 @@ fn handle_request(command: &Command, address: SocketAddr) -> anyhow::Result<Comm
         request::GET_BROKER_CLUSTER_INFO => format!(
             r#"{{"brokerAddrTable":{{"stub":{data}}},"clusterAddrTable":{{"stub":["stub"]}}}}"#
         ),
-        request::GET_BROKER_CONFIG => format!("messageDelayLevel={DEFAULT_DELAY_LEVELS}\n"),
+        request::GET_BROKER_CONFIG => {
+            format!("messageDelayLevel={DEFAULT_DELAY_LEVELS}\nsendMessageThreadPoolNums=4\n")
+        }
         _ => String::new(),
     };
     reply.body = Bytes::from(body);

@@ -13,7 +13,7 @@ pub(super) enum Traffic {
     DelayLevel,
     /// Interleaved groups, versions, languages, field orders, signatures and resent messages.
     MixedClients,
-    /// One in this many messages is marked as compressed, at random.
+    /// Like `Keyed`. One in this many messages is marked as compressed, at random.
     Compressed(usize),
     /// Mixed sizes and a key per message, spread over this many topics.
     Orders { topics: usize },

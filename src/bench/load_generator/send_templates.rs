@@ -49,13 +49,13 @@ pub(super) struct SendTemplates {
 
 impl SendTemplates {
     pub(super) fn new(load: &Workload<'_>) -> anyhow::Result<Self> {
-        use Variant::{Compressed, Cpp, Go, Java, OldJava, Order, OtherGroup, Resent};
+        use Variant::{Compressed, Cpp, Go, Java, Keyed, OldJava, Order, OtherGroup, Resent};
         let variants = match load.traffic {
             Traffic::Uniform | Traffic::OneQueue | Traffic::DelayLevel => vec![Java],
             Traffic::MixedClients => vec![Java, OtherGroup, OldJava, Go(3), Go(7), Cpp, Resent],
-            Traffic::Compressed(interval) => [vec![Compressed], vec![Java; interval - 1]].concat(),
+            Traffic::Compressed(interval) => [vec![Compressed], vec![Keyed; interval - 1]].concat(),
             Traffic::Orders { .. } => ORDER_SIZES.map(|eighths| Order { eighths }).to_vec(),
-            Traffic::Keyed | Traffic::Named { .. } => vec![Variant::Keyed],
+            Traffic::Keyed | Traffic::Named { .. } => vec![Keyed],
             Traffic::Cancels(_) => vec![Variant::Cancel],
         };
         let templates = variants.into_iter().map(|variant| SendTemplate::new(load, variant));
@@ -114,7 +114,7 @@ impl SendTemplate {
             anyhow::Ok(at + needle.len())
         };
         let is_order = matches!(variant, Variant::Order { .. });
-        let has_own_key = is_order || matches!(variant, Variant::Keyed);
+        let has_own_key = is_order || matches!(variant, Variant::Keyed | Variant::Compressed);
         let cancelled = match load.traffic {
             Traffic::Cancels(selection) => Some(selection),
             _ => None,
@@ -177,7 +177,9 @@ fn has_due_time(load: &Workload<'_>) -> bool {
 
 fn properties(load: &Workload<'_>, variant: Variant) -> String {
     let keys = match variant {
-        Variant::Order { .. } | Variant::Keyed => format!("order-{NUMBER_PLACEHOLDER}"),
+        Variant::Order { .. } | Variant::Keyed | Variant::Compressed => {
+            format!("order-{NUMBER_PLACEHOLDER}")
+        }
         _ => format!("order-4711 {SHARED_KEY}"),
     };
     let unique_key = format!("{UNIQUE_KEY_PREFIX}{NUMBER_PLACEHOLDER}");

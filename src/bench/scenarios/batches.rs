@@ -1,15 +1,13 @@
 //! Compares delayed sends of single messages with batch sends.
 
-use std::sync::Arc;
-
 use anyhow::{anyhow, ensure};
 
-use super::alternate;
+use super::{alternate, hold};
 use crate::bench::blocking_client::BlockingConn;
-use crate::bench::environment::{BenchContext, PROXY};
-use crate::bench::ledger::TimingLedger;
+use crate::bench::environment::{BenchContext, PROXY, Subject, Testbed};
 use crate::bench::options::{Part, Shape};
 use crate::bench::report::{Case, Sample};
+use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::units::Millis;
 use crate::disk::run_parallel;
@@ -31,43 +29,25 @@ pub(super) fn measure(bench: &BenchContext) -> impl Iterator<Item = anyhow::Resu
             (format!("{PROXY}, alone"), false),
             (format!("{PROXY}, batches of {BATCH_SIZE}"), true),
         ];
-        let slice = |batches: &bool| run_slice(bench, shape, *batches);
-        alternate(Part::Hold, case, bench.options.runs, &subjects, slice)
+        let mut testbed = bench.testbed(&Subject::Build(bench.binary.clone()), 0)?;
+        let slice = |batches: &bool| match batches {
+            true => run_slice(bench, &mut testbed, shape),
+            false => hold::measure_rate(bench, &mut testbed, shape, Traffic::Uniform),
+        };
+        alternate(Part::Hold, case, bench.options.pairs().min(10), &subjects, slice)
     })
 }
 
-fn run_slice(bench: &BenchContext, shape: Shape, batches: bool) -> anyhow::Result<Sample> {
-    let proxy = bench.start_proxy(
-        &bench.binary,
-        &bench.scratch.fresh_dir("data")?,
-        std::time::Duration::ZERO,
-    )?;
-    let max_messages = if batches { 0 } else { bench.options.max_slice_messages() };
-    let mut testbed = bench.stub_testbed(proxy, Arc::new(TimingLedger::new(max_messages)));
+fn run_slice(bench: &BenchContext, testbed: &mut Testbed, shape: Shape) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
     let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
-    let has_time_left = || clock.monotonic() < bench.options.slice;
+    let has_time_left = || clock.monotonic() < bench.options.short_slice();
     testbed.start_cpu_timer();
-    let accepted = if batches {
-        let connection = |number| {
-            send_batches(
-                BlockingConn::open(testbed.broker)?,
-                number,
-                due,
-                bench.options.body,
-                &has_time_left,
-            )
-        };
-        let connection = &connection;
-        let numbers = 0..shape.connections;
-        let accepted = run_parallel(numbers.map(|number| move || connection(number)))?;
-        accepted.into_iter().sum()
-    } else {
-        testbed
-            .workload(bench.options.body)
-            .run_closed_loop(shape, |_| has_time_left().then_some(due))?;
-        testbed.ledger.accepted_count()
+    let (broker, body) = (testbed.broker, bench.options.body);
+    let connection = |number| {
+        move || send_batches(BlockingConn::open(broker)?, number, due, body, &has_time_left)
     };
+    let accepted = run_parallel((0..shape.connections).map(connection))?.into_iter().sum();
     let took = clock.monotonic().as_secs_f64();
     let sample = Sample::default().measured("accepted_per_s", accepted as f64 / took);
     Ok(testbed.add_cpu_time(sample, accepted).counted("messages", accepted))

@@ -23,7 +23,7 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let near = alternate(Part::Storm, near, runs, &bench.subjects(), slice)?;
     let far = format!("{messages} messages, from a file that is not in the page cache");
     let slice = |binary: &PathBuf| run_far_slice(bench, binary);
-    let far = alternate(Part::Storm, far, runs, &bench.builds(), slice)?;
+    let far = alternate(Part::Storm, far, runs.min(2), &bench.builds(), slice)?;
     Ok(vec![near, far])
 }
 

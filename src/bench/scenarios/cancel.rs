@@ -59,5 +59,5 @@ fn measure_at(
         deployment.borrow().await_background_work()?;
     }
     let slice = |deployment: &RefCell<Deployment<'_>>| deployment.borrow_mut().run_slice();
-    alternate(Scenario::Cancel, case, bench.options.runs, deployments, slice)
+    alternate(Scenario::Cancel, case, bench.options.pairs(), deployments, slice)
 }

@@ -43,12 +43,12 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     ];
     let cases = BATCH_SIZES.into_iter().map(|batch| {
         let case = format!("{} messages at a time", format_count(batch));
-        alternate(Part::Disk, case, bench.options.runs, &subjects, |subject| {
+        alternate(Part::Disk, case, bench.options.pairs(), &subjects, |subject| {
             let per_s = subject(
                 &bench.scratch.fresh_dir("disk")?,
                 batch,
                 bench.options.body,
-                bench.options.slice,
+                bench.options.short_slice(),
             )?;
             Ok(Sample::default().measured("messages_per_s", per_s))
         })

@@ -1,7 +1,11 @@
 //! Throughput and latency of delayed sends, with a fixed number of sends in flight.
 
-use super::{alternate, batches};
-use crate::bench::environment::{BenchContext, Subject, Testbed};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use super::{Scenario, alternate};
+use crate::bench::environment::{BenchContext, Testbed};
+use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Options, Part, Shape};
 use crate::bench::report::{Case, Sample};
@@ -21,33 +25,53 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let options = &bench.options;
     let cases = shapes(options).into_iter().map(|shape| {
         let case = format!("{shape} in flight, due in {}", Millis::from(options.delay));
-        let slice = |subject: &Subject| run_slice(bench, subject, shape);
-        alternate(Part::Hold, case, options.runs, &bench.subjects(), slice)
+        let mut subjects = Vec::new();
+        for (name, subject) in bench.subjects() {
+            subjects.push((name.clone(), bench.testbed_in(&name, &subject, 0)?, Traffic::Uniform));
+        }
+        compare(bench, Part::Hold.into(), case, subjects, shape)
     });
-    cases.chain(batches::measure(bench)).collect()
+    cases.collect()
 }
 
 pub(super) fn shapes(options: &Options) -> Vec<Shape> {
     options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec())
 }
 
-fn run_slice(bench: &BenchContext, subject: &Subject, shape: Shape) -> anyhow::Result<Sample> {
-    let testbed = bench.testbed(subject, bench.options.max_slice_messages())?;
-    measure_rate(bench, testbed, shape, Traffic::Uniform)
+/// Keeps the subjects running for all slices, and warms them up first.
+pub(super) fn compare(
+    bench: &BenchContext,
+    scenario: Scenario,
+    case: String,
+    subjects: Vec<(String, Testbed, Traffic)>,
+    shape: Shape,
+) -> anyhow::Result<Case> {
+    let mut warm = Vec::new();
+    for (name, mut testbed, traffic) in subjects {
+        for _ in 0..bench.options.pairs() / 3 {
+            measure_rate(bench, &mut testbed, shape, traffic)?;
+        }
+        warm.push((name, (RefCell::new(testbed), traffic)));
+    }
+    alternate(scenario, case, bench.options.pairs(), &warm, |(testbed, traffic)| {
+        measure_rate(bench, &mut testbed.borrow_mut(), shape, *traffic)
+    })
 }
 
 /// Sends delayed messages for one slice. Only responses with code 0 count as accepted.
 pub(super) fn measure_rate(
     bench: &BenchContext,
-    mut testbed: Testbed,
+    testbed: &mut Testbed,
     shape: Shape,
     traffic: Traffic,
 ) -> anyhow::Result<Sample> {
+    testbed.ledger = Arc::new(TimingLedger::new(bench.options.max_slice_messages()));
     let clock = SystemClock::new();
     let due = clock.wall_ms() + bench.options.delay.as_millis() as i64;
     testbed.start_cpu_timer();
-    Workload { traffic, ..testbed.workload(bench.options.body) }
-        .run_closed_loop(shape, |_| (clock.monotonic() < bench.options.slice).then_some(due))?;
+    Workload { traffic, ..testbed.workload(bench.options.body) }.run_closed_loop(shape, |_| {
+        (clock.monotonic() < bench.options.short_slice()).then_some(due)
+    })?;
     let took = clock.monotonic().as_secs_f64();
     let (accepted, latencies) = (testbed.ledger.accepted_count(), testbed.ledger.response_times());
     let sample = Sample::default()

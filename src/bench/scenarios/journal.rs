@@ -24,7 +24,7 @@ use crate::bench::traffic::{Selection, Traffic};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::run_parallel;
 
-const WARM_UP_SHAPE: Shape = Shape { connections: 4, window: 64 };
+const FILL_SHAPE: Shape = Shape { connections: 4, window: 64 };
 const LAG_HOLDS_PER_SEC: usize = 5_000;
 const LAG_CANCELS_PER_SEC: usize = 4_500;
 const LAG_CONNECTIONS: usize = 4;
@@ -34,36 +34,24 @@ const LAG_SLICES: f64 = 3.0;
 const BACKLOG_RATIO: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What holds the delayed messages.
-#[derive(Debug, Clone, Copy)]
-enum Holder {
-    StockLevels,
-    ProxyWithoutJournal,
-    ProxyWithJournal,
-}
-
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     let (options, cluster) = (&bench.options, ReplicatedCluster::connect(bench)?);
-    let holders = [
-        ("stock levels".to_owned(), Holder::StockLevels),
-        ("proxy, journal off".to_owned(), Holder::ProxyWithoutJournal),
-        (PROXY.to_owned(), Holder::ProxyWithJournal),
-    ];
-    note!("journal: warming the brokers up");
-    for holder in [Holder::StockLevels, Holder::ProxyWithJournal].repeat(options.runs) {
-        measure_holds(&cluster, holder, WARM_UP_SHAPE)?;
-    }
     let mut cases = Vec::new();
     for shape in hold::shapes(options) {
-        let slice = |holder: &Holder| measure_holds(&cluster, *holder, shape);
+        let (unjournaled, owner) =
+            (cluster.start_proxy("data", &[])?, cluster.start_owner()?.proxy);
+        let through = |proxy| cluster.testbed(0).map(|it| it.through(proxy));
+        let subjects = vec![
+            ("stock levels".to_owned(), cluster.testbed(0)?, Traffic::DelayLevel),
+            (PROXY.to_owned(), through(&owner)?, Traffic::Uniform),
+            ("proxy, journal off".to_owned(), through(&unjournaled)?, Traffic::Uniform),
+        ];
         let case = format!("{shape} in flight");
-        cases.push(alternate(Scenario::Journal, case, options.runs, &holders, slice)?);
+        cases.push(hold::compare(bench, Scenario::Journal, case, subjects, shape)?);
     }
     let proxy = [(PROXY.to_owned(), ())];
     let case = format!("standby at {} holds a second", format_count(LAG_HOLDS_PER_SEC));
-    cases.push(alternate(Scenario::Journal, case, options.runs, &proxy, |()| {
-        measure_lag(&cluster)
-    })?);
+    cases.push(alternate(Scenario::Journal, case, 1, &proxy, |()| measure_lag(&cluster))?);
     for (size, pending) in
         [("small", options.pending.div_ceil(BACKLOG_RATIO)), ("large", options.pending)]
     {
@@ -72,23 +60,6 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
         cases.push(alternate(Scenario::Journal, case, 1, &proxy, slice)?);
     }
     Ok(cases)
-}
-
-fn measure_holds(
-    cluster: &ReplicatedCluster<'_>,
-    holder: Holder,
-    shape: Shape,
-) -> anyhow::Result<Sample> {
-    let bench = cluster.bench;
-    let testbed = cluster.testbed(bench.options.max_slice_messages())?;
-    let proxy = match holder {
-        Holder::StockLevels => {
-            return hold::measure_rate(bench, testbed, shape, Traffic::DelayLevel);
-        }
-        Holder::ProxyWithoutJournal => cluster.start_proxy("owner", &[])?,
-        Holder::ProxyWithJournal => cluster.start_owner()?.proxy,
-    };
-    hold::measure_rate(bench, testbed.through(&proxy), shape, Traffic::Uniform)
 }
 
 fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
@@ -103,7 +74,7 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
     let earlier = TimingLedger::new(count);
     let due_ms = SystemClock::new().wall_ms() + delay_ms;
     Workload { first_number: messages, ledger: &earlier, ..testbed.workload(options.body) }
-        .run_closed_loop(WARM_UP_SHAPE, |_| Some(due_ms))?;
+        .run_closed_loop(FILL_SHAPE, |_| Some(due_ms))?;
     standby.await_queue("the standby to catch up", |queue| {
         queue.copies >= earlier.accepted_count() as u64
     })?;

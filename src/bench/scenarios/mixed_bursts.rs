@@ -15,31 +15,48 @@ use crate::clock::EpochMs;
 const OTHER_TOPIC_SPREAD_MS: usize = 500;
 const DISTANT: Duration = Duration::from_millis(2);
 
-const CASES: [(&str, Traffic, Duration); 7] = [
+/// A name, the messages, and the latency of the broker.
+type Kind = (&'static str, Traffic, Duration);
+
+const CASES: [Kind; 7] = [
     ("uniform", Traffic::Uniform, Duration::ZERO),
+    ("50% compressed", Traffic::Compressed(2), Duration::ZERO),
     ("mixed clients", Traffic::MixedClients, Duration::ZERO),
     ("one queue", Traffic::OneQueue, Duration::ZERO),
     ("10% compressed", Traffic::Compressed(10), Duration::ZERO),
-    ("50% compressed", Traffic::Compressed(2), Duration::ZERO),
     ("a broker 2 ms away, eight queues", Traffic::MixedClients, DISTANT),
     ("a broker 2 ms away, a single queue", Traffic::OneQueue, DISTANT),
 ];
 
+/// The first two cases have a target. The others get one run.
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
-    let cases = CASES.into_iter().map(|(name, traffic, latency)| {
+    let mut cases = compare(bench, &CASES[..2], bench.options.runs)?;
+    cases.extend(compare(bench, &CASES[2..], 1)?);
+    Ok(cases)
+}
+
+/// The cases alternate too, so that they can be compared with each other.
+fn compare(bench: &BenchContext, kinds: &[Kind], runs: usize) -> anyhow::Result<Vec<Case>> {
+    let (mut cases, mut all) = (Vec::new(), Vec::new());
+    let messages = format!("{} messages", format_count(bench.options.messages));
+    for &(case, traffic, latency) in kinds {
         let mut subjects = bench.subjects();
         subjects.push((format!("{PROXY}, batches off"), Subject::Unbatched));
         // Only the stub can be made distant. If there are targets, they take the other cases.
         let on_targets = latency.is_zero() && !bench.options.targets.is_empty();
         subjects.retain(|(_, subject)| matches!(subject, Subject::Target(_)) == on_targets);
-        bench.stub.set_latency(latency);
-        let name = format!("{} messages, {name}", format_count(bench.options.messages));
-        let slice = |subject: &Subject| run_slice(bench, subject, traffic);
-        alternate(Scenario::Mixed, name, bench.options.runs, &subjects, slice)
-    });
-    let cases = cases.collect();
+        cases.push((format!("{messages}, {case}"), subjects.len()));
+        all.extend(subjects.into_iter().map(|(name, subject)| (name, (subject, traffic, latency))));
+    }
+    let slice = |(subject, traffic, latency): &(Subject, Traffic, Duration)| {
+        bench.stub.set_latency(*latency);
+        run_slice(bench, subject, *traffic)
+    };
+    let Case { mut subjects, control, .. } =
+        alternate(Scenario::Mixed, messages, runs, &all, slice)?;
     bench.stub.set_latency(Duration::ZERO);
-    cases
+    let case = |(name, count)| Case { name, subjects: subjects.drain(..count).collect(), control };
+    Ok(cases.into_iter().map(case).collect())
 }
 
 fn run_slice(bench: &BenchContext, subject: &Subject, traffic: Traffic) -> anyhow::Result<Sample> {

@@ -12,7 +12,7 @@ use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Part, Shape};
-use crate::bench::process::{cpu_us, start_copy_relay};
+use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
 use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
 
@@ -81,24 +81,18 @@ pub(super) fn compare(
 ) -> anyhow::Result<Vec<Case>> {
     let shapes = bench.options.shapes.clone().unwrap_or_else(|| SHAPES.to_vec());
     let cases = shapes.into_iter().map(|shape| {
-        // The first path's median latency in the same run.
+        // The first path's median latency in its latest slice.
         let mut direct = None;
-        alternate(
-            Part::Relay,
-            format!("{shape} in flight, {to}"),
-            bench.options.runs,
-            paths,
-            |path| {
-                let is_first = paths.first().is_some_and(|(_, first)| std::ptr::eq(first, path));
-                let sample = run_slice(bench, path, shape)?;
-                if is_first {
-                    direct = sample.get("answer_p50_us");
-                    return Ok(sample);
-                }
-                let added = sample.get("answer_p50_us").zip(direct).map(|(own, first)| own - first);
-                Ok(sample.measured_opt("added_p50_us", added))
-            },
-        )
+        let case = format!("{shape} in flight, {to}");
+        alternate(Part::Relay, case, bench.options.pairs(), paths, |path| {
+            let sample = run_slice(bench, path, shape)?;
+            if std::ptr::eq(&paths[0].1, path) {
+                direct = sample.get("answer_p50_us");
+                return Ok(sample);
+            }
+            let added = sample.get("answer_p50_us").zip(direct).map(|(own, first)| own - first);
+            Ok(sample.measured_opt("added_p50_us", added))
+        })
     });
     cases.collect()
 }
@@ -110,9 +104,11 @@ fn run_slice(bench: &BenchContext, path: &RelayPath, shape: Shape) -> anyhow::Re
         encrypted: path.encrypted,
         ..Workload::delayed(path.broker, &path.topic, bench.options.body, &ledger)
     };
-    let cpu = || path.process.and_then(cpu_us);
+    let cpu = || path.process.and_then(|id| cpu_us_when_idle(id, IDLE_WINDOW));
     let (before, clock) = (cpu(), SystemClock::new());
-    load.run_closed_loop(shape, |_| (clock.monotonic() < bench.options.slice).then_some(0))?;
+    load.run_closed_loop(shape, |_| {
+        (clock.monotonic() < bench.options.short_slice()).then_some(0)
+    })?;
     let took = clock.monotonic().as_secs_f64();
     let (sent, latencies) = (ledger.accepted_count(), ledger.response_times());
     let used = cpu().zip(before).map(|(now, then)| (now - then) / sent as f64);

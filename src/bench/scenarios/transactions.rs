@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::alternate;
 use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::BenchContext;
+use crate::bench::ledger::SortedTimes;
 use crate::bench::options::Part;
 use crate::bench::report::{Case, Sample};
 use crate::clock::{Clock, SystemClock};
@@ -38,37 +39,33 @@ pub(super) fn measure(
         })
         .collect();
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
-    alternate(Part::Relay, case, bench.options.runs, &subjects, |path| run_slice(bench, *path))
+    alternate(Part::Relay, case, bench.options.pairs().min(10), &subjects, |path| {
+        run_slice(bench, *path)
+    })
 }
 
 fn run_slice(bench: &BenchContext, (broker, delay): TransactionPath) -> anyhow::Result<Sample> {
     let clock = SystemClock::new();
-    let connection = |number| -> anyhow::Result<Vec<f64>> {
+    let connection = |number| -> anyhow::Result<Vec<i64>> {
         let mut conn = BlockingConn::open(broker)?;
-        let (mut latencies_ms, mut id) = (Vec::new(), number);
-        while clock.monotonic() < bench.options.slice {
+        let (mut latencies_ns, mut id) = (Vec::new(), number);
+        while clock.monotonic() < bench.options.short_slice() {
             let start = clock.monotonic();
             run_transaction(&mut conn, id, delay, bench.options.body)?;
-            latencies_ms.push((clock.monotonic() - start).as_secs_f64() * 1e3);
+            latencies_ns.push((clock.monotonic() - start).as_nanos() as i64);
             id += CONNECTIONS;
         }
-        Ok(latencies_ms)
+        Ok(latencies_ns)
     };
     let connection = &connection;
-    let latencies_ms = run_parallel((0..CONNECTIONS).map(|number| move || connection(number)))?;
-    let mut latencies_ms = latencies_ms.concat();
-    latencies_ms.sort_by(f64::total_cmp);
-    let quantile = |fraction: f64| {
-        latencies_ms
-            .get((latencies_ms.len() as f64 * fraction) as usize)
-            .copied()
-            .unwrap_or_default()
-    };
+    let latencies_ns = run_parallel((0..CONNECTIONS).map(|number| move || connection(number)))?;
+    let (count, took): (usize, _) = (latencies_ns.iter().map(Vec::len).sum(), clock.monotonic());
+    let latencies = SortedTimes::new(latencies_ns.into_iter().flatten());
     Ok(Sample::default()
-        .measured("transactions_per_s", latencies_ms.len() as f64 / clock.monotonic().as_secs_f64())
-        .measured("transaction_p50_ms", quantile(0.5))
-        .measured("transaction_p99_ms", quantile(0.99))
-        .counted("messages", latencies_ms.len()))
+        .measured("transactions_per_s", count as f64 / took.as_secs_f64())
+        .measured("transaction_p50_ms", latencies.quantile_ms(0.5))
+        .measured("transaction_p99_ms", latencies.quantile_ms(0.99))
+        .counted("messages", count))
 }
 
 fn run_transaction(

@@ -17,12 +17,11 @@ use crate::config::tls::Identity;
 /// Benchmark the proxy on this machine.
 ///
 /// Runs the proxy in front of a stub broker on loopback and generates load. Takes about four
-/// minutes, or 30 seconds with --quick. Use an idle machine: a high `bare sleep late` (thread
-/// wakeup latency) means that other processes were running.
+/// minutes, or 30 seconds with --quick. Tables go to stdout and progress to stderr.
 ///
-/// Each result is the median of --runs runs, with the range in parentheses. Compared systems run
-/// alternately; "= 2 x" is the per-run ratio to the first column that has a value. Tables go to
-/// stdout and progress to stderr.
+/// Compared systems take turns, in slices of 250 ms where a rate is measured. Each result is a
+/// median, with the range in parentheses. "= 2 x [1.9, 2.2]" is the ratio to the first column that
+/// has a value, with its 95% interval. A verdict needs at least six turns.
 ///
 /// Exit codes: 0 success, 1 failed or a message was early or lost, 64 usage error.
 #[derive(Debug, Args)]
@@ -69,7 +68,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=100))]
     runs: Option<u16>,
 
-    /// Duration of each run in the disk, hold, steady, relay and journal scenarios, 50ms to 10m
+    /// Duration of each run in the disk, hold, steady, relay and journal scenarios, 50ms to 10m.
+    /// Where a rate is measured, a run is divided into turns of 250 ms
     /// [default: 1500ms, or 300ms with --quick].
     #[arg(long, value_name = "DURATION", value_parser = duration_within(("50ms", "10m")))]
     slice: Option<Duration>,

@@ -11,7 +11,7 @@ use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
-use crate::bench::process::{ProxyProcess, cpu_us};
+use crate::bench::process::{IDLE_WINDOW, ProxyProcess, cpu_us, cpu_us_when_idle};
 use crate::bench::report::Sample;
 use crate::bench::scenarios::pending::far_delay;
 use crate::bench::traffic::{Selection, Traffic, key_of};
@@ -21,9 +21,6 @@ const SHAPE: Shape = Shape { connections: 1, window: 32 };
 const FILL_SHAPE: Shape = Shape { connections: 4, window: 256 };
 /// Messages sent before waiting for the slot files to catch up.
 const FILL_ROUND: usize = 1_000_000;
-/// A target is idle if it uses less than a tenth of a core during this time.
-const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-const MAX_IDLE_WAIT: Duration = Duration::from_secs(60);
 const HOUR_MS: EpochMs = 3_600_000;
 /// Stock brokers accept delays of up to three days.
 const TARGET_SPREAD_MS: EpochMs = 48 * HOUR_MS;
@@ -135,32 +132,21 @@ impl<'a> Deployment<'a> {
             proxy.await_slot_files(0)?;
             proxy.await_key_index()?;
         }
-        self.await_idle_target();
+        self.cpu_us(|id| cpu_us_when_idle(id, Duration::from_secs(1)));
         Ok(())
-    }
-
-    /// A stock broker indexes timers after it has responded, which would slow the next subject.
-    fn await_idle_target(&self) {
-        let clock = SystemClock::new();
-        while self.proxies.is_empty() && clock.monotonic() < MAX_IDLE_WAIT {
-            let before = self.cpu_us();
-            std::thread::sleep(IDLE_INTERVAL);
-            let used_us = self.cpu_us().zip(before).map_or(0.0, |(now, before)| now - before);
-            if used_us < IDLE_INTERVAL.as_micros() as f64 / 10.0 {
-                return;
-            }
-        }
     }
 
     /// Measures each kind of request for one slice, and checks what remains pending.
     pub(super) fn run_slice(&mut self) -> anyhow::Result<Sample> {
         let options = &self.bench.options;
         let admin = self.proxies.first().map(|proxy| proxy.admin);
-        let share = self.selection.count / options.runs / 2;
+        // There are two kinds of cancels, and there may be half as many pairs again.
+        let share = self.selection.count / options.pairs() / 3;
         let broker = self.brokers[0];
         let first_new = self.sent;
-        let hold =
-            |it: &mut Self| it.hold(broker, SHAPE, options.max_slice_messages(), options.slice);
+        let hold = |it: &mut Self| {
+            it.hold(broker, SHAPE, options.max_slice_messages(), options.short_slice())
+        };
         let mut sample = self.timed(Sample::default(), &HOLDS, hold)?;
         let recent = Selection { first: first_new, count: self.sent - first_new };
         if let Some(admin) = admin {
@@ -174,7 +160,6 @@ impl<'a> Deployment<'a> {
         sample = self.timed(sample, &CLIENT, |it| it.cancel_as_client(broker, share))?;
         self.selected += share;
         if admin.is_none() {
-            self.await_idle_target();
             return Ok(sample.counted("refused", std::mem::take(&mut self.rejected)));
         }
         let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
@@ -195,16 +180,17 @@ impl<'a> Deployment<'a> {
         figures: &Figures,
         run: impl FnOnce(&mut Self) -> anyhow::Result<usize>,
     ) -> anyhow::Result<Sample> {
-        let cpu_before = self.cpu_us();
+        let cpu_before = self.cpu_us(cpu_us);
         let clock = SystemClock::new();
         let requests = run(self)? as f64;
         let per_s = requests / clock.monotonic().as_secs_f64();
-        let cpu_us = self.cpu_us().zip(cpu_before).map(|(now, before)| (now - before) / requests);
+        let cpu_after = self.cpu_us(|id| cpu_us_when_idle(id, IDLE_WINDOW));
+        let cpu_us = cpu_after.zip(cpu_before).map(|(now, before)| (now - before) / requests);
         Ok(sample.measured(figures.per_s, per_s).measured_opt(figures.cpu_us, cpu_us))
     }
 
-    fn cpu_us(&self) -> Option<f64> {
-        let total: Option<f64> = self.processes.iter().map(|id| cpu_us(*id)).sum();
+    fn cpu_us(&self, read: fn(u32) -> Option<f64>) -> Option<f64> {
+        let total: Option<f64> = self.processes.iter().map(|id| read(*id)).sum();
         total.filter(|_| !self.processes.is_empty())
     }
 
@@ -244,7 +230,7 @@ impl<'a> Deployment<'a> {
         Workload { traffic, first_number: self.selected, ..self.workload(broker, &ledger) }
             .run_closed_loop(SHAPE, |id| {
                 let due_ms = self.due_ms(self.selection.get(self.selected + id));
-                (clock.monotonic() < self.bench.options.slice).then_some(due_ms)
+                (clock.monotonic() < self.bench.options.short_slice()).then_some(due_ms)
             })?;
         self.check_accepted(&ledger, "cancelling")?;
         self.cancelled += ledger.accepted_count();
@@ -257,7 +243,9 @@ impl<'a> Deployment<'a> {
         numbers: impl Iterator<Item = usize>,
     ) -> anyhow::Result<usize> {
         let clock = SystemClock::new();
-        let keys = numbers.take_while(|_| clock.monotonic() < self.bench.options.slice).map(key_of);
+        let keys = numbers
+            .take_while(|_| clock.monotonic() < self.bench.options.short_slice())
+            .map(key_of);
         let cancelled = cancel_by_key(admin, &self.topic, keys, SHAPE.window)?;
         self.cancelled += cancelled;
         Ok(cancelled)
