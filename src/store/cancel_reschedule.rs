@@ -274,7 +274,7 @@ impl Store {
         // Skip the writer if possible, because it may be blocked on the disk.
         let far = shared.far.upgrade().filter(|far| far.has_received(withdrawal.place.1));
         let Some(far) = far else { return shared.queue.withdraw(withdrawal) };
-        let file = shared.unsealed.lock().try_withdraw(&withdrawal, &shared.counts);
+        let file = shared.finder.unsealed.lock().try_withdraw(&withdrawal, &shared.counts);
         match file {
             Some(number) => grant_from_file(withdrawal, number, &shared.lanes, &far),
             None => far.withdraw(withdrawal),

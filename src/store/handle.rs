@@ -12,7 +12,6 @@ use super::completion::Completion;
 use super::completion_waiters::{DeliverySubscription, DeliveryWaiters};
 use super::counts::PendingCounts;
 use super::error::{HoldError, OpenError, ReadError};
-use super::far::UnsealedSlots;
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
@@ -37,7 +36,6 @@ use super::topic_counts::DueHistogram;
 use super::withdrawn::WithdrawnSet;
 use crate::clock::EpochMs;
 use crate::disk::Disk;
-use crate::sync::Mutex;
 
 /// Limits the memory and scan size of a listing that encounters many unreadable records.
 const MAX_LISTED_LOSSES: usize = 10_000;
@@ -63,7 +61,6 @@ pub(super) struct Inner {
     pub(super) timer: Arc<WheelHandle>,
     /// Weak, so that queued requests are dropped when the store's threads exit.
     pub(super) far: Weak<FarInbox>,
-    pub(super) unsealed: Arc<Mutex<UnsealedSlots>>,
     pub(super) lanes: Arc<LaneIds>,
     pub(super) counts: Arc<PendingCounts>,
     pub(super) reader: Reader,

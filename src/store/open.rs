@@ -136,13 +136,12 @@ fn open(
         let finder = Finder::new(source.clone(), Arc::clone(&keys));
         let shared = Arc::new(Inner {
             far: Arc::downgrade(&far),
-            unsealed: Arc::clone(&finder.unsealed),
+            withdrawn: Arc::clone(&finder.withdrawn),
             queue: Arc::new(queue),
             timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
             lanes: Arc::new(LaneIds::default()),
             counts: Arc::clone(&counts),
             reader: Reader::start(&source)?,
-            withdrawn: Arc::clone(&finder.withdrawn),
             finder,
             history: Arc::clone(&history),
             disk: disk.clone(),
@@ -156,7 +155,7 @@ fn open(
         let engine = Engine {
             progress: Arc::new(ProgressFiles::new(&dir, format, &disk)),
             far,
-            unsealed: Arc::clone(&shared.unsealed),
+            unsealed: Arc::clone(&shared.finder.unsealed),
             options,
             format,
             disk,
