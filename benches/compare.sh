@@ -20,9 +20,6 @@ readonly OLD_NAME="stock $OLD" NEW_NAME="stock $NEW" BOTH_NAME="proxy + $OLD"
 readonly SYNC_NAME="$NEW_NAME sync" UNBATCHED_NAME="$BOTH_NAME, batches off"
 readonly ROCKSDB_NAME="stock $ROCKSDB RocksDB"
 
-# Percent of the machine's time: that others may use before, and other guests of its host meanwhile.
-readonly BUSY=5 STOLEN=3
-
 usage() {
     cat <<-TEXT
 		Usage: benches/compare.sh [--quick] [--only cancel|journal] [--binary FILE] [--out FILE]
@@ -30,11 +27,10 @@ usage() {
 		Starts a stock RocketMQ $NEW with and without SYNC_FLUSH, and a stock $OLD behind the proxy, all on loopback. Runs the same
 		workloads against each in turn, and writes the results and their verdicts to docs/reference/benchmarks.md. Holds and
 		cancels are also compared with a stock $ROCKSDB that has its RocksDB timer store, which needs 16 GiB of free disk space. The
-		journal is measured on a stock $OLD SYNC_MASTER with a slave. Takes an hour on 2 cores once everything is built and
-		fetched. Waits up to 10 minutes until nothing else uses the machine; if something always does, or other guests of its
-		host do while it measures, it says so and leaves the report as it is.
+		journal is measured on a stock $OLD SYNC_MASTER with a slave. A chart is written beside the report. The machine need
+		not be quiet: each ratio has an interval, and noise only widens it.
 
-		  --quick         small sizes, 5 minutes, whatever else runs: to see that it works, not for its figures
+		  --quick         small sizes, 5 minutes: to see that it works, not for its figures
 		  --only PART     measure only cancel or journal, and write its JSON report to --out, which is then required
 		  --binary FILE   measure this binary instead of building the static one of the packages
 		  --out FILE      another file for the report
@@ -43,8 +39,7 @@ usage() {
 		Data is written to, and removed from, $CACHE
 		(ROCKETMQ_TIMER_PROXY_CACHE names another place), which must be on a disk. Stock $ROCKSDB rejects sends once that is 90% full.
 
-		Exit code: 0 measured, 1 something failed, or the proxy delivered a message early or not at all, 64 bad options, 75 the
-		machine was not quiet.
+		Exit code: 0 measured, 1 something failed, or the proxy delivered a message early or not at all, 64 bad options.
 	TEXT
 }
 
@@ -54,19 +49,15 @@ main() {
     trap 'exit 130' INT
     trap 'exit 143' TERM
     prepare
-    await_quiet
-    local stolen all
-    stolen=$(ticks 8) all=$(ticks)
     [[ -n $ONLY ]] || measure_unreplicated
     [[ $ONLY == journal ]] || measure_cancels
     [[ $ONLY == cancel ]] || measure_journal
-    stolen=$((100 * ($(ticks 8) - stolen) / ($(ticks) - all)))
-    ((stolen <= STOLEN)) || [[ -n $QUICK ]] || not_quiet "$stolen % of its time went to other guests of its host meanwhile"
     if [[ -n $ONLY ]]; then
         cp "$SCRATCH/$ONLY.json" "$OUT"
     else
-        jq --slurp --raw-output --from-file "$ROOT/benches/report.jq" \
-            "$SCRATCH"/{disk,orders,names,hold,steady,storm,mixed,relay,cancel,journal}.json >"$OUT"
+        local chart=${OUT%.md}.svg reports=("$SCRATCH"/{hold,journal,steady,storm,mixed,relay,cancel,pending,names}.json)
+        jq --slurp --raw-output --arg chart "${chart##*/}" --from-file "$ROOT/benches/report.jq" "${reports[@]}" >"$OUT"
+        jq --slurp --raw-output --from-file "$ROOT/benches/chart.jq" "${reports[@]}" >"$chart"
     fi
     say "Written to $OUT, in $(seconds_since "$BEGAN_MS") s"
 }
@@ -74,14 +65,13 @@ main() {
 # measure_unreplicated: every scenario but the cancels and the journal. Stops its brokers and proxies afterwards.
 measure_unreplicated() {
     # Before anything else runs on this machine.
-    measure disk disk pending "${PENDING[@]}"
-    measure orders orders reclaim "${ORDERS[@]}"
+    measure pending pending "${PENDING[@]}"
     measure names names "${NAMES[@]}"
     start_all
     say "Warming the brokers up"
     bench hold storm "${WARM[@]}" --runs 1 --target "$NEW_NAME=$NEW_AT" --target "$OLD_NAME=$OLD_AT" >"$SCRATCH/warm.log" 2>&1
     bench hold "${WARM[@]}" --runs 1 --target "$SYNC_NAME=$SYNC_AT" >>"$SCRATCH/warm.log" 2>&1
-    measure hold hold "${HOLD[@]}" --target "$NEW_NAME=$NEW_AT" --target "$SYNC_NAME=$SYNC_AT"
+    measure hold hold "${HOLD[@]}" --target "$SYNC_NAME=$SYNC_AT" --target "$NEW_NAME=$NEW_AT"
     measure steady steady "${STEADY[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure mixed mixed "${MIXED[@]}" --target "$BOTH_NAME=$BOTH_AT" --target "$UNBATCHED_NAME=$UNBATCHED_AT"
@@ -92,7 +82,7 @@ measure_unreplicated() {
 measure_cancels() {
     say "Starting a stock $ROCKSDB with its RocksDB timer store"
     start_stock "$ROCKSDB-broker" rocksdb ROCKSDB_AT timerRocksDBEnable=true timerStopEnqueue=true
-    bench hold "${WARM[@]}" --runs 1 --shapes 1x32 --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
+    bench hold "${WARM[@]}" --runs 1 --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
     measure cancel cancel "${CANCEL[@]}" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
 }
@@ -103,6 +93,7 @@ stop_all() {
         stop_process "$pid" KILL
     done
     STARTED_PIDS=()
+    rm -rf "${SCRATCH:?}"/*/store
 }
 
 measure_journal() {
@@ -118,32 +109,31 @@ measure_journal() {
 
 parse_options() {
     OUT='' QUICK='' ONLY='' BINARY=''
-    PENDING=(--runs 3 --pending 1000000)
-    ORDERS=(--messages 50000 --pending 1000000)
-    NAMES=(--messages 20000)
-    WARM=(--slice 4s --messages 20000)
-    HOLD=(--runs 3 --slice 3s)
-    STEADY=(--runs 3 --slice 5s)
-    # Enough that a proxy in front of a stock broker falls behind, and sends batches.
-    STORM=(--runs 3 --messages 200000)
-    MIXED=(--runs 2 --messages 100000)
-    RELAY=(--runs 3 --slice 1s --shapes '1x1,4x16,4x64')
-    # Small bodies keep ten million messages within 8 GB.
-    CANCEL=(--runs 3 --slice 3s --pending 10000000 --body 64B)
-    JOURNAL=(--runs 3 --slice 3s --pending 1000000)
+    # Thirty pairs of 250 ms.
+    local pairs=(--runs 3 --slice 2500ms)
+    PENDING=(--pending 1000000)
+    NAMES=(--messages 3000)
+    WARM=(--slice 1500ms --messages 20000 --shapes 4x64)
+    HOLD=("${pairs[@]}" --shapes '4x64,1x32,1x1')
+    STEADY=(--runs 2 --slice 3s)
+    # A burst takes seconds, so it gets few pairs.
+    STORM=(--runs 7 --messages 50000)
+    MIXED=(--runs 7 --messages 50000)
+    RELAY=("${pairs[@]}" --shapes 4x16)
+    CANCEL=("${pairs[@]}" --pending 1000000 --body 64B)
+    JOURNAL=("${HOLD[@]}" --pending 1000000)
     while (($#)); do
         case $1 in
             --quick)
                 QUICK=yes
                 PENDING=(--quick)
-                ORDERS=(--quick)
                 NAMES=(--messages 1000)
                 WARM=(--quick)
                 HOLD=(--quick)
                 STEADY=(--quick)
                 STORM=(--quick)
                 MIXED=(--quick)
-                RELAY=(--quick --shapes '1x1,4x16,4x64')
+                RELAY=(--quick)
                 CANCEL=(--quick)
                 JOURNAL=(--quick)
                 ;;
@@ -180,31 +170,6 @@ finish() {
     (($1 == 0)) || save_logs
     clean_up
     exit "$1"
-}
-
-# ticks [FIELD]: of all cores since the machine started; the fourth field is idle time, the eighth went to other guests.
-ticks() {
-    local -a fields
-    read -r -a fields </proc/stat
-    if (($# > 0)); then echo "${fields[$1]}"; else (IFS=+; echo "$((${fields[*]:1:8}))"); fi
-}
-
-not_quiet() {
-    printf 'error: this machine is not quiet: %s. %s stays as it is.\n' "$1" "$OUT" >&2
-    exit 75
-}
-
-await_quiet() {
-    [[ -z $QUICK ]] || return 0
-    local idle all busy turn
-    for ((turn = 0; turn < 120; turn++)); do
-        idle=$(ticks 4) all=$(ticks)
-        sleep 5
-        busy=$((100 - 100 * ($(ticks 4) - idle) / ($(ticks) - all)))
-        ((busy > BUSY)) || return 0
-        ((turn % 6 > 0)) || say "Waiting until nothing else uses this machine: $busy % of its time goes elsewhere"
-    done
-    not_quiet "$busy % of its time goes elsewhere"
 }
 
 prepare() {
@@ -256,10 +221,11 @@ start_stock() {
     printf -v "$3" '127.0.0.1:%d@%d' "$namesrv" "${STARTED_PIDS[-1]}"
 }
 
-# measure NAME ARGUMENTS...: to NAME.json; tables and progress are shown.
+# measure NAME ARGUMENTS...: to NAME.json, which is also kept with the logs; tables and progress are shown.
 measure() {
-    say "bench ${*:2}"
+    say "After $(seconds_since "$BEGAN_MS") s: bench ${*:2}"
     bench "${@:2}" --json >"$SCRATCH/$1.json"
+    cp "$SCRATCH/$1.json" "$CACHE/logs/bench-$1.json"
 }
 
 bench() {

@@ -23,36 +23,34 @@ def table($heading; $figure):
           | "| \($case) | \(join(" | ")) |"),
       "";
 
-# The results of the checks that no other table has.
+def significant: if . == 0 then . else places(1 - (log10 | floor)) end;
+def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "–" end;
+
+def ratios:
+    "| Comparison | Ratio | 95% interval | Pairs | Control | Goal | Verdict |", "|---|---|---|---|---|---|---|",
+    (.[] | select(.pairs)
+        | "| \(.what) | \(.seen | significant) | \(.interval | interval) | \(.pairs) | \(.control.interval | interval) | \(.bar) | \(.verdict) |"),
+    "";
+
 def other_results:
-    [
-        "memory with all messages pending, MiB",
-        "startup after kill -9, s",
-        "p99 lookup by key, ms",
-        "exported messages per second",
-        "imported messages per second",
-        "bulk cancels per second",
-        "p99 lateness at 4.9.7, ms",
-        "p99 lateness of another topic during a burst, uniform, ms",
-        "time to drain a burst into 4.9.7, relative to 5.3.3's own timers",
-        "latency added by relaying, 1 in flight, us"
-    ] as $names
-    | "Other results, with a million messages pending where that matters:", "",
-      "| Measurement | Result |", "|---|---|",
-      ($names[] as $name | .[] | select(.what == $name) | "| \(.what) | \(.seen | short) |"), "";
+    def figure($scenario; $subject; $name): [.[$scenario][] | select(.subject == $subject)][0].figures[$name].median | short;
+    "Other results, with a million messages pending where that matters:", "",
+    "| Measurement | Result |", "|---|---|",
+    "| memory with all messages pending, MiB | \(figure("pending"; "proxy"; "memory_mib")) |",
+    "| startup after kill -9, s | \(figure("pending"; "proxy"; "start_s")) |",
+    "| p99 lookup by key, ms | \(figure("pending"; "proxy"; "find_p99_ms")) |",
+    "| exported messages per second | \(figure("pending"; "proxy"; "exported_per_s")) |",
+    "| imported messages per second | \(figure("pending"; "proxy"; "imported_per_s")) |",
+    "| bulk cancels per second | \(figure("pending"; "proxy"; "bulk_cancels_per_s")) |",
+    "| p99 lateness at 4.9.7, ms | \(figure("steady"; "proxy + 4.9.7"; "late_p99_ms")) |",
+    "| p99 lateness of another topic during a uniform burst, ms | \(figure("mixed"; "proxy + 4.9.7"; "other_topic_late_p99_ms")) |",
+    "| latency added by relaying, 4 x 16 in flight, µs | \(figure("relay"; "proxy"; "added_p50_us")) |", "";
 
 def names:
     "Replaces by name per second, with 32 in flight, beside the holds without a name:", "",
     "| Workload | Holds | Replaces | First tenth | Last tenth | Memory, MiB | Disk afterwards, MiB | Plus history and cancel records, MiB |", "|---|---|---|---|---|---|---|---|",
     (.[] | [.figures | .plain_holds_per_s, .accepted_per_s, .first_tenth_per_s, .last_tenth_per_s, .memory_mib, .after_mib, {median: (.history_mib.median + .cancel_records_mib.median)} | .median | short] as $cells
         | "| \(.case) | \($cells | join(" | ")) |"),
-    "";
-
-def relay:
-    "Plain sends to a stock 4.9.7, relative to the rate of a direct connection:", "",
-    "| In flight | Through the proxy |", "|---|---|",
-    (.[] | select(.subject == "proxy + 4.9.7" and .figures.sends_per_s.ratio != null)
-        | "| \(.case | split(" in flight")[0]) | \(.figures.sends_per_s.ratio | short) |"),
     "";
 
 # The tables of the cancel scenario.
@@ -64,7 +62,7 @@ def cancel:
             | if .[0] then "\(.[0].median | short) (\(.[1].median | short))" else "–" end] as $cells
         | "| \(.subject) | \(.case | split(" ")[1]) | \($cells | join(" | ")) |"),
     "",
-    "Milliseconds to cancel the one pending message of a key, one request at a time. The first request examines each earlier message of the key once.", "",
+    "Milliseconds to cancel the one pending message of a key, one request at a time. The first request passes the index entry of each earlier message once.", "",
     "| Key | First request | Median of 300 | Median with a fresh key |", "|---|---|---|---|",
     (.[] | select(.case | startswith("a key"))
         | "| \(.case) | \([.figures | .reused_key_first_ms, .reused_key_p50_ms, .fresh_key_p50_ms | .median | short] | join(" | ")) |"),
@@ -86,30 +84,35 @@ def journal:
 (map(.parts) | add) as $parts
 # Every report counts early and lost messages; a run with any writes no page.
 | (map(.bars[]) | distinct) as $bars
-# Only the first report saw the machine idle.
 | .[0]
 | "# Benchmarks", "",
+  "## Ratios", "",
+  "![Each ratio of the next table, with its interval](\($chart))", "",
+  ($bars | ratios),
   "## Results", "",
+  "These figures depend on the machine and its load. Compare them only within a row.", "",
   "Delayed sends accepted per second. \"1 x 32\" is one connection with 32 requests in flight, as in a Java application with 32 sending threads.", "",
   ($parts.hold | map(select(.case | contains("in batches") | not) | .case |= split(" in flight")[0]) | table("In flight"; "accepted_per_s")),
   "Seconds until the last message of a burst is stored by the broker:", "",
   ($parts.mixed | table("Burst"; "last_after_s")),
-  "Order timeouts accepted per second, with 32 senders on one connection and mixed sizes:", "",
-  ($parts.orders | table("Workload"; "accepted_per_s")),
   ($parts.cancel // empty | cancel),
   ($parts.names // empty | names),
   ($parts.journal // empty | journal),
-  ($parts.relay | relay),
-  ($bars | other_results),
+  ($parts | other_results),
   "## Where the proxy is behind", "",
-  ($bars | map(select(.target and (.met | not)) | .why // empty) | distinct | "- \(.[])"),
+  ($bars | map(select(.target and .verdict == "missed") | .why // empty) | distinct | "- \(.[])"),
   "- Plain sends are slower than on a direct connection, because they take one more hop.", "",
   "## Method", "",
   "`benches/compare.sh` writes this page and prints every figure. To measure your own machine, run `rocketmq-timer-proxy bench`, which also prints its targets and regression thresholds.", "",
   "- Machine: \(.machine.cpu), \(.machine.cores) cores, \(.machine.memory_mib / 1024 | round) GiB, Linux \(.machine.kernel). Brokers, proxy and load generator share it, over loopback.",
   "- \"proxy\" is the static binary of the packages, version \(.version), with `--flush sync` and a stub broker. \"proxy + 4.9.7\" has a stock broker. \"batches off\" adds `--storm-batches off`.",
   "- \"stock 5.3.3\" has default settings and acknowledges before it syncs. \"stock 5.3.3 sync\" has `SYNC_FLUSH`, which is as durable as the proxy. Brokers are warmed up first.",
-  "- Subjects run alternately. Figures are medians of three runs, or two for mixed bursts; pending messages, orders, names, takeovers and disk space are measured once. Bodies have 1 KiB unless stated.",
+  "- Subjects take turns, and each round reverses their order. A turn is a slice of 250 ms, or one burst. The next slice begins when the subject is idle, or after 2 s. So rates are peak rates, and periodic work can fall into another subject's slice.",
+  "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
+  "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
+  "- A goal is met or missed only if the whole interval is on one side of it.",
+  "- A burst takes seconds, so it gets only seven pairs.",
+  "- Bursts without a ratio, pending messages, names, lag and takeovers are measured once. Bodies have 1 KiB unless stated.",
   "- Lateness is measured at 1,000 sends per second, without a journal.",
   "- An early or missing message fails the run. Lateness at a stock broker comes from its store time, in whole milliseconds.",
   (.notes[] | "- Note: \(.)")
