@@ -68,9 +68,7 @@ measure_unreplicated() {
     measure pending pending "${PENDING[@]}"
     measure names names "${NAMES[@]}"
     start_all
-    say "Warming the brokers up"
-    bench hold storm "${WARM[@]}" --runs 1 --target "$NEW_NAME=$NEW_AT" --target "$OLD_NAME=$OLD_AT" >"$SCRATCH/warm.log" 2>&1
-    bench hold "${WARM[@]}" --runs 1 --target "$SYNC_NAME=$SYNC_AT" >>"$SCRATCH/warm.log" 2>&1
+    warm_up --target "$NEW_NAME=$NEW_AT" --target "$SYNC_NAME=$SYNC_AT" --target "$OLD_NAME=$OLD_AT"
     measure hold hold "${HOLD[@]}" --target "$SYNC_NAME=$SYNC_AT" --target "$NEW_NAME=$NEW_AT"
     measure steady steady "${STEADY[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
     measure storm storm "${STORM[@]}" --target "$NEW_NAME=$NEW_AT" --target "$BOTH_NAME=$BOTH_AT"
@@ -82,7 +80,7 @@ measure_unreplicated() {
 measure_cancels() {
     say "Starting a stock $ROCKSDB with its RocksDB timer store"
     start_stock "$ROCKSDB-broker" rocksdb ROCKSDB_AT timerRocksDBEnable=true timerStopEnqueue=true
-    bench hold "${WARM[@]}" --runs 1 --target "$ROCKSDB_NAME=$ROCKSDB_AT" >>"$SCRATCH/warm.log" 2>&1
+    warm_up --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     measure cancel cancel "${CANCEL[@]}" --target "$ROCKSDB_NAME=$ROCKSDB_AT"
     stop_all
 }
@@ -104,6 +102,7 @@ measure_journal() {
     start_broker "$OLD" "$SCRATCH/pair-slave" "$((port + 2))" "${namesrv#*:}" pair-broker brokerId=1 brokerRole=SLAVE
     # The master has already registered the broker name, so wait for the slave's address.
     await_registration "${namesrv#*:}" "127.0.0.1:$((port + 2))" "${STARTED_PIDS[-1]}" "$SCRATCH/pair-slave"
+    warm_up --target "$OLD_NAME pair=$PAIR_AT"
     measure journal journal "${JOURNAL[@]}" --target "$OLD_NAME pair=$PAIR_AT"
 }
 
@@ -113,12 +112,12 @@ parse_options() {
     local pairs=(--runs 3 --slice 2500ms)
     PENDING=(--pending 1000000)
     NAMES=(--messages 3000)
-    WARM=(--slice 1500ms --messages 20000 --shapes 4x64)
+    WARM=(--slice 7s)
     HOLD=("${pairs[@]}" --shapes '4x64,1x32,1x1')
     STEADY=(--runs 2 --slice 3s)
-    # A burst takes seconds, so it gets few pairs.
-    STORM=(--runs 7 --messages 50000)
-    MIXED=(--runs 7 --messages 50000)
+    # A burst takes seconds, so it gets seven pairs, or one run if it has no ratio.
+    STORM=(--runs 1 --slice 2s --messages 50000)
+    MIXED=("${STORM[@]}")
     RELAY=("${pairs[@]}" --shapes 4x16)
     CANCEL=("${pairs[@]}" --pending 1000000 --body 64B)
     JOURNAL=("${HOLD[@]}" --pending 1000000)
@@ -221,11 +220,18 @@ start_stock() {
     printf -v "$3" '127.0.0.1:%d@%d' "$namesrv" "${STARTED_PIDS[-1]}"
 }
 
+# warm_up ARGUMENTS...: a broker is several times slower until its JVM has compiled the send path.
+warm_up() {
+    say "Warming the brokers up"
+    bench hold "${WARM[@]}" --runs 1 --shapes 4x64 "$@" >>"$SCRATCH/warm.log" 2>&1
+}
+
 # measure NAME ARGUMENTS...: to NAME.json, which is also kept with the logs; tables and progress are shown.
 measure() {
     say "After $(seconds_since "$BEGAN_MS") s: bench ${*:2}"
     bench "${@:2}" --json >"$SCRATCH/$1.json"
     cp "$SCRATCH/$1.json" "$CACHE/logs/bench-$1.json"
+    jq --exit-status 'all(.bars[:2][]; .met)' "$SCRATCH/$1.json" >/dev/null || fail "a proxy delivered a message early or not at all"
 }
 
 bench() {

@@ -128,8 +128,11 @@ fn run_scenarios(
         verdicts.extend(judged);
         all_cases.extend(cases);
     }
-    let [early, lost] =
-        ["early", "missing"].map(|name| all_cases.iter().map(|it| it.count(PROXY, name)).sum());
+    let count = |is_wanted: fn(&str) -> bool| -> [u64; 2] {
+        ["early", "missing"].map(|name| all_cases.iter().map(|it| it.count(is_wanted, name)).sum())
+    };
+    // The verdicts include targets that are named as proxies. The exit code does not.
+    let [early, lost] = count(|subject| subject.starts_with(PROXY));
     verdicts.insert(0, thresholds::of_count("early messages, all runs", early));
     verdicts.insert(1, thresholds::of_count("lost messages, all runs", lost));
     if json {
@@ -140,7 +143,7 @@ fn run_scenarios(
         });
         writeln!(io::stdout(), "{report:#}")?;
     }
-    if let violations @ 1.. = early + lost {
+    if let violations @ 1.. = count(|subject| subject == PROXY).iter().sum::<u64>() {
         note!("error: messages that the proxy delivered early or lost: {violations}");
         return Ok(ExitCode::FAILURE);
     }

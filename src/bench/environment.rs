@@ -13,7 +13,7 @@ use super::ledger::TimingLedger;
 use super::load_generator::Workload;
 use super::options::{Options, Target};
 use super::process::{IDLE_WINDOW, ProxyProcess, cpu_us, cpu_us_when_idle, memory_mib};
-use super::report::Sample;
+use super::sample::Sample;
 use super::stub_broker::StubBroker;
 use crate::clock::{Clock, SystemClock};
 use crate::journal;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
-use super::report::Sample;
+use super::sample::Sample;
 use crate::clock::{EpochMs, SystemClock};
 
 const NANOS_PER_MS: i64 = 1_000_000;
@@ -210,7 +210,7 @@ mod tests {
             subjects: vec![("proxy".to_owned(), vec![ledger.add_lateness(Sample::default())])],
         };
         let counts = ["messages", "early", "missing", "twice", "refused"];
-        assert_eq!(counts.map(|name| case.count("proxy", name)), [4, 1, 1, 1, 1]);
+        assert_eq!(counts.map(|name| case.count(|_| true, name)), [4, 1, 1, 1, 1]);
         assert_eq!(ledger.response_times().quantile_ms(1.0), 2.0);
         assert_eq!(ledger.arrivals().min_max(), Some((10 * NANOS_PER_MS - 1, 13 * NANOS_PER_MS)));
     }

@@ -55,6 +55,11 @@ impl Options {
         self.runs * self.slice.div_duration_f64(self.short_slice()).round() as usize
     }
 
+    /// For slices that take long: just enough pairs for an interval, unless `runs` asks for more.
+    pub(super) fn few_pairs(&self) -> usize {
+        self.pairs().min(7).max(self.runs)
+    }
+
     /// An estimate of the most messages that a subject accepts in all slices of a case.
     pub(super) fn max_case_messages(&self) -> usize {
         self.pairs() * self.max_slice_messages() / 6

@@ -26,14 +26,15 @@ impl Ratio {
         let steal = |it: &Sample| it.get(STEAL).unwrap_or(0.0);
         let (mut fair, unfair): (Vec<_>, Vec<_>) =
             pairs.partition(|(a, b)| (steal(a) - steal(b)).abs() <= MAX_STEAL_DIFFERENCE);
-        if outliers(fair.len()).is_none() {
+        if values_below_interval(fair.len()).is_none() {
             fair.extend(unfair);
         }
         let values = fair.iter().filter_map(|(a, b)| a.get(figures.0).zip(b.get(figures.1)));
         let mut ratios: Vec<_> = values.filter(|it| it.1 > 0.0).map(|(a, b)| a / b).collect();
         ratios.sort_by(f64::total_cmp);
         let pairs = ratios.len();
-        let interval = outliers(pairs).map(|skip| (ratios[skip], ratios[pairs - 1 - skip]));
+        let interval =
+            values_below_interval(pairs).map(|skip| (ratios[skip], ratios[pairs - 1 - skip]));
         Some(Self { median: *ratios.get(pairs / 2)?, interval, pairs })
     }
 
@@ -57,7 +58,7 @@ impl Ratio {
 }
 
 /// How many of `count` sorted values lie below the interval of their median, by the sign test.
-fn outliers(count: usize) -> Option<usize> {
+fn values_below_interval(count: usize) -> Option<usize> {
     let (mut log_probability, mut tail) = (count as f64 * 0.5_f64.ln(), 0.0);
     let is_unlikely = |below: &usize| {
         tail += log_probability.exp();
@@ -78,7 +79,7 @@ mod tests {
     #[test]
     fn intervals_match_the_table_of_the_sign_test() {
         let expected = [None, Some(0), Some(1), Some(9), Some(39), Some(955)];
-        assert_eq!([5, 6, 10, 30, 100, 2_000].map(outliers), expected);
+        assert_eq!([5, 6, 10, 30, 100, 2_000].map(values_below_interval), expected);
     }
 
     #[test]

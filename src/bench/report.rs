@@ -5,8 +5,7 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::pairs::Ratio;
-use super::sample::FigureValue;
-pub(super) use super::sample::Sample;
+use super::sample::{FigureValue, Sample};
 
 /// The results of one workload: one sample per subject and run.
 #[derive(Debug)]
@@ -30,9 +29,9 @@ enum Aggregate {
 }
 
 impl Case {
-    /// Sums a count over all runs of the subjects whose names begin with `subject`.
-    pub(super) fn count(&self, subject: &str, name: &str) -> u64 {
-        let samples = self.subjects.iter().filter(|(key, _)| key.starts_with(subject));
+    /// Sums a count over all runs of the subjects whose names are accepted by `is_wanted`.
+    pub(super) fn count(&self, is_wanted: fn(&str) -> bool, name: &str) -> u64 {
+        let samples = self.subjects.iter().filter(|(key, _)| is_wanted(key));
         samples.flat_map(|(_, samples)| samples).filter_map(|sample| sample.count(name)).sum()
     }
 
@@ -195,7 +194,7 @@ mod tests {
           cpu us        -                      3.25
           early         3                      0
         ");
-        assert_eq!(case().count("bare", "early"), 3);
+        assert_eq!(case().count(|it| it == "bare", "early"), 3);
     }
 
     #[test]

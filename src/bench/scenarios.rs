@@ -23,7 +23,8 @@ use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
 use super::options::{Options, Part};
 use super::pairs::{Ratio, STEAL};
-use super::report::{Case, Sample, figure_label, format_number};
+use super::report::{Case, figure_label, format_number};
+use super::sample::Sample;
 
 /// From this many runs on, a case gets up to half as many again while its control exceeds the tolerance.
 const MIN_EXTENDED_RUNS: usize = 30;

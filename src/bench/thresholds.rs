@@ -5,7 +5,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::pairs::Ratio;
-use super::report::{Case, Sample, format_number};
+use super::report::{Case, format_number};
+use super::sample::Sample;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -11,7 +11,7 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload};
 use crate::bench::options::Shape;
 use crate::bench::process::ProxyProcess;
-use crate::bench::report::Sample;
+use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
 use crate::disk::run_parallel;
 

@@ -19,7 +19,8 @@ use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::{SortedTimes, TimingLedger};
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::bench::traffic::{Selection, Traffic};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::run_parallel;
@@ -51,7 +52,9 @@ pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
     }
     let proxy = [(PROXY.to_owned(), ())];
     let case = format!("standby at {} holds a second", format_count(LAG_HOLDS_PER_SEC));
-    cases.push(alternate(Scenario::Journal, case, 1, &proxy, |()| measure_lag(&cluster))?);
+    cases.push(alternate(Scenario::Journal, case, options.runs, &proxy, |()| {
+        measure_lag(&cluster)
+    })?);
     for (size, pending) in
         [("small", options.pending.div_ceil(BACKLOG_RATIO)), ("large", options.pending)]
     {

@@ -7,7 +7,8 @@ use super::cold_read::{ACCEPTED_PER_S, SHAPE};
 use super::{Scenario, alternate};
 use crate::bench::environment::{BenchContext, PROXY, Subject};
 use crate::bench::load_generator::Workload;
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::bench::traffic::{Traffic, is_for_other_topic};
 use crate::clock::EpochMs;
 
@@ -28,10 +29,10 @@ const CASES: [Kind; 7] = [
     ("a broker 2 ms away, a single queue", Traffic::OneQueue, DISTANT),
 ];
 
-/// The first two cases have a target. The others get one run.
+/// Only the first two cases have a target, and so need an interval.
 pub(super) fn measure(bench: &BenchContext) -> anyhow::Result<Vec<Case>> {
-    let mut cases = compare(bench, &CASES[..2], bench.options.runs)?;
-    cases.extend(compare(bench, &CASES[2..], 1)?);
+    let mut cases = compare(bench, &CASES[..2], bench.options.few_pairs())?;
+    cases.extend(compare(bench, &CASES[2..], bench.options.runs)?);
     Ok(cases)
 }
 

@@ -10,7 +10,8 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, cpu_us, memory_mib};
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::bench::traffic::Traffic;
 use crate::clock::{Clock, SystemClock};
 

@@ -11,7 +11,8 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Part, Shape};
 use crate::bench::process::{ProxyProcess, bytes_written, memory_mib};
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 const SHAPE: Shape = Shape { connections: 4, window: 256 };

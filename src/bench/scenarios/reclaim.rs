@@ -12,7 +12,8 @@ use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::clock::{Clock, EpochMs, SystemClock};
 
 const DAY_MS: EpochMs = 86_400_000;

@@ -13,7 +13,8 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::{Part, Shape};
 use crate::bench::process::{IDLE_WINDOW, cpu_us_when_idle, start_copy_relay};
-use crate::bench::report::{Case, Sample};
+use crate::bench::report::Case;
+use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
 
 const SHAPES: [Shape; 2] =

@@ -11,7 +11,8 @@ use super::{alternate, cold_read};
 use crate::bench::environment::{BenchContext, Subject};
 use crate::bench::ledger::SortedTimes;
 use crate::bench::options::Part;
-use crate::bench::report::{Case, Sample, format_count};
+use crate::bench::report::{Case, format_count};
+use crate::bench::sample::Sample;
 use crate::clock::EpochMs;
 
 const CONNECTIONS: usize = 4;

@@ -11,7 +11,8 @@ use crate::bench::blocking_client::BlockingConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::SortedTimes;
 use crate::bench::options::Part;
-use crate::bench::report::{Case, Sample};
+use crate::bench::report::Case;
+use crate::bench::sample::Sample;
 use crate::clock::{Clock, SystemClock};
 use crate::disk::run_parallel;
 use crate::remoting::code::request;
@@ -39,7 +40,7 @@ pub(super) fn measure(
         })
         .collect();
     let case = format!("{CONNECTIONS} transactions at a time, to a stub");
-    alternate(Part::Relay, case, bench.options.pairs().min(10), &subjects, |path| {
+    alternate(Part::Relay, case, bench.options.few_pairs(), &subjects, |path| {
         run_slice(bench, *path)
     })
 }

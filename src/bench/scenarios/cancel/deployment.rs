@@ -12,7 +12,7 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::Workload;
 use crate::bench::options::Shape;
 use crate::bench::process::{IDLE_WINDOW, ProxyProcess, cpu_us, cpu_us_when_idle};
-use crate::bench::report::Sample;
+use crate::bench::sample::Sample;
 use crate::bench::scenarios::pending::far_delay;
 use crate::bench::traffic::{Selection, Traffic, key_of};
 use crate::clock::{Clock, EpochMs, SystemClock};

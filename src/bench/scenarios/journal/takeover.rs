@@ -18,7 +18,7 @@ use crate::bench::ledger::TimingLedger;
 use crate::bench::load_generator::{UNIQUE_KEY_PREFIX, Workload, number_in_unique_key};
 use crate::bench::options::Shape;
 use crate::bench::process::{ProxyProcess, memory_mib};
-use crate::bench::report::Sample;
+use crate::bench::sample::Sample;
 use crate::bench::scenarios::cancel::check_cancelled;
 use crate::bench::scenarios::pending::far_delay;
 use crate::bench::traffic::Selection;
