@@ -82,6 +82,10 @@ impl ExtFields {
         }
     }
 
+    pub(crate) fn into_vec(self) -> Vec<(Bytes, Bytes)> {
+        self.0
+    }
+
     /// The number of fields.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -178,7 +182,7 @@ impl HeaderMember {
 
 /// Returns a static copy of a one-letter ext field name, as used by sends. This avoids taking a
 /// reference count on the header's buffer.
-fn static_letter_key(name: &[u8]) -> Option<Bytes> {
+pub(super) fn static_letter_key(name: &[u8]) -> Option<Bytes> {
     static LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
     let [letter @ b'a'..=b'z'] = name else { return None };
     let at = usize::from(letter - b'a');

@@ -15,7 +15,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::header::{ExtFields, Header};
+use super::header::{ExtFields, Header, static_letter_key};
 use super::properties::{Properties, name};
 use super::send::SendField;
 
@@ -46,16 +46,20 @@ pub fn encode(header: &Header) -> Bytes {
 
 /// Decodes a stored header. Ext values share the memory of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Header, StoredError> {
-    let mut rest = bytes.clone();
+    let mut rest = &bytes[..];
     if take::<1>(&mut rest)? != [VERSION] {
         return Err(StoredError("unknown version"));
     }
     let code = i32::from_le_bytes(take(&mut rest)?);
     let version = i32::from_le_bytes(take(&mut rest)?);
-    let language = take_text(&mut rest)?;
+    let language = bytes.slice_ref(take_text(&mut rest)?);
     let count = take_varint(&mut rest)?;
     // Every field takes at least two bytes, so the input length bounds a corrupt count.
-    let fields = (0..count).map(|_| Ok((take_text(&mut rest)?, take_text(&mut rest)?)));
+    let fields = (0..count).map(|_| {
+        let key = take_text(&mut rest)?;
+        let key = static_letter_key(key).unwrap_or_else(|| bytes.slice_ref(key));
+        Ok((key, bytes.slice_ref(take_text(&mut rest)?)))
+    });
     let ext = fields.collect::<Result<ExtFields, _>>()?;
     if !rest.is_empty() {
         return Err(StoredError("trailing bytes after the last field"));
@@ -69,20 +73,15 @@ pub(crate) fn tag(header: &[u8]) -> Option<&[u8]> {
     let mut rest = header.strip_prefix(&[VERSION])?;
     let code = rest.try_get_i32_le().ok()?;
     let _release = rest.try_get_i32_le().ok()?;
-    let _language = borrow_text(&mut rest)?;
+    let _language = take_text(&mut rest).ok()?;
     for _ in 0..take_varint(&mut rest).ok()? {
-        let key = borrow_text(&mut rest)?;
-        let value = borrow_text(&mut rest)?;
+        let key = take_text(&mut rest).ok()?;
+        let value = take_text(&mut rest).ok()?;
         if key == SendField::Properties.key(code).as_bytes() {
             return Some(Properties::new(value).get(name::TAGS).unwrap_or_default());
         }
     }
     Some(b"")
-}
-
-fn borrow_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = take_varint(rest).ok()? as usize;
-    rest.split_off(..len)
 }
 
 fn put_text(out: &mut Vec<u8>, text: &[u8]) {
@@ -119,12 +118,9 @@ fn take_varint(rest: &mut impl Buf) -> Result<u32, StoredError> {
     Err(StoredError("varint exceeds 32 bits"))
 }
 
-fn take_text(rest: &mut Bytes) -> Result<Bytes, StoredError> {
+fn take_text<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], StoredError> {
     let len = take_varint(rest)? as usize;
-    if len > rest.len() {
-        return Err(StoredError("truncated string"));
-    }
-    Ok(rest.split_to(len))
+    rest.split_off(..len).ok_or(StoredError("truncated string"))
 }
 
 #[cfg(test)]

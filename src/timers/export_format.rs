@@ -22,11 +22,8 @@ mod round_trip;
 
 use std::borrow::Cow;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-
 pub(crate) use self::header::LineFormat;
-use self::json::{Line, is_compact_text};
+use self::json::{Line, is_compact_text, lossy_text};
 use self::record::listed_properties;
 pub(crate) use self::record::{ExportEntry, ExportRecord, TEMPLATE_TOPIC};
 use crate::acl::{ProxyAccount, Signer, export_seal};
@@ -56,8 +53,9 @@ pub(crate) fn write(
     format: LineFormat,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let (line, _) = to_line(held, account, format, body_text(&held.hold.body))?;
-    line.write(out)
+    let (line, send) = to_line(held, account)?;
+    let body = body_text(&held.hold.body).map(Cow::Borrowed);
+    header::add_to(Line { body, ..line }, send.header, format).write(&held.hold.body, out)
 }
 
 /// Appends the backup line of a message. `account` is the proxy's account.
@@ -66,19 +64,18 @@ pub(crate) fn write_backup(
     account: Option<&ProxyAccount>,
     out: &mut Vec<u8>,
 ) -> Result<(), String> {
-    let (line, send) = to_line(held, account, LineFormat::Exact, None)?;
+    let (line, send) = to_line(held, account)?;
+    let line = header::add_to(line, send.header.clone(), LineFormat::Exact);
     let send = Send::of(&send.header).ok_or("the record is not a send request")?;
     let properties = line.fields.is_some().then(|| listed_properties(send.properties()));
-    Line { queue: Some(held.hold.lane.queue), properties, ..line }.write(out)
+    Line { queue: Some(held.hold.lane.queue), properties, ..line }.write(&held.hold.body, out)
 }
 
-/// The fields that exports and backups share, and the request. Without `body`, uses Base64.
-fn to_line<'a>(
+/// The fields that are neither header nor body, and the request.
+fn to_line(
     held: &Held,
     account: Option<&ProxyAccount>,
-    format: LineFormat,
-    body: Option<&'a str>,
-) -> Result<(Line<'a>, Command), String> {
+) -> Result<(Line<'static>, Command), String> {
     let mut hold = Cow::Borrowed(&held.hold);
     if hold.journal_id().is_some() {
         hold.to_mut().set_journal_id(None);
@@ -86,20 +83,17 @@ fn to_line<'a>(
     let header = stored::decode(&hold.header).map_err(|err| err.to_string())?;
     let mut send = Command { header, ..Command::request(0, &[], hold.body.clone()) };
     let seal = account.and_then(|account| export_seal::apply(&mut send, account));
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let line = Line {
         id: Some(message_id::short(held.id.0)),
-        topic: Some(text(&hold.lane.topic)),
+        topic: Some(lossy_text(&hold.lane.topic).into_owned()),
         due_ms: Some(hold.due_ms),
         accepted_ms: Some(hold.accepted_ms),
         broker: Some(hold.lane.broker_name().to_owned()),
         ordered: hold.lane.ordered.then_some(true),
         client: Some(hold.client.clone()),
-        body: body.map(Cow::Borrowed),
-        body_base64: body.is_none().then(|| STANDARD.encode(&hold.body)),
-        marks: Some(marks(&text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
+        marks: Some(marks(&lossy_text(&hold.keys)).to_owned()).filter(|marks| !marks.is_empty()),
         seal,
-        ..header::to_line(&send.header, format)
+        ..Line::default()
     };
     Ok((line, send))
 }

@@ -20,23 +20,23 @@ pub(crate) enum LineFormat {
     TextOnly,
 }
 
-/// The fields of a line that describe the header.
-pub(super) fn to_line(header: &Header, format: LineFormat) -> Line<'static> {
+/// Sets the fields of a line that describe the header.
+pub(super) fn add_to(line: Line<'_>, header: Header, format: LineFormat) -> Line<'_> {
     let parts = || {
         let fields = header.ext.iter().flat_map(|(name, value)| [&name[..], &value[..]]);
         fields.chain([&header.language[..]])
     };
     let is_exact = format == LineFormat::Exact;
     let has_text = !is_exact || (header.ext.len() <= MAX_MAP_ENTRIES && is_compact_text(parts));
-    let has_bytes = is_exact && (!has_text || parts().any(|it| std::str::from_utf8(it).is_err()));
-    let fields = || header.ext.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
+    let is_binary = |part: &[u8]| !part.is_ascii() && std::str::from_utf8(part).is_err();
+    let has_bytes = is_exact && (!has_text || parts().any(is_binary));
     Line {
         code: Some(header.code),
         version: Some(header.version),
         language: has_text.then(|| String::from_utf8_lossy(&header.language).into_owned()),
-        fields: has_text.then(|| TextMap(fields())),
-        header_base64: has_bytes.then(|| STANDARD.encode(stored::encode(header))),
-        ..Line::default()
+        header_base64: has_bytes.then(|| STANDARD.encode(stored::encode(&header))),
+        fields: has_text.then(|| TextMap(header.ext.into_vec())),
+        ..line
     }
 }
 
