@@ -73,7 +73,7 @@ pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
-pub(crate) use self::key_hash::unique_key_hash;
+pub(crate) use self::key_hash::{split_keys, unique_key_hash};
 pub(crate) use self::key_request::{KeyChange, KeyRequest};
 pub use self::level::Level;
 pub(crate) use self::log::lock_and_format::DirectoryState;
@@ -94,7 +94,7 @@ pub(crate) use self::query::history::{
 };
 pub use self::query::history::{End, Ending, Identity};
 pub use self::query::key_index::NotReady;
-pub(crate) use self::query::open_files::max_open_slot_files;
+pub(crate) use self::query::open_files::{max_open_slot_files, open_file_limit};
 pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::totals::BrokerTotals;
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};

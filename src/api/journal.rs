@@ -84,8 +84,8 @@ pub(crate) struct JournalQueue {
     pub(crate) owner: Option<String>,
     /// Null until the broker has responded.
     pub(crate) replication: Option<Replication>,
-    /// For an owner, the age of the oldest change that is not journaled. For a standby, the time
-    /// since the queue had only entries that it has applied; null until it has first caught up.
+    /// For an owner, the age of the oldest change that is not journaled. For a standby, how long
+    /// ago the queue ended at the position that it has reached; null until it has first caught up.
     pub(crate) lag_ms: Option<u64>,
     /// Pending messages in this proxy's store. They are counted every 1 to 60 s.
     pub(crate) messages: u64,

@@ -18,6 +18,7 @@ use crate::metrics::{Metrics, Why, why};
 use crate::net::descriptor_budget::DescriptorBudget;
 use crate::peers::Peers;
 use crate::session::SessionShared;
+use crate::store::open_file_limit;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
 
@@ -86,8 +87,7 @@ impl DescriptorMonitor {
         if let Ok(Ok(files)) = spawn_blocking(move || count_open_files(&data_dir)).await {
             self.files = files;
         }
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let plan = Plan::new(limit, &self.inventory(), self.plan.as_ref());
+        let plan = Plan::new(open_file_limit(), &self.inventory(), self.plan.as_ref());
         let closed = self.budget.set_shares(plan.shares());
         self.metrics.session_max_clients.set(plan.clients().cast_signed());
         let promise = |plan: &Plan| (plan.clients(), plan.brokers, plan.is_overcommitted());

@@ -23,6 +23,7 @@ use crate::remoting::command::Command;
 use crate::remoting::header::{ExtFields, Header};
 use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
 use crate::remoting::send::{HELD_UNTIL_DUE, SIGNATURE, Send, SendField};
+use crate::store::split_keys;
 use crate::upstream::capabilities::Capability;
 
 /// Larger properties require a plain send. Brokers append properties to batch entries without
@@ -125,8 +126,7 @@ pub(super) fn share_a_key(groups: &VecDeque<SendGroup>) -> bool {
 
 fn key_hashes(header: &Header) -> Vec<u64> {
     let keys = Send::of(header).and_then(|send| send.properties().get(name::KEYS));
-    let words = keys.unwrap_or_default().split(|byte| *byte == b' ');
-    words.filter(|word| !word.is_empty()).map(xxh3_64).collect()
+    split_keys(keys.unwrap_or_default()).map(xxh3_64).collect()
 }
 
 /// Reads the batch entry fields. Returns `None` if the message requires a plain send.

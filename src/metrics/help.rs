@@ -351,8 +351,8 @@ pub(super) const JOURNAL_STANDBY: MetricInfo =
 
 pub(super) const JOURNAL_LAG_SECONDS: MetricInfo = (
     "journal_lag_seconds",
-    "At an owner, the age of the oldest change that is not in the queue. At a standby, the time \
-     since the queue had only entries that it has applied",
+    "At an owner, the age of the oldest change that is not in the queue. At a standby, how long \
+     ago the queue ended at the position that it has reached",
 );
 
 pub(super) const JOURNAL_UNPROTECTED: MetricInfo = (

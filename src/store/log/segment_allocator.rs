@@ -40,13 +40,13 @@ pub(crate) struct SegmentAllocator {
     tasks: Option<Sender<AllocatorTask>>,
     spares: Receiver<io::Result<Segment>>,
     /// Set while nobody waits for the requested segment.
-    has_time: Arc<AtomicBool>,
+    may_zero_fill: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for SegmentAllocator {
     fn drop(&mut self) {
-        self.has_time.store(false, Ordering::Relaxed);
+        self.may_zero_fill.store(false, Ordering::Relaxed);
         self.tasks = None;
         if let Some(thread) = self.thread.take() {
             // A panic in the thread would have aborted the process.
@@ -61,7 +61,7 @@ struct AllocatorThread {
     disk: Disk,
     clock: Arc<dyn Clock>,
     spares: Sender<io::Result<Segment>>,
-    has_time: Arc<AtomicBool>,
+    may_zero_fill: Arc<AtomicBool>,
     /// Segments to recycle or remove, oldest first. The order matters, because a newer segment may
     /// contain the completions of an older one.
     reclaimed: VecDeque<Arc<Segment>>,
@@ -81,32 +81,32 @@ impl SegmentAllocator {
     ) -> io::Result<Self> {
         let (tasks, incoming) = channel();
         let (outgoing, spares) = channel();
-        let has_time = Arc::default();
+        let may_zero_fill = Arc::default();
         let worker = AllocatorThread {
             log_dir,
             format,
             disk,
             clock,
             spares: outgoing,
-            has_time: Arc::clone(&has_time),
+            may_zero_fill: Arc::clone(&may_zero_fill),
             reclaimed: VecDeque::new(),
             pending_removal: None,
             sync_failure: None,
         };
         let thread = spawn("store-keeper", move || worker.run(&incoming))?;
-        Ok(Self { tasks: Some(tasks), spares, has_time, thread: Some(thread) })
+        Ok(Self { tasks: Some(tasks), spares, may_zero_fill, thread: Some(thread) })
     }
 
     /// Requests preallocation of segment `seq`. Collect it with [`SegmentAllocator::spare`].
     /// Until then a new file is filled with zeros, unless it `is_urgent`.
     pub(crate) fn prepare(&self, seq: SegmentSeq, is_urgent: bool) {
-        self.has_time.store(!is_urgent, Ordering::Relaxed);
+        self.may_zero_fill.store(!is_urgent, Ordering::Relaxed);
         self.send(AllocatorTask::Prepare(seq));
     }
 
     /// Returns the requested segment, blocking if its allocation has not finished.
     pub(crate) fn spare(&self) -> io::Result<Segment> {
-        self.has_time.store(false, Ordering::Relaxed);
+        self.may_zero_fill.store(false, Ordering::Relaxed);
         self.spares.recv().unwrap_or_else(|_| Err(io::Error::other("the segment allocator exited")))
     }
 
@@ -190,7 +190,7 @@ impl AllocatorThread {
     fn fill_with_zeros(&self, Segment { file, path, .. }: &Segment) -> io::Result<()> {
         // The first step has the header.
         let steps = 1..self.format.segment_bytes / ZERO_FILL_STEP_BYTES;
-        for step in steps.take_while(|_| self.has_time.load(Ordering::Relaxed)) {
+        for step in steps.take_while(|_| self.may_zero_fill.load(Ordering::Relaxed)) {
             // The segment is valid without it.
             if self
                 .disk

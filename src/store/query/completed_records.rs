@@ -25,7 +25,9 @@ impl Finder {
         let mut completed: HashSet<_> =
             records.iter().copied().filter(is_completed_in_log).collect();
         let rest = in_slots.iter().filter(|it| !completed.contains(&it.lsn)).copied().collect();
-        completed.extend(self.completed_near(rest).into_iter().filter(|it| records.contains(it)));
+        completed.extend(
+            self.completed_in_same_slots(rest).into_iter().filter(|it| records.contains(it)),
+        );
         // Check this last, because a message stays withdrawn until its completion is durable.
         let Some(withdrawn) = self.withdrawn.records() else { return HashSet::new() };
         for lsn in &withdrawn {
@@ -35,7 +37,7 @@ impl Finder {
     }
 
     /// Completed records that are due at about the same time as one of `locations`.
-    fn completed_near(&self, mut locations: Vec<SlotLocation>) -> Vec<Lsn> {
+    fn completed_in_same_slots(&self, mut locations: Vec<SlotLocation>) -> Vec<Lsn> {
         locations.sort_unstable_by_key(|it| it.ten_minutes);
         let mut completed = Vec::new();
         for group in locations.chunk_by(|a, b| a.ten_minutes == b.ten_minutes) {

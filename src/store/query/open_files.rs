@@ -12,15 +12,24 @@ use rustix::process::{Resource, getrlimit};
 use crate::store::far::SlotFile;
 use crate::sync::Mutex;
 
-/// The size of the cache under an open file limit: enough for delays of ten hours to a year.
-pub(crate) fn max_open_slot_files(limit: u64) -> u64 {
-    (limit / 16).saturating_sub(320).clamp(64, 704)
+const MIN_FILES: u64 = 64;
+/// Enough for delays of ten hours to a year.
+const MAX_FILES: u64 = 704;
+/// The cache gets a sixteenth of the descriptors above this number.
+const RESERVED_DESCRIPTORS: u64 = 5_120;
+
+/// Do not keep the result, because `prlimit` can change it.
+pub(crate) fn open_file_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Read each time, because `prlimit` can change the limit.
+/// The size of the cache under an open file limit.
+pub(crate) fn max_open_slot_files(limit: u64) -> u64 {
+    (limit.saturating_sub(RESERVED_DESCRIPTORS) / 16).clamp(MIN_FILES, MAX_FILES)
+}
+
 fn capacity() -> NonZeroUsize {
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    NonZeroUsize::new(max_open_slot_files(limit) as usize).unwrap_or(NonZeroUsize::MIN)
+    NonZeroUsize::new(max_open_slot_files(open_file_limit()) as usize).unwrap_or(NonZeroUsize::MIN)
 }
 
 pub(super) struct OpenSlotFiles(Mutex<State>);
