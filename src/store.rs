@@ -33,7 +33,7 @@ mod key_hash;
 mod key_request;
 mod level;
 mod log;
-mod lookup_names;
+mod lookup_hashes;
 mod loss;
 mod lost_completions;
 mod marks;
@@ -77,7 +77,7 @@ pub(crate) use self::key_hash::{split_keys, unique_key_hash};
 pub(crate) use self::key_request::{KeyChange, KeyRequest};
 pub use self::level::Level;
 pub(crate) use self::log::lock_and_format::DirectoryState;
-pub(crate) use self::lookup_names::LookupNames;
+pub(crate) use self::lookup_hashes::LookupHashes;
 pub(crate) use self::loss::{Loss, LossKind, LossReport};
 pub(crate) use self::marks::{Mark, NEVER_EXPIRES, Origin, Replacement, producer_keys};
 pub use self::message::{

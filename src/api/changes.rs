@@ -338,20 +338,20 @@ impl HasResults for Changed {
     }
 }
 
-/// The results of a bulk cancel, in the order of its names. Users get them as lines of text.
+/// The results of a bulk cancel, in the order of its lines. Users get them as lines of text.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct BulkResults(pub(crate) Vec<NameResult>);
+pub(crate) struct BulkResults(pub(crate) Vec<LineResult>);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct NameResult {
+pub(crate) struct LineResult {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) results: Results,
-    /// A proxy holds too many messages with this name, and has cancelled none.
+    /// A proxy holds too many messages that match the line, and has cancelled none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) many: bool,
 }
 
-impl NameResult {
+impl LineResult {
     pub(crate) fn as_str(&self) -> &'static str {
         match self.results.worst() {
             _ if self.many => "many",
@@ -364,7 +364,7 @@ impl NameResult {
 impl Merge for BulkResults {
     fn merge(&mut self, other: Self) {
         let missing =
-            NameResult { results: Results::without_id(Outcome::Undecided, None), many: false };
+            LineResult { results: Results::without_id(Outcome::Undecided, None), many: false };
         for (own, other) in
             self.0.iter_mut().zip(other.0.into_iter().chain(std::iter::repeat(missing)))
         {
@@ -531,7 +531,7 @@ mod tests {
         let mut bulk =
             BulkResults::decode(b"never a\nunknown b\nmany c\nnovel d\nnever e\n").unwrap();
         bulk.merge(BulkResults::decode(b"[{}, {}, {}, {}]").unwrap());
-        let outcomes: Vec<_> = bulk.0.iter().map(NameResult::as_str).collect();
+        let outcomes: Vec<_> = bulk.0.iter().map(LineResult::as_str).collect();
         assert_eq!(outcomes, ["never", "unknown", "many", "undecided", "undecided"]);
         let late = Recalled::decode(br#"{"outcome": "late", "why": "x"}"#).unwrap();
         assert_eq!(late.results.worst().unwrap().outcome, MaybeDelivered);

@@ -32,7 +32,7 @@ use super::record::{Record, has_details, is_repeated_cancel, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
 use crate::store::{
-    CancelRecord, Completion, HistoryQuery, HistoryRecord, LookupNames, MessageKey, TimerId,
+    CancelRecord, Completion, HistoryQuery, HistoryRecord, LookupHashes, MessageKey, TimerId,
 };
 use crate::sync::Mutex;
 
@@ -238,7 +238,7 @@ impl Copies {
     /// Finds the pending messages that may have one of these names. Fails beyond `limit`.
     pub(super) fn find(
         &self,
-        names: &LookupNames,
+        names: &LookupHashes,
         limit: usize,
     ) -> anyhow::Result<BTreeSet<CopyPlace>> {
         let by_id = names.ids.iter().map(|id| numbered(INDEX, id.0));
@@ -256,7 +256,7 @@ impl Copies {
     }
 
     /// The ids and hashes among `names` that match a pending message.
-    pub(super) fn names_in_use(&self, names: &LookupNames) -> anyhow::Result<HashSet<u64>> {
+    pub(super) fn names_in_use(&self, names: &LookupHashes) -> anyhow::Result<HashSet<u64>> {
         let ids = names.ids.iter().map(|id| (INDEX, id.0));
         let mut found = HashSet::new();
         for (kind, name) in ids.chain(names.hashes.iter().map(|hash| (LOOKUP_KEYS, *hash))) {

@@ -27,7 +27,7 @@ use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
 use crate::store::{
-    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupNames, MessageKey,
+    CancelRecord, Completion, Held, HistoryRecord, Hold, Identity, LookupHashes, MessageKey,
     Outcome, Replicated,
 };
 use crate::sync::Mutex;
@@ -190,7 +190,7 @@ impl Loader {
         cancelled: &CancelledCopies,
         out_of_order: &mut BTreeSet<CopyPlace>,
     ) -> anyhow::Result<()> {
-        let names = LookupNames::new(cancelled.keys().map(|key| key.id), []);
+        let names = LookupHashes::new(cancelled.keys().map(|key| key.id), []);
         let places = self.copies().run(move |copies| copies.find(&names, usize::MAX)).await?;
         self.store_early(places, cancelled, out_of_order).await?;
         self.load.has_applied_cancels.store(true, Ordering::Release);

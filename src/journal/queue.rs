@@ -25,7 +25,7 @@ use crate::clock::{EpochMs, since_boot};
 use crate::store::KeyChange;
 use crate::store::{
     BrokerTotals, CancelFallback, CancelRecord, ChangeConfirmation, DueHistogram, Filter, Held,
-    HistoryRecord, LaneKey, LookupNames, MessageKey, PageCheck, Replicated, ReplicatedCallback,
+    HistoryRecord, LaneKey, LookupHashes, MessageKey, PageCheck, Replicated, ReplicatedCallback,
     Replicator, StoredRecord, UnreplicatedCancels,
 };
 use crate::sync::Mutex;
@@ -462,13 +462,13 @@ impl Replicator for Queues {
         self.by_lane.get(lane_broker).is_some_and(|queue| queue.superseded.is_set())
     }
 
-    fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
+    fn load_matches(&self, names: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
         self.loads.load_matches(names)
     }
 
     fn find_unreachable(
         &self,
-        names: &dyn Fn() -> LookupNames,
+        names: &dyn Fn() -> LookupHashes,
     ) -> Option<BoxFuture<'static, HashSet<u64>>> {
         self.find_in_unreachable(names)
     }

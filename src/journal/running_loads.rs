@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::copies::{Copies, CopyPlace};
 use crate::clock::EpochMs;
 use crate::peers::Extent;
-use crate::store::{DueHistogram, Filter, Hold, LookupNames, PageCheck, TopicCounter};
+use crate::store::{DueHistogram, Filter, Hold, LookupHashes, PageCheck, TopicCounter};
 use crate::sync::Mutex;
 use crate::util::slowdown::RequestTimeout;
 
@@ -162,7 +162,7 @@ impl RunningLoad {
     }
 
     /// A failure only counts as a miss. The lookup proceeds: the store may have other matches.
-    async fn load_matches(&self, names: Arc<LookupNames>) {
+    async fn load_matches(&self, names: Arc<LookupHashes>) {
         let name_count = names.ids.len().max(names.hashes.len());
         let wait = LOOKUP_WAIT.get() + Duration::from_millis(name_count as u64);
         let result = timeout(wait, self.request_matches(names)).await;
@@ -172,7 +172,7 @@ impl RunningLoad {
         }
     }
 
-    async fn request_matches(&self, names: Arc<LookupNames>) -> anyhow::Result<()> {
+    async fn request_matches(&self, names: Arc<LookupHashes>) -> anyhow::Result<()> {
         let places = self.copies.run(move |copies| copies.find(&names, MAX_MATCHES)).await?;
         self.request(places).await
     }
@@ -299,7 +299,7 @@ impl RunningLoads {
     /// See [`crate::store::Replicator::load_matches`].
     pub(super) fn load_matches(
         &self,
-        names: &dyn Fn() -> LookupNames,
+        names: &dyn Fn() -> LookupHashes,
     ) -> Option<BoxFuture<'static, ()>> {
         let loads = self.unfinished()?;
         let names = Arc::new(names());

@@ -20,7 +20,7 @@ use super::queue::{Queue, Queues};
 use super::record::put_last_holds;
 use super::service::Journal;
 use crate::clock::since_boot;
-use crate::store::{LookupNames, PageOrder};
+use crate::store::{LookupHashes, PageOrder};
 use crate::util::slowdown::RequestTimeout;
 
 /// How far a standby may be behind, in bytes of the owner's timerlog. It polls every 100 ms.
@@ -62,7 +62,7 @@ impl UnreachableQueue {
     }
 
     /// The `names` that may match a message of the queue. Returns all of them after a read error.
-    async fn find(&self, names: Arc<LookupNames>) -> Vec<u64> {
+    async fn find(&self, names: Arc<LookupHashes>) -> Vec<u64> {
         let wanted = Arc::clone(&names);
         let copied = self.copies.run(move |copies| copies.names_in_use(&wanted)).await;
         let is_copied = |name: &u64| copied.as_ref().map_or(true, |found| found.contains(name));
@@ -91,7 +91,7 @@ impl Queues {
     /// See [`crate::store::Replicator::find_unreachable`].
     pub(super) fn find_in_unreachable(
         &self,
-        names: &dyn Fn() -> LookupNames,
+        names: &dyn Fn() -> LookupHashes,
     ) -> Option<BoxFuture<'static, HashSet<u64>>> {
         let queues = Some(self.unreachable()).filter(|queues| !queues.is_empty())?;
         let names = Arc::new(names());
@@ -181,7 +181,7 @@ impl Journal {
         while let Some(start) = next {
             let order = PageOrder::Lsn(start..u64::MAX);
             let page = store.list(&queue.lane_broker, order, false).await?;
-            names.extend(page.messages.iter().flat_map(|(_, held)| LookupNames::of_message(held)));
+            names.extend(page.messages.iter().flat_map(|(_, held)| LookupHashes::of_message(held)));
             ensure!(names.len() <= MAX_NAMES, "there are more than {MAX_NAMES} ids and keys");
             next = page.next.map(|(_, lsn)| lsn.0 + 1);
         }
@@ -194,7 +194,7 @@ impl Journal {
             "the keys of a message that was cancelled before this process started are unknown",
         )?);
         let completed = store.find_by_ids(&ids).await?;
-        names.extend(completed.iter().flat_map(|it| LookupNames::of_message(&it.held)));
+        names.extend(completed.iter().flat_map(|it| LookupHashes::of_message(&it.held)));
         let process = self.context.process.id;
         Ok(LastHolds { broker: queue.broker.clone(), process, from, was_writable: false, names })
     }

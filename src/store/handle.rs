@@ -15,7 +15,7 @@ use super::error::{HoldError, OpenError, ReadError};
 use super::free_space::FreeSpace;
 use super::hold_outcome::{HoldCallback, Outcome};
 use super::log::record;
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::loss::Loss;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
@@ -172,7 +172,7 @@ impl Store {
         ids: &[Option<TimerId>],
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        let wanted = || LookupNames::new(ids.iter().flatten().copied(), names.iter().copied());
+        let wanted = || LookupHashes::new(ids.iter().flatten().copied(), names.iter().copied());
         self.load_matches(wanted).await;
         let found = self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await?;
         Ok(found.into_iter().filter(|(_, it)| self.is_current(&it.held)).collect())

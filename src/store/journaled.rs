@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::cancel_reschedule::Changed;
 use super::error::HoldError;
 use super::handle::Store;
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::message::{Held, Lsn, Place, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
@@ -40,7 +40,7 @@ impl Store {
     }
 
     /// See [`super::Replicator::load_matches`]. Each lookup for a user's request starts with it.
-    pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupNames) {
+    pub(crate) async fn load_matches(&self, names: impl Fn() -> LookupHashes) {
         let replicator = self.shared.replicator.as_ref();
         if let Some(load) = replicator.and_then(|it| it.load_matches(&names)) {
             load.await;
@@ -62,7 +62,7 @@ impl Store {
     }
 
     /// See [`super::Replicator::find_unreachable`].
-    pub(crate) async fn find_unreachable(&self, names: impl Fn() -> LookupNames) -> HashSet<u64> {
+    pub(crate) async fn find_unreachable(&self, names: impl Fn() -> LookupHashes) -> HashSet<u64> {
         match self.shared.replicator.as_ref().and_then(|it| it.find_unreachable(&names)) {
             Some(find) => find.await,
             None => HashSet::new(),
@@ -72,7 +72,7 @@ impl Store {
     /// Fails if [`Self::find_unreachable`] finds any of the names.
     pub(crate) async fn check_reachable(
         &self,
-        names: impl Fn() -> LookupNames,
+        names: impl Fn() -> LookupHashes,
     ) -> Result<(), LookupError> {
         let is_reachable = self.find_unreachable(names).await.is_empty();
         if is_reachable { Ok(()) } else { Err(LookupError::Unreachable) }

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::handle::Store;
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::message::Lsn;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
@@ -77,8 +77,8 @@ impl Store {
         query: &KeyQuery,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        self.load_matches(|| query.names()).await;
-        self.check_reachable(|| query.names()).await?;
+        self.load_matches(|| query.lookup_hashes()).await;
+        self.check_reachable(|| query.lookup_hashes()).await?;
         Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
     }
 
@@ -89,7 +89,7 @@ impl Store {
         hashes: Vec<u64>,
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
-        let wanted = || LookupNames { ids: Vec::new(), hashes: hashes.clone() };
+        let wanted = || LookupHashes { ids: Vec::new(), hashes: hashes.clone() };
         self.load_matches(wanted).await;
         self.check_reachable(wanted).await?;
         Ok(self.without_stale(self.shared.finder.find_by_unique_key_hashes(hashes, limit).await?))
@@ -104,7 +104,7 @@ impl Store {
         limit: usize,
         max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
-        self.load_matches(|| query.names()).await;
+        self.load_matches(|| query.lookup_hashes()).await;
         let candidates = self.search_key(query, limit, max_wait).await?;
         if candidates == Candidates::default() {
             // The key index omits set-aside messages, which may still be delivered.
@@ -122,8 +122,8 @@ impl Store {
         max_wait: Duration,
     ) -> Result<Vec<Found>, LookupError> {
         assert!(query.is_name(), "only the search for a name examines every record");
-        self.load_matches(|| query.names()).await;
-        self.check_reachable(|| query.names()).await?;
+        self.load_matches(|| query.lookup_hashes()).await;
+        self.check_reachable(|| query.lookup_hashes()).await?;
         Ok(self.search_key(query, limit, max_wait).await?.open)
     }
 

@@ -34,7 +34,7 @@ use self::page::{BATCHED_PAGE_RECORDS, LookupJob, PAGE_RECORDS, PageRequest};
 use super::error::HoldError;
 use super::far::UnsealedSlots;
 use super::key_hash::{key_hash, split_keys, unique_key_hash};
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
@@ -148,8 +148,8 @@ impl KeyQuery {
         }
     }
 
-    pub(crate) fn names(&self) -> LookupNames {
-        LookupNames::new(self.id, [&self.key[..]])
+    pub(crate) fn lookup_hashes(&self) -> LookupHashes {
+        LookupHashes::new(self.id, [&self.key[..]])
     }
 
     fn searches_all_topics(&self) -> bool {

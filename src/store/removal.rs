@@ -10,7 +10,7 @@ use super::cancel_record::{CancelCause, CancelRecord};
 use super::completion::Completion;
 use super::error::HoldError;
 use super::handle::Store;
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::message::{Due, Held, LaneKey, Lsn};
 use super::message_key::{KeyFields, MessageKey};
 use super::query::history::{History, HistoryRecord, Identity, TagReader};
@@ -89,7 +89,7 @@ impl Store {
                 .shared
                 .replicator
                 .is_some()
-                .then(|| LookupNames::of_message(held).collect()),
+                .then(|| LookupHashes::of_message(held).collect()),
             ..self.removal_of(self.shared.history.identity_of(held), cancels.collect(), &hold.lane)
         }
     }

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 
 use super::KeyChange;
 use super::cancel_record::CancelRecord;
-use super::lookup_names::LookupNames;
+use super::lookup_hashes::LookupHashes;
 use super::message::{Held, Hold, LaneKey, Lsn, TimerId};
 use super::message_key::MessageKey;
 use super::query::history::HistoryRecord;
@@ -58,7 +58,7 @@ pub(crate) type ReplicatedCallback = Box<dyn FnOnce(Replicated) + Send>;
 pub(crate) struct CancelFallback {
     /// Writes the cancel to the store before the journal has it. Must not block.
     pub(crate) on_delay: Box<dyn FnOnce() + Send>,
-    /// See [`LookupNames::of_message`]. `None` if the message's record has been reclaimed.
+    /// See [`LookupHashes::of_message`]. `None` if the message's record has been reclaimed.
     pub(crate) names: Option<Vec<u64>>,
 }
 
@@ -112,13 +112,13 @@ pub(crate) trait Replicator: Send + Sync {
 
     /// Adds the messages with these names to the store, if a takeover has not loaded them yet.
     /// `None` unless a queue is being loaded.
-    fn load_matches(&self, names: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>>;
+    fn load_matches(&self, names: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>>;
 
     /// Finds the ids and key hashes that may match a message in a queue without a running owner.
     /// `None` if this proxy does not respond for any such queue.
     fn find_unreachable(
         &self,
-        names: &dyn Fn() -> LookupNames,
+        names: &dyn Fn() -> LookupHashes,
     ) -> Option<BoxFuture<'static, HashSet<u64>>>;
 
     /// Like [`Self::load_matches`], for the first `limit` messages that `filter` selects.

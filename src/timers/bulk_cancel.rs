@@ -11,9 +11,9 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::unstored::Unstored;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
-use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
+use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
 use crate::store::{
-    Filter, Found, HistoryQuery, KeyQuery, KeyRequest, LookupError, LookupNames, Mark, TimerId,
+    Filter, Found, HistoryQuery, KeyQuery, KeyRequest, LookupError, LookupHashes, Mark, TimerId,
     unique_key_hash,
 };
 
@@ -100,7 +100,7 @@ impl TimerService {
         self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
         recorded.await;
         let mut results: Vec<_> =
-            too_many.into_iter().map(|many| NameResult { many, ..NameResult::default() }).collect();
+            too_many.into_iter().map(|many| LineResult { many, ..LineResult::default() }).collect();
         for (timer, positions) in matches.timers.iter().zip(&matches.names) {
             for &at in positions {
                 let results = &mut results[at].results;
@@ -111,7 +111,7 @@ impl TimerService {
             }
         }
         if let Some(undecided) = self.result_for_set_aside(&Filter::default().due_ms) {
-            for NameResult { results, .. } in &mut results {
+            for LineResult { results, .. } in &mut results {
                 let is_by_id = results.messages.iter().any(|it| it.send.is_some());
                 results.messages.extend((!is_by_id).then(|| undecided.clone()));
             }
@@ -137,13 +137,13 @@ impl TimerService {
         let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
         let mut unstored = self.prepare_change(hashes, &names.ids).await;
         let wanted =
-            || LookupNames::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
+            || LookupHashes::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
         unstored.extend(self.store.find_unreachable(wanted).await);
         unstored
     }
 
     /// Marks ids and keys without a match as undecided if the history may be missing entries.
-    async fn mark_unmatched_undecided(&self, names: &Names<'_>, results: &mut [NameResult]) {
+    async fn mark_unmatched_undecided(&self, names: &Names<'_>, results: &mut [LineResult]) {
         let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
         let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
         if unmatched.is_empty() {
@@ -185,7 +185,7 @@ impl TimerService {
         let schedule_names = names.schedule_names();
         let mut records = match &schedule_names {
             Some(queries) => {
-                self.store.load_matches(|| LookupNames::new([], names.keys.iter().copied())).await;
+                self.store.load_matches(|| LookupHashes::new([], names.keys.iter().copied())).await;
                 self.find_pending(queries).await?
             }
             None => {

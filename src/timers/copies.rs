@@ -16,7 +16,7 @@ use super::resolve::{Operation, with_deadline};
 use super::select::CHANGE_TIMEOUT;
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
-use crate::api::changes::{BulkResults, NameResult, Results};
+use crate::api::changes::{BulkResults, LineResult, Results};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -126,7 +126,7 @@ impl TimerService {
             .record_for_replaced_proxies(operation, || sends.iter().filter_map(select).collect());
         self.apply_to_proven_copies(&mut timers, &is_proven, operation, deadline).await;
         recorded.await;
-        let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| NameResult {
+        let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| LineResult {
             results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
             many: copies.is_none(),
         };

@@ -166,7 +166,8 @@ impl TimerService {
             if by == MatchedBy::Key {
                 let query = selector.history_query(&[]);
                 add_unconfirmed(&mut results, self.store.check_confirmed(&query));
-                let reachable = self.store.check_reachable(|| selector.query().names()).await;
+                let reachable =
+                    self.store.check_reachable(|| selector.query().lookup_hashes()).await;
                 add_unconfirmed(&mut results, reachable);
                 let (topic, key) = selector.topic_and_key();
                 // The query has no key if the selector has a tag.
@@ -261,7 +262,7 @@ impl TimerService {
         candidates.completed.retain(|it| selector.admits(it));
         // A change by key with pending matches applies to them first, and runs this check later.
         if candidates.open.is_empty() || !matches!(selector, Selector::Key { .. }) {
-            self.store.check_reachable(|| query.names()).await?;
+            self.store.check_reachable(|| query.lookup_hashes()).await?;
         }
         Ok(candidates)
     }

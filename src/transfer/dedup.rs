@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryGap, HistoryQuery, LookupError, LookupNames, Origin};
+use crate::store::{HistoryGap, HistoryQuery, LookupError, LookupHashes, Origin};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
@@ -56,7 +56,7 @@ async fn find_in_topic(
 ) -> Result<(), LookupError> {
     let (marks, ids): (Vec<_>, Vec<_>) =
         wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
-    let names = || LookupNames::new(ids.iter().flatten().copied(), marks.iter().copied());
+    let names = || LookupHashes::new(ids.iter().flatten().copied(), marks.iter().copied());
     service.store.load_matches(names).await;
     let records =
         service.store.find_all_intact(Some(topic), &marks, &ids, MAX_BULK_RECORDS).await?;

@@ -6,12 +6,12 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::cancel_list::{self, ListedName};
+use super::cancel_list::{self, ListedLine};
 use super::extract::{ApiCall, Caller};
 use super::messages::find_local;
 use super::{AdminServices, Api};
 use crate::api::cancel_list::{CancelListQuery, ListFormat};
-use crate::api::changes::{BulkResults, NameResult, Outcome};
+use crate::api::changes::{BulkResults, LineResult, Outcome};
 use crate::api::client::Request;
 use crate::api::messages::KeyQuery;
 use crate::api::problem::Problem;
@@ -125,7 +125,7 @@ async fn cancel_everywhere(
     Ok((merged, call))
 }
 
-async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedName>, Problem> {
+async fn read_list(body: Bytes, query: CancelListQuery) -> Result<Vec<ListedLine>, Problem> {
     if query.delimiter().is_none() {
         return cancel_list::parse(&body, &query);
     }
@@ -156,7 +156,7 @@ fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall
 }
 
 /// The results of a line that is an id. Release 89519ed reports no ids.
-fn named_by_id<'a>((name, result): (&&str, &'a mut NameResult)) -> Originals<'a> {
+fn named_by_id<'a>((name, result): (&&str, &'a mut LineResult)) -> Originals<'a> {
     let Some(id) = message_id::decode(name).map(message_id::short) else { return Vec::new() };
     let results = result.results.messages.iter_mut();
     let named = results.filter(|it| it.send.is_some() || it.id.is_empty() || it.id == id);
@@ -168,8 +168,8 @@ async fn check_format(
     api: &AdminServices,
     call: &mut ApiCall,
     topic: Option<&str>,
-    list: &[ListedName],
-    results: &[NameResult],
+    list: &[ListedLine],
+    results: &[LineResult],
 ) -> Result<(), Problem> {
     let lines = list.iter().zip(results);
     let unknown: Vec<_> = lines.filter(|(_, it)| it.results.is_empty() && !it.many).collect();
@@ -229,7 +229,7 @@ async fn is_key(api: &AdminServices, call: &mut ApiCall, topic: Option<&str>, ke
     !found.bodies.is_empty()
 }
 
-fn format_error(name: &ListedName, remedy: &str, matched: usize) -> Problem {
+fn format_error(name: &ListedLine, remedy: &str, matched: usize) -> Problem {
     let shown: String = name.text.chars().take(MAX_SHOWN_CHARS).collect();
     let effect = match matched {
         0 => "Nothing was cancelled".to_owned(),

@@ -16,12 +16,12 @@ const PUNCTUATION: [char; 17] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct ListedName {
+pub(super) struct ListedLine {
     pub(super) line: usize,
     pub(super) text: String,
 }
 
-impl ListedName {
+impl ListedLine {
     pub(super) fn has_punctuation(&self) -> bool {
         self.text.contains(PUNCTUATION)
     }
@@ -63,7 +63,7 @@ fn line_error(line: usize, cause: &str) -> Problem {
     Problem::of(&format!("line {line}"), cause)
 }
 
-pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedName>, Problem> {
+pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedLine>, Problem> {
     let text = decode_lines(body).map_err(|err| Problem::of("the body", err))?;
     let names = match query.delimiter() {
         Some(delimiter) => read_column(
@@ -75,7 +75,7 @@ pub(super) fn parse(body: &[u8], query: &CancelListQuery) -> Result<Vec<ListedNa
         }
         None => {
             let lines = (1..).zip(text.lines().map(trim)).filter(|(_, text)| !text.is_empty());
-            let names = lines.map(|(line, text)| ListedName { line, text: text.to_owned() });
+            let names = lines.map(|(line, text)| ListedLine { line, text: text.to_owned() });
             names.take(MAX_NAMES + 1).collect()
         }
     };
@@ -100,7 +100,7 @@ fn trim(text: &str) -> &str {
     text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}')
 }
 
-fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedName>, Problem> {
+fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedLine>, Problem> {
     let mut position = column.map(|column| rows.find_column(column)).transpose()?;
     let mut names = Vec::new();
     while !rows.rest.is_empty() && names.len() <= MAX_NAMES {
@@ -127,7 +127,7 @@ fn read_column(mut rows: Rows<'_>, column: Option<&str>) -> Result<Vec<ListedNam
             return Err(line_error(line, cause));
         }
         if !text.is_empty() {
-            names.push(ListedName { line, text });
+            names.push(ListedLine { line, text });
         }
     }
     Ok(names)

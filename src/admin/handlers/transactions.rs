@@ -8,7 +8,7 @@ use super::Api;
 use super::extract::ApiCall;
 use crate::api::problem::Problem;
 use crate::api::transactions::{TransactionFound, TransactionQuery};
-use crate::store::LookupNames;
+use crate::store::LookupHashes;
 use crate::timers::TransactionSearch;
 
 const MAX_MARKS: usize = 8;
@@ -32,7 +32,7 @@ pub(crate) async fn find(
     if let Some(cause) = timers.store.poisoned() {
         return Err(undecided(&cause));
     }
-    timers.store.load_matches(|| LookupNames::new([], marks.iter().map(String::as_bytes))).await;
+    timers.store.load_matches(|| LookupHashes::new([], marks.iter().map(String::as_bytes))).await;
     let held = match timers.find_transaction(topic.as_bytes(), &marks).await? {
         TransactionSearch::Held(record) => {
             if let Some((journal, record)) = api.status.journal.as_ref().zip(record) {

@@ -4,7 +4,7 @@ use anyhow::Context;
 use bytes::Bytes;
 
 use crate::clock::EpochMs;
-use crate::store::{Hold, LookupNames};
+use crate::store::{Hold, LookupHashes};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IndexEntry {
@@ -16,7 +16,7 @@ pub(super) struct IndexEntry {
 
 impl IndexEntry {
     pub(super) fn of(hold: &Hold) -> Self {
-        let mut hashes: Vec<_> = LookupNames::hashes_of(hold).collect();
+        let mut hashes: Vec<_> = LookupHashes::hashes_of(hold).collect();
         hashes.sort_unstable();
         hashes.dedup();
         Self { due_ms: hold.due_ms, topic: hold.lane.topic.clone(), hashes }

@@ -14,7 +14,7 @@ use crate::journal::database::Database;
 use crate::journal::host::OnOpenError;
 use crate::journal::record::put_cancel;
 use crate::journal::view::LastEntry;
-use crate::store::{CancelRecord, LookupNames};
+use crate::store::{CancelRecord, LookupHashes};
 
 pub(super) fn create() -> (TempDir, Copies) {
     let dir = tempfile::tempdir().unwrap();
@@ -120,7 +120,7 @@ fn the_last_record_of_a_key_wins_however_the_records_are_batched() {
 
 fn find(copies: &Copies, ids: &[u64], keys: &[&str]) -> Vec<Record> {
     let ids = ids.iter().copied().map(TimerId);
-    let names = LookupNames::new(ids, keys.iter().map(|key| key.as_bytes()));
+    let names = LookupHashes::new(ids, keys.iter().map(|key| key.as_bytes()));
     copies.read(&Vec::from_iter(copies.find(&names, 10).unwrap())).unwrap()
 }
 
@@ -133,7 +133,7 @@ fn pending_messages_are_found_by_id_unique_key_and_key() {
     assert_eq!(find(&copies, &[], &["UNIQUE2"]), [due(2, 200)]);
     assert_eq!(find(&copies, &[2], &["customer-2"]), [due(1, 50), due(2, 200)]);
     assert_eq!(find(&copies, &[3, 4], &["UNIQUE3", "order", ""]), []);
-    assert!(copies.find(&LookupNames::new([], [&b"order-1"[..]]), 1).is_err());
+    assert!(copies.find(&LookupHashes::new([], [&b"order-1"[..]]), 1).is_err());
 
     let other_keys = Record::Hold(key(2), Hold { keys: "order-1 new new".into(), ..hold(2) });
     apply(&copies, &[other_keys.clone(), cancelled(1)]);

@@ -52,7 +52,7 @@ impl Replicator for BlockedJournal {
 
     fn find_unreachable(
         &self,
-        _: &dyn Fn() -> LookupNames,
+        _: &dyn Fn() -> LookupHashes,
     ) -> Option<BoxFuture<'static, std::collections::HashSet<u64>>> {
         None
     }
@@ -61,7 +61,7 @@ impl Replicator for BlockedJournal {
         false
     }
 
-    fn load_matches(&self, _: &dyn Fn() -> LookupNames) -> Option<BoxFuture<'static, ()>> {
+    fn load_matches(&self, _: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
         None
     }
 

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use hyper::Method;
 use tokio::time::Instant;
 
-use crate::api::changes::{BulkResults, MessageResult, NameResult, Outcome};
+use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
 use crate::api::client::Request;
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::api::problem::Problem;
@@ -97,7 +97,7 @@ impl<'a> CopyRound<'a> {
     }
 
     /// The results for the copies of each of `sends`.
-    async fn change(&mut self, sends: &[SendIdentity]) -> Vec<NameResult> {
+    async fn change(&mut self, sends: &[SendIdentity]) -> Vec<LineResult> {
         // A relative time is a little different at each proxy, so the owner's is used.
         let owners_due_ms = sends.iter().find_map(|it| it.new_due_ms);
         let due_ms = self.operation.new_due_ms().map(|own_ms| owners_due_ms.unwrap_or(own_ms));
@@ -114,9 +114,9 @@ impl<'a> CopyRound<'a> {
             merged = self.peers.change(&request, local).await;
         }
         let mut all = self.body_of(merged).map_or_else(Vec::new, |it| it.0);
-        all.resize_with(sends.len(), NameResult::default);
+        all.resize_with(sends.len(), LineResult::default);
         if !older.is_empty() {
-            for (send, NameResult { results, .. }) in sends.iter().zip(&mut all) {
+            for (send, LineResult { results, .. }) in sends.iter().zip(&mut all) {
                 results.messages.extend(self.change_at_older_peers(&older, send, due_ms).await);
             }
         }
@@ -150,7 +150,7 @@ fn has_unmatched_transfer(merged: &mut Merged<BulkResults>) -> bool {
 /// takes precedence over the second round's.
 fn include_copies(
     original: &mut MessageResult,
-    NameResult { results: mut copies, many }: NameResult,
+    LineResult { results: mut copies, many }: LineResult,
     known: &HashMap<(String, Option<i64>), MessageResult>,
 ) {
     if many {

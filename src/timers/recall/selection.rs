@@ -98,7 +98,7 @@ impl TimerService {
     async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
         let Recall { topic, key, due_ms, .. } = recall;
         let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
-        self.store.check_reachable(|| query.names()).await?;
+        self.store.check_reachable(|| query.lookup_hashes()).await?;
         let candidates =
             self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());

@@ -12,7 +12,7 @@ const STORE: [&str; 48] = [
     "marks",
     "key_hash",
     "key_request",
-    "lookup_names",
+    "lookup_hashes",
     "message_key",
     "completion",
     "encoding",

@@ -14,7 +14,7 @@ use super::world::{BROKERS, LEASE, Shared, TICK, World};
 use crate::api::journal::{JournalQueue, Replication, Role};
 use crate::journal::tests::hold;
 use crate::peers::Extent;
-use crate::store::{LookupNames, Replicator};
+use crate::store::{LookupHashes, Replicator};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -133,7 +133,7 @@ fn look_up(world: &mut World, index: u64) -> bool {
     let lookup = world.process(B).enter(|app| {
         let snapshot = app.journal.scope(Extent::Names);
         let unique_key = hold(index).unique_key;
-        let load = app.journal.queues.load_matches(&|| LookupNames::new([], [&unique_key[..]]));
+        let load = app.journal.queues.load_matches(&|| LookupHashes::new([], [&unique_key[..]]));
         let load = load.expect("the load is running");
         tokio::spawn(load.map(|()| snapshot.finish().owned.contains("a")))
     });

@@ -7,7 +7,7 @@ use super::workload::Application;
 use crate::journal::queue::Queue;
 use crate::journal::tests::hold;
 use crate::peers::Extent;
-use crate::store::{LookupNames, Replicator};
+use crate::store::{LookupHashes, Replicator};
 
 impl Application {
     /// Starts a lookup in each queue that is being loaded. `choice` selects the message.
@@ -34,7 +34,7 @@ impl Application {
         let mode_changes = queue.outbox.lock().mode_changes;
         let snapshot = self.journal.scope(Extent::Names);
         let unique_key = hold(index as u64).unique_key;
-        let names = || LookupNames::new([], [&unique_key[..]]);
+        let names = || LookupHashes::new([], [&unique_key[..]]);
         if let Some(load) = self.journal.queues.load_matches(&names) {
             load.await;
         }

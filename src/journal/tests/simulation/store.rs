@@ -15,7 +15,7 @@ use crate::clock::EpochMs;
 use crate::journal::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::store::{
     BrokerTotals, CancelCause, CancelFallback, CancelRecord, Changed, Completion, Found, Held,
-    HistoryRecord, Hold, HoldCallback, HoldError, Identity, LookupError, LookupNames, Lsn,
+    HistoryRecord, Hold, HoldCallback, HoldError, Identity, LookupError, LookupHashes, Lsn,
     MessageKey, MessagePage, Outcome, PageOrder, Place, Replicated, Replicator, StoredRecord,
     TimerId,
 };
@@ -155,7 +155,7 @@ impl MemoryStore {
         let lane = held.hold.lane.clone();
         let store = self.clone();
         let delayed = held.clone();
-        let names = Some(LookupNames::of_message(&held).collect());
+        let names = Some(LookupHashes::of_message(&held).collect());
         let on_delay = move || store.complete_unconfirmed(delayed, completion);
         let store = self.clone();
         let then = move |replicated| {

@@ -22,7 +22,7 @@ use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
 use crate::session::local_requests::LocalRequests;
 use crate::store::LookupError;
-use crate::store::LookupNames;
+use crate::store::LookupHashes;
 use crate::timers::{PendingCommits, TransactionSearch, text};
 use crate::util::slowdown::RequestTimeout;
 
@@ -138,7 +138,7 @@ impl LocalRequests {
         is_first: bool,
     ) -> Result<Option<Holding>, LookupError> {
         if !is_first {
-            let names = || LookupNames::new([], marks.searched.iter().map(String::as_bytes));
+            let names = || LookupHashes::new([], marks.searched.iter().map(String::as_bytes));
             self.parts.timers.store.load_matches(names).await;
         }
         let found = self.parts.timers.find_transaction(real_topic(half), &marks.searched).await?;

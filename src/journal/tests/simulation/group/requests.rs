@@ -21,7 +21,7 @@ use crate::journal::tests::simulation::ledger::{Ledger, Violation, index_of};
 use crate::journal::tests::simulation::workload::Application;
 use crate::journal::tests::simulation::world::{Defect, Shared, TICK};
 use crate::peers::{Extent, Member, Owners};
-use crate::store::{Hold, KeyChange, KeyRequest, LaneKey, LookupNames, Outcome, Replicator};
+use crate::store::{Hold, KeyChange, KeyRequest, LaneKey, LookupHashes, Outcome, Replicator};
 
 const STEP_TIMEOUT: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_millis(400);
@@ -162,7 +162,7 @@ impl Proxy {
             self.app.changed_at.lock().insert(change.key.clone(), now);
         }
         store.sync().await.unwrap();
-        let names = || LookupNames::new([], [change.key.as_bytes()]);
+        let names = || LookupHashes::new([], [change.key.as_bytes()]);
         if let Some(load) = journal.queues.load_matches(&names) {
             load.await;
         }

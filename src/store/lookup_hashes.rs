@@ -5,13 +5,13 @@ use super::message::{Held, Hold, TimerId};
 
 /// What a lookup searches for, in any topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct LookupNames {
+pub(crate) struct LookupHashes {
     pub(crate) ids: Vec<TimerId>,
     /// The hashes of unique keys and message keys.
     pub(crate) hashes: Vec<u64>,
 }
 
-impl LookupNames {
+impl LookupHashes {
     pub(crate) fn new<'a>(
         ids: impl IntoIterator<Item = TimerId>,
         keys: impl IntoIterator<Item = &'a [u8]>,
