@@ -73,7 +73,7 @@ pub(crate) use self::far::purged::PURGED_RETENTION;
 pub(crate) use self::far::tombstones::Tombstone;
 pub use self::handle::{Opening, Store};
 pub use self::hold_outcome::{HoldCallback, Outcome};
-pub(crate) use self::key_hash::{split_keys, unique_key_hash};
+pub(crate) use self::key_hash::{key_hash, split_keys, unique_key_hash};
 pub(crate) use self::key_request::{KeyChange, KeyRequest};
 pub use self::level::Level;
 pub(crate) use self::log::lock_and_format::DirectoryState;

@@ -1,10 +1,12 @@
 //! The timer service: lookup, cancel and reschedule of this proxy's messages.
 //!
-//! Each kind of request only selects records. Their state is derived in one place, [`resolve`], and
-//! turned into outcomes in one place, [`results`]. The admin API, recalls and imports all use it.
+//! Each kind of request only selects records. [`change`] has the steps around that, [`resolve`]
+//! derives the messages' states, and [`completeness`] decides whether the result may be confirmed.
 
 mod bulk_cancel;
+mod change;
 mod compat;
+mod completeness;
 mod copies;
 mod describe;
 mod expiry;
@@ -16,11 +18,12 @@ mod recent_changes;
 mod resolve;
 mod results;
 mod select;
+mod selector;
+mod target;
 mod timer;
 mod topic_scope;
 mod transactions;
-mod unreplicated;
-mod unstored;
+mod undecided;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -31,6 +34,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
+pub(crate) use self::change::{CHANGE_TIMEOUT, SEND_TIMEOUT};
+pub(crate) use self::completeness::SendStage;
 pub(crate) use self::copies::Originals;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::ExpiryService;
@@ -39,10 +44,13 @@ use self::range_cancel::Previews;
 pub(crate) use self::range_cancel::write_backup;
 use self::recent_changes::RecentChanges;
 pub(crate) use self::resolve::Operation;
-pub(crate) use self::select::{Selector, check_count, is_truncated};
+pub(crate) use self::select::{check_count, is_truncated};
+pub(crate) use self::selector::Selector;
+pub(crate) use self::target::{Coverage, Target};
 pub(crate) use self::timer::{Timer, TimerState};
 pub(crate) use self::topic_scope::TopicScope;
 pub(crate) use self::transactions::TransactionSearch;
+pub(crate) use self::undecided::Undecided;
 use crate::acl::ProxyAccount;
 use crate::api::problem::Preview;
 use crate::clock::{Clock, EpochMs};
@@ -82,8 +90,8 @@ pub(crate) enum TimerError {
     // Clients match the phrase before the number.
     #[error("matching messages: {0}. Nothing was changed: repeat it with expect={0}")]
     UnexpectedCount(usize),
-    #[error("undecided: a message with this key is being committed or accepted; retry")]
-    CommitPending,
+    #[error("undecided: {0}; retry")]
+    Undecided(#[from] Undecided),
     #[error("the request needs confirmation")]
     Unconfirmed(Preview),
     #[error("nothing was cancelled: cannot write the backup: {0}")]
@@ -171,15 +179,6 @@ impl TimerService {
     ) -> Result<Vec<HistoryRecord>, LookupError> {
         let history = self.store.query_history(query, limit + 1).await?;
         if history.len() > limit { Err(LookupError::TooMany) } else { Ok(history) }
-    }
-
-    /// Fails if a matching entry may be missing from the history.
-    async fn check_history_intact(&self, query: HistoryQuery) -> Result<(), LookupError> {
-        self.store.check_confirmed(&query)?;
-        match self.store.search_history(query, usize::MAX).await?.gap {
-            Some(gap) => Err(LookupError::Io(gap.to_string())),
-            None => Ok(()),
-        }
     }
 
     fn history_start_ms(&self) -> EpochMs {

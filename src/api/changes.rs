@@ -116,10 +116,15 @@ pub(crate) struct MessageResult {
 const REMAINING: &str = "more messages match than one request handles";
 
 impl MessageResult {
+    /// A result that names no message.
+    pub(crate) fn undecided(why: impl Into<String>) -> Self {
+        Self { why: Some(why.into()), ..Self::default() }
+    }
+
     /// A placeholder result that conveys [`Changed::more`] to peers, because earlier releases
     /// ignore that field.
     pub(crate) fn more_placeholder() -> Self {
-        Self { why: Some(REMAINING.to_owned()), ..Self::default() }
+        Self::undecided(REMAINING)
     }
 
     pub(crate) fn is_more_placeholder(&self) -> bool {
@@ -189,7 +194,7 @@ impl Transferred {
 
 impl Results {
     /// One result that names no message.
-    fn without_id(outcome: Outcome, why: Option<String>) -> Self {
+    pub(crate) fn without_id(outcome: Outcome, why: Option<String>) -> Self {
         let result = MessageResult { outcome, why, ..MessageResult::default() };
         Self { messages: vec![result], ..Self::default() }
     }

@@ -7,39 +7,38 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
+use super::table::NameGuard;
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
     TopicAndName,
 };
+use crate::clock::since_boot;
 use crate::dispatch::overrides::explain_name_target;
 use crate::intercept::schedule::name_hash;
 use crate::remoting::message_id;
-use crate::store::{Filter, Found, HistoryQuery, KeyQuery, LookupError, Mark, unique_key_hash};
-use crate::store::{KeyRequest, Replacement};
-use crate::timers::{MAX_BULK_RECORDS, Operation, Timer, TimerState};
-use crate::util::slowdown::RequestTimeout;
+use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
+use crate::timers::{
+    CHANGE_TIMEOUT, Coverage, MAX_BULK_RECORDS, Operation, SEND_TIMEOUT, SendStage, Target, Timer,
+    TimerState, Undecided,
+};
 
-/// Shorter than the time for which a peer waits for the response.
-pub(super) const STEP_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// A name has one message, apart from those of unfinished sends.
 const MAX_KEY_HASHES: usize = 16;
 /// How long a transfer still counts as running after its end. Longer than any round.
 const TRANSFER_MARGIN_MS: i64 = 5_000;
 
-/// The key under which the messages of a name are indexed.
-fn mark_of(of: &TopicAndName) -> String {
-    Mark::Name(&of.name).to_string()
-}
+/// The open records of a name, and whether a message may have been missed.
+pub(super) type Matches = ([Target; 1], Vec<Found>);
 
-fn history_query_of(of: &TopicAndName) -> HistoryQuery {
-    HistoryQuery::default().or_key(Some(of.topic.as_bytes()), mark_of(of).as_bytes())
+fn target_of(of: &TopicAndName) -> Target {
+    Target::key(Some(of.topic.as_bytes()), Mark::Name(&of.name).to_string().as_bytes())
 }
 
 fn query_of(of: &TopicAndName) -> KeyQuery {
     KeyQuery::name(of.topic.as_bytes(), &of.name)
 }
 
-fn replacement_of(withdrawal: &NameWithdrawal) -> Replacement {
+pub(super) fn replacement_of(withdrawal: &NameWithdrawal) -> Replacement {
     Replacement { stamp: withdrawal.below, latest_due_ms: withdrawal.latest_due_ms }
 }
 
@@ -47,15 +46,7 @@ impl NameService {
     pub(crate) async fn run_here(&self, steps: &[NameStep]) -> NameResults {
         let run = async |NameStep { of, action }: &NameStep| match action {
             NameAction::Find(search) => self.find_here(of, *search).await.0,
-            NameAction::Withdraw(withdrawal) => {
-                let request =
-                    || KeyRequest::new(Some(of.topic.as_bytes()), mark_of(of).as_bytes(), None);
-                let recorded =
-                    self.timers.record_for_replaced_proxies(Operation::Cancel, || vec![request()]);
-                let result = self.withdraw_here(of, withdrawal, None).await;
-                recorded.await;
-                result
-            }
+            NameAction::Withdraw(withdrawal) => self.withdraw_here(of, withdrawal, None).await,
         };
         let mut results = join_all(steps.iter().map(run)).await;
         // Read the floors after the search, because a message's floor is written before it is
@@ -69,17 +60,24 @@ impl NameService {
         &self,
         of: &TopicAndName,
         search: NameSearch,
-    ) -> (NameResult, Vec<Found>) {
+    ) -> (NameResult, Matches) {
         let hash = || name_hash(&of.name, of.topic.as_bytes());
-        if search.awaits_commits && !self.timers.commits.wait(&[hash()]).await.is_empty() {
-            return (NameResult { has_open_commit: true, ..NameResult::default() }, Vec::new());
+        if search.awaits_commits
+            && !self.timers.commits.wait(&[hash()], SEND_TIMEOUT.get()).await.is_empty()
+        {
+            return (
+                NameResult { has_open_commit: true, ..NameResult::default() },
+                Matches::default(),
+            );
         }
         // Read the table before the store: if the entry is gone, its withdrawals have finished.
         let running = self.find_running(of);
-        let records = match self.open_records(of, Instant::now() + STEP_TIMEOUT.get()).await {
+        let (mut targets, deadline) = ([target_of(of)], Instant::now() + CHANGE_TIMEOUT.get());
+        let records = match self.open_records(of, &mut targets, SendStage::Stored, deadline).await {
             Ok(records) => records,
-            Err(cause) => return (NameResult::failure(cause), Vec::new()),
+            Err(cause) => return (NameResult::failure(cause), Matches::default()),
         };
+        self.timers.check_after_lookup(&mut targets).await;
         let newest = records.iter().max_by_key(|it| it.held.hold.stamp());
         let unique_keys = records.iter().rev().map(|it| &it.held.hold.unique_key);
         let unique_keys = unique_keys.filter(|key| !key.is_empty()).take(MAX_KEY_HASHES);
@@ -88,7 +86,7 @@ impl NameService {
             latest_due_ms: records.iter().map(|it| it.held.hold.latest_due_ms()).max().unwrap_or(0),
             highest: newest.map(|it| it.held.hold.stamp()).unwrap_or_default(),
             key_hashes: unique_keys.map(|key| unique_key_hash(key)).collect(),
-            undecided: self.explain_incomplete(of, search.ignores_evacuated),
+            undecided: self.explain_incomplete(&targets[0], search.ignores_evacuated),
             ..self.empty_result()
         };
         result.include(running);
@@ -108,23 +106,30 @@ impl NameService {
             // This message can make a commit void, so wait for it to be journaled.
             drop(Box::pin(journal.confirm(&newest.held.hold.lane, newest.lsn)).await);
         }
-        (result, records)
+        (result, (targets, records))
     }
 
-    /// The records of the name's messages that are pending or temporarily withdrawn.
+    /// The records of the name's messages that are pending or temporarily withdrawn. Stamps order
+    /// the sends that have not reached the stage `first`.
     async fn open_records(
         &self,
         of: &TopicAndName,
+        targets: &mut [Target; 1],
+        first: SendStage,
         deadline: Instant,
-    ) -> Result<Vec<Found>, LookupError> {
-        let query = query_of(of);
-        let find = self.timers.store.find_named(&query, MAX_BULK_RECORDS, STEP_TIMEOUT.get());
-        timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy))
+    ) -> Result<Vec<Found>, Undecided> {
+        let find = async {
+            self.timers.check_before_lookup(targets, first, CHANGE_TIMEOUT.get()).await;
+            targets[0].check()?;
+            let store = &self.timers.store;
+            Ok(store.search_key(&query_of(of), MAX_BULK_RECORDS, CHANGE_TIMEOUT.get()).await?.open)
+        };
+        timeout_at(deadline, find).await.unwrap_or(Err(LookupError::Busy.into()))
     }
 
     /// Why the name may have a message that no lookup finds.
-    fn explain_incomplete(&self, of: &TopicAndName, ignores_evacuated: bool) -> Option<String> {
-        if let Err(cause) = self.check_store_complete(of) {
+    fn explain_incomplete(&self, target: &Target, ignores_evacuated: bool) -> Option<String> {
+        if let Err(cause) = target.check() {
             return Some(cause.to_string());
         } else if ignores_evacuated {
             return None;
@@ -133,15 +138,6 @@ impl NameService {
         let mut targets = overrides.name_targets.iter();
         let (_, address) = targets.find(|(store, _)| !self.peers.is_store_in_group(store))?;
         Some(explain_name_target(address))
-    }
-
-    fn check_store_complete(&self, of: &TopicAndName) -> Result<(), LookupError> {
-        let store = &self.timers.store;
-        store.check_none_set_aside(&Filter::default().due_ms)?;
-        if store.unconfirmed_cancels() == 0 {
-            return Ok(());
-        }
-        store.check_confirmed(&history_query_of(of))
     }
 
     /// `None` unless the message will be delivered, and no broker can have it yet.
@@ -153,7 +149,7 @@ impl NameService {
             None => true,
         };
         let is_waiting =
-            timeout_at(Instant::now() + STEP_TIMEOUT.get(), timers.store.is_unsent(record));
+            timeout_at(Instant::now() + CHANGE_TIMEOUT.get(), timers.store.is_unsent(record));
         let is_usable = is_waiting.await == Ok(Ok(true))
             && !hold.is_maybe_sent()
             && !timers.maybe_sent_before_start(record.lsn, hold)
@@ -165,6 +161,12 @@ impl NameService {
         })
     }
 
+    /// Stops the earlier sends that are still on their way.
+    pub(super) fn begin_withdrawal(&self, name: &NameGuard, withdrawal: &NameWithdrawal) {
+        name.raise_floor(withdrawal.below);
+        self.timers.recent_changes.record(withdrawal.key_hashes.iter().copied(), since_boot());
+    }
+
     /// With `only_broker`, withdraws only the messages that have this value in their lane.
     pub(super) async fn withdraw_here(
         &self,
@@ -172,10 +174,9 @@ impl NameService {
         withdrawal: &NameWithdrawal,
         only_broker: Option<&str>,
     ) -> NameResult {
-        let deadline = Instant::now() + STEP_TIMEOUT.get();
+        let deadline = Instant::now() + CHANGE_TIMEOUT.get();
         let name = self.table.enter(of.clone());
-        name.raise_floor(withdrawal.below);
-        self.timers.record_changes(&withdrawal.key_hashes);
+        self.begin_withdrawal(&name, withdrawal);
         // Concurrent replaces share one withdrawal. A cancel needs the outcome of each message.
         let is_shared = !withdrawal.cause.is_cancel() && only_broker.is_none();
         let number = is_shared.then(|| name.request_replace(replacement_of(withdrawal)));
@@ -189,64 +190,36 @@ impl NameService {
             Some(Some(requested)) => requested,
             Some(None) => return self.empty_result(),
         };
-        let mut records = match self.records_below(of, by.stamp, deadline).await {
-            Ok(records) => records,
-            Err(cause) => return NameResult::failure(cause),
-        };
+        let mut targets = [target_of(of)];
+        targets[0].request.take_if(|_| only_broker.is_some());
+        let mut records =
+            match self.open_records(of, &mut targets, SendStage::Queued, deadline).await {
+                Ok(records) => records,
+                Err(cause) => return NameResult::failure(cause),
+            };
+        records.retain(|it| it.held.hold.stamp() < by.stamp);
         records.retain(|it| only_broker.is_none_or(|broker| it.held.hold.lane.broker == broker));
-        let result = self.withdraw_records(of, records, withdrawal, by, deadline).await;
+        let result = self.withdraw_records(of, (targets, records), withdrawal, by, deadline).await;
         if result.undecided.is_none() && !result.has_moved {
             name.set_served(count);
         }
         result
     }
 
-    async fn records_below(
+    /// `records` must be all those below the stamp of `by`.
+    pub(super) async fn withdraw_records(
         &self,
         of: &TopicAndName,
-        below: Stamp,
-        deadline: Instant,
-    ) -> Result<Vec<Found>, LookupError> {
-        let hash = unique_key_hash(mark_of(of).as_bytes());
-        if !self.timers.store.wait_for_holds(vec![hash], deadline - Instant::now()).await.is_empty()
-        {
-            return Err(LookupError::Busy);
-        }
-        let mut records = self.open_records(of, deadline).await?;
-        records.retain(|it| it.held.hold.stamp() < below);
-        Ok(records)
-    }
-
-    /// Withdraws the records from an earlier search. Valid only if no other request used the name.
-    pub(super) async fn withdraw_found(
-        &self,
-        of: &TopicAndName,
-        withdrawal: &NameWithdrawal,
-        records: Vec<Found>,
-    ) -> NameResult {
-        self.timers.record_changes(&withdrawal.key_hashes);
-        self.withdraw_records(
-            of,
-            records,
-            withdrawal,
-            replacement_of(withdrawal),
-            Instant::now() + STEP_TIMEOUT.get(),
-        )
-        .await
-    }
-
-    async fn withdraw_records(
-        &self,
-        of: &TopicAndName,
-        records: Vec<Found>,
+        (mut targets, records): Matches,
         withdrawal: &NameWithdrawal,
         by: Replacement,
         deadline: Instant,
     ) -> NameResult {
+        targets[0].coverage = Coverage::Key;
         let is_replace = withdrawal.cause.has_replacement();
         let mut timers = Timer::join(records, Vec::new());
         let operation = if is_replace { Operation::Replace(by) } else { Operation::Cancel };
-        let apply = self.timers.apply(&mut timers, operation, deadline);
+        let apply = self.timers.execute_change(operation, &mut targets, &mut timers, deadline);
         let floor = withdrawal.floor_until_ms.map(|until_ms| Floor {
             of,
             stamp: withdrawal.below,
@@ -276,10 +249,6 @@ impl NameService {
                 | TimerState::Unknown(_) => result.undecided = Some(explain()),
             }
         }
-        if result.undecided.is_none() {
-            result.undecided =
-                self.timers.explain_unreplicated(history_query_of(of), deadline).await;
-        }
         // Count only this request's withdrawals. Messages that completed earlier have a history
         // entry.
         let is_own = |it: &&Timer| {
@@ -289,7 +258,7 @@ impl NameService {
         let counter = if is_replace { &self.metrics.replaced } else { &self.metrics.cancelled };
         counter.inc_by(timers.iter().filter(is_own).count() as u64);
         self.timers.store.forget_completed(&query_of(of), &completed);
-        let incomplete = || self.explain_incomplete(of, false);
+        let incomplete = || self.explain_incomplete(&targets[0], false);
         NameResult { undecided: result.undecided.take().or_else(incomplete), ..result }
     }
 

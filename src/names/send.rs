@@ -7,6 +7,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
+use super::local::{Matches, replacement_of};
 use super::stamp_bound::is_in_future;
 use super::table::{NameGuard, Progress, Stamper};
 use super::transactions::floor_until_ms;
@@ -17,7 +18,8 @@ use crate::api::names::{
 use crate::clock::EpochMs;
 use crate::intercept::schedule::name_hash;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
-use crate::store::{Found, Hold, Lsn, Outcome, TimerId};
+use crate::store::{Hold, Lsn, Outcome, TimerId};
+use crate::timers::CHANGE_TIMEOUT;
 use crate::util::slowdown::RequestTimeout;
 
 /// A send that takes longer is rejected: its producer may have given up and sent a newer message.
@@ -348,7 +350,7 @@ impl NameService {
         &self,
         send: &NamedSend,
         search: NameSearch,
-    ) -> Result<(Vec<NameResult>, Option<Vec<Found>>), String> {
+    ) -> Result<(Vec<NameResult>, Option<Matches>), String> {
         // A `keep` must not return a message that an earlier send is about to withdraw.
         for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
             earlier.finished.wait().await;
@@ -372,7 +374,7 @@ impl NameService {
         &self,
         send: &NamedSend,
         search: NameSearch,
-    ) -> (Vec<NameResult>, Option<Vec<Found>>) {
+    ) -> (Vec<NameResult>, Option<Matches>) {
         if let [only] = &send.names[..]
             && self.is_alone()
             && !search.wants_floor
@@ -431,7 +433,7 @@ impl NameService {
         &self,
         send: &NamedSend,
         steps: [Vec<NameStep>; 2],
-        mut records: Option<Vec<Found>>,
+        mut records: Option<Matches>,
         applied: &mut Applied,
     ) {
         for steps in steps.into_iter().filter(|steps| !steps.is_empty()) {
@@ -439,9 +441,13 @@ impl NameService {
                 if let [NameStep { of, action: NameAction::Withdraw(it) }] = &steps[..]
                     && let Some((name, records)) = send.names.first().zip(records.take())
                 {
-                    name.raise_floor(it.below);
+                    self.begin_withdrawal(name, it);
+                    // The earlier search is valid only if no other request has used the name.
                     if name.is_only_user() {
-                        return vec![self.withdraw_found(of, it, records).await.into_final()];
+                        let (by, deadline) =
+                            (replacement_of(it), Instant::now() + CHANGE_TIMEOUT.get());
+                        let result = self.withdraw_records(of, records, it, by, deadline).await;
+                        return vec![result.into_final()];
                     }
                 }
                 Box::pin(self.run_everywhere(&self.send_rounds, steps.clone())).await

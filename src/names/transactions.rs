@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
-use super::local::STEP_TIMEOUT;
 use super::stamp_bound::is_in_future;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
@@ -16,6 +15,7 @@ use crate::api::names::{
 };
 use crate::clock::EpochMs;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
+use crate::timers::CHANGE_TIMEOUT;
 
 /// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ impl NameService {
             entry.raise_floor(stamp);
             Some(Floor { of: &entry.of, stamp, until_ms: floor_until_ms(now_ms, &running) })
         }));
-        let deadline = Instant::now() + STEP_TIMEOUT.get();
+        let deadline = Instant::now() + CHANGE_TIMEOUT.get();
         self.store_floors(&floors, deadline).await?;
         if let Some(floor) = floors.iter().find(|it| is_in_future(it.stamp.time, now_ms)) {
             self.announce_latest_half(floor.of, deadline).await;

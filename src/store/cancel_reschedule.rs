@@ -29,7 +29,6 @@ use super::near::order_gate::{Withdrawal, Withdrawn};
 use super::query::key_index::NotReady;
 use super::query::{Found, LookupError};
 use super::queues::to_writer::{CommitQueue, DurableCallback, QueuedReschedule};
-use super::removal::Removal;
 use super::replication::Replicated;
 use crate::api::messages::EndedAs;
 use crate::clock::EpochMs;
@@ -103,7 +102,7 @@ impl Store {
     /// See [`ChangeError`]. After an error, do not assume that the message is cancelled.
     pub async fn cancel(&self, id: TimerId) -> Result<Changed, ChangeError> {
         match self.find(id).await? {
-            Some(found) => Ok(self.cancel_found(&found, false).await?),
+            Some(found) => Ok(self.cancel_found(&found, None, false).await?),
             None => self.completed_or_unknown(id).await,
         }
     }
@@ -122,7 +121,7 @@ impl Store {
     ) -> Result<Vec<(TimerId, Changed)>, ChangeError> {
         let mut cancelled = Vec::new();
         for found in self.find_key(topic, key, limit).await? {
-            match self.cancel_found(&found, false).await? {
+            match self.cancel_found(&found, None, false).await? {
                 Changed::TooLate => {}
                 outcome => cancelled.push((found.held.id, outcome)),
             }
@@ -168,28 +167,22 @@ impl Store {
 
     /// Cancels a message that was already looked up. The request is queued when this returns.
     /// [`Changed::TooLate`] also stands for a cancel that [`Store::is_unconfirmed`].
-    pub(crate) fn cancel_found(&self, found: &Found, maybe_sent: bool) -> ChangeFuture {
-        self.remove_found(self.removal(&found.held, found.lsn), found, maybe_sent)
-    }
-
-    /// Like [`Store::cancel_found`], for a message replaced by a later one with the same name.
-    pub(crate) fn replace_found(
+    /// `replacement` is set if a later message with the same name takes its place.
+    pub(crate) fn cancel_found(
         &self,
         found: &Found,
-        by: Replacement,
+        replacement: Option<Replacement>,
         maybe_sent: bool,
-    ) -> ChangeFuture {
-        let mut removal = self.removal(&found.held, found.lsn);
-        removal.set_ended_as(EndedAs::Replaced);
-        // A former owner reports the message as transferred, so its outcome must stay in the history.
-        if by.covers(&found.held.hold) && !found.held.hold.has_origin() {
-            removal.set_covered();
-        }
-        self.remove_found(removal, found, maybe_sent)
-    }
-
-    fn remove_found(&self, removal: Removal, found: &Found, maybe_sent: bool) -> ChangeFuture {
+    ) -> impl Future<Output = Result<Changed, HoldError>> + use<> {
         let hold = &found.held.hold;
+        let mut removal = self.removal(&found.held, found.lsn);
+        if let Some(by) = replacement {
+            removal.set_ended_as(EndedAs::Replaced);
+            // A former owner reports the message as transferred, so its outcome must stay in the history.
+            if by.covers(hold) && !hold.has_origin() {
+                removal.set_covered();
+            }
+        }
         let (report, mut replicated) = oneshot::channel();
         let complete = move |_: &CommitQueue, due, maybe_sent, reply: DurableCallback| {
             // A repeated cancel must report this too.
@@ -208,7 +201,7 @@ impl Store {
             Ok(Some(Replicated::OwnerChanged(_)) | None) => Changed::TooLate,
             Ok(Some(Replicated::Done)) | Err(_) => changed,
         };
-        changed.map_ok(adjust).boxed()
+        changed.map_ok(adjust)
     }
 
     /// Whether a record is waiting for delivery. If not, its message has completed, has a newer

@@ -160,6 +160,9 @@ impl Store {
         key: &[u8],
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
+        if !self.find_unreachable(|| LookupHashes::new([], [key])).await.is_empty() {
+            return Err(LookupError::Unreachable);
+        }
         self.lookup(&KeyQuery::any_key(topic, key), limit).await
     }
 

@@ -69,15 +69,6 @@ impl Store {
         }
     }
 
-    /// Fails if [`Self::find_unreachable`] finds any of the names.
-    pub(crate) async fn check_reachable(
-        &self,
-        names: impl Fn() -> LookupHashes,
-    ) -> Result<(), LookupError> {
-        let is_reachable = self.find_unreachable(names).await.is_empty();
-        if is_reachable { Ok(()) } else { Err(LookupError::Unreachable) }
-    }
-
     /// See [`super::Replicator::load_page`].
     pub(super) async fn load_page(
         &self,

@@ -11,7 +11,6 @@ use super::lookup_hashes::LookupHashes;
 use super::message::Lsn;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
-use super::query::scan::Filter;
 use super::query::{Found, KeyQuery, LookupError, insert_latest};
 
 /// The maximum number of completed records to return. Above it, a search returns none of them and
@@ -53,16 +52,16 @@ struct Search<'a> {
 }
 
 impl Store {
-    /// Waits up to `max_wait` for the holds that match `names` to be committed, because lookups
-    /// cannot find them earlier. Returns the names that may still be missing. Here a name is an id,
+    /// Waits up to `max_wait` for the holds that match `hashes` to be committed, because lookups
+    /// cannot find them earlier. Returns those that may still be missing. Each is an id,
     /// or the [`super::unique_key_hash`] of any key.
     pub(crate) async fn wait_for_holds(
         &self,
-        mut names: Vec<u64>,
+        mut hashes: Vec<u64>,
         max_wait: Duration,
     ) -> HashSet<u64> {
-        names.sort_unstable();
-        let mut missing = self.shared.queue.find_names(&names);
+        hashes.sort_unstable();
+        let mut missing = self.shared.queue.find_names(&hashes);
         if !missing.is_empty()
             && matches!(Box::pin(timeout(max_wait, self.sync())).await, Ok(Ok(())))
         {
@@ -78,7 +77,6 @@ impl Store {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         self.load_matches(|| query.lookup_hashes()).await;
-        self.check_reachable(|| query.lookup_hashes()).await?;
         Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
     }
 
@@ -91,40 +89,7 @@ impl Store {
     ) -> Result<Vec<Found>, LookupError> {
         let wanted = || LookupHashes { ids: Vec::new(), hashes: hashes.clone() };
         self.load_matches(wanted).await;
-        self.check_reachable(wanted).await?;
         Ok(self.without_stale(self.shared.finder.find_by_unique_key_hashes(hashes, limit).await?))
-    }
-
-    /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
-    /// A later call continues where a failed or cancelled one has stopped. The caller must use
-    /// [`Self::check_reachable`].
-    pub(crate) async fn find_candidates(
-        &self,
-        query: &KeyQuery,
-        limit: usize,
-        max_wait: Duration,
-    ) -> Result<Candidates, LookupError> {
-        self.load_matches(|| query.lookup_hashes()).await;
-        let candidates = self.search_key(query, limit, max_wait).await?;
-        if candidates == Candidates::default() {
-            // The key index omits set-aside messages, which may still be delivered.
-            self.check_none_set_aside(&Filter::default().due_ms)?;
-        }
-        Ok(candidates)
-    }
-
-    /// Like [`Self::find_candidates`], but returns only the messages that are pending or withdrawn,
-    /// and leaves set-aside slots to the caller.
-    pub(crate) async fn find_named(
-        &self,
-        query: &KeyQuery,
-        limit: usize,
-        max_wait: Duration,
-    ) -> Result<Vec<Found>, LookupError> {
-        assert!(query.is_name(), "only the search for a name examines every record");
-        self.load_matches(|| query.lookup_hashes()).await;
-        self.check_reachable(|| query.lookup_hashes()).await?;
-        Ok(self.search_key(query, limit, max_wait).await?.open)
     }
 
     /// Tells later searches for `query` to skip these records, which have completed.
@@ -134,13 +99,15 @@ impl Store {
         }
     }
 
-    /// Like [`Self::find_candidates`], but leaves unloaded journals and set-aside slots to the caller.
+    /// Fails if more than `limit` messages are pending, or if a step takes longer than `max_wait`.
+    /// A later call continues where a failed or cancelled one has stopped.
     pub(crate) async fn search_key(
         &self,
         query: &KeyQuery,
         limit: usize,
         max_wait: Duration,
     ) -> Result<Candidates, LookupError> {
+        self.load_matches(|| query.lookup_hashes()).await;
         let finder = &self.shared.finder;
         let undone_withdrawals = self.shared.counts.undone_withdrawals();
         let known = finder.progress_of(query).get(query);

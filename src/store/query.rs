@@ -58,10 +58,6 @@ pub(crate) enum LookupError {
     /// The result would be incomplete.
     #[error("too many messages match")]
     TooMany,
-    #[error(
-        "a message that may match is withdrawn, but its journal has not confirmed the cancel yet"
-    )]
-    Unconfirmed,
     #[error("a message that may match is on a broker that is down, and its proxy has stopped")]
     Unreachable,
 }

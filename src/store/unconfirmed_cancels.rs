@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::cancel_record::{CancelCause, CancelRecord, CancelSearch};
 use super::cancels::ALL_TIMES;
 use super::handle::Store;
-use super::key_hash::key_hash;
 use super::message::{LaneKey, Lsn, Place, TimerId};
 use super::query::history::{HistoryQuery, Identity};
 use super::query::{Found, LookupError};
@@ -34,22 +33,14 @@ impl Store {
         self.shared.withdrawn.unconfirmed_count()
     }
 
-    /// Fails if an unconfirmed cancel matches. Its message is neither pending nor in the history.
+    /// Whether an unconfirmed cancel matches. Its message is neither pending nor in the history.
     /// Once a peer has taken the message over, that peer responds for it.
-    pub(crate) fn check_confirmed(&self, query: &HistoryQuery) -> Result<(), LookupError> {
+    pub(crate) fn has_unconfirmed_cancel(&self, query: impl FnOnce() -> HistoryQuery) -> bool {
         let has_hash = |hash| {
             let brokers = self.shared.withdrawn.brokers_with_unconfirmed(hash);
             brokers.iter().any(|broker| !self.is_superseded(broker))
         };
-        match self.unconfirmed_cancels() > 0 && query.hashes().into_iter().any(has_hash) {
-            true => Err(LookupError::Unconfirmed),
-            false => Ok(()),
-        }
-    }
-
-    /// Like [`Self::check_confirmed`], for all messages of a topic.
-    pub(crate) fn check_topic_confirmed(&self, topic: &[u8]) -> Result<(), LookupError> {
-        self.check_confirmed(&HistoryQuery::new([], [key_hash(topic, b"")]))
+        self.unconfirmed_cancels() > 0 && query().hashes().into_iter().any(has_hash)
     }
 
     /// Gives the journal the unconfirmed cancels of earlier processes for this broker field, and

@@ -1,54 +1,34 @@
-//! Bulk cancel by a list of names. A name is a message id, a unique key or a key.
+//! Bulk cancel. Each line is a message id, a unique key, a key or the mark of a name.
 
 use std::collections::{BTreeSet, HashMap};
 
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
+use super::change::SEND_TIMEOUT;
 use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
+use super::target::{Coverage, Target};
 use super::timer::Timer;
 use super::topic_scope::TopicScope;
-use super::unstored::Unstored;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
-use crate::api::changes::{BulkResults, LineResult, MessageResult, Outcome};
-use crate::store::{
-    Filter, Found, HistoryQuery, KeyQuery, KeyRequest, LookupError, LookupHashes, Mark, TimerId,
-    unique_key_hash,
-};
+use crate::api::changes::{BulkResults, LineResult};
+use crate::store::{Found, KeyQuery, LookupError, Mark};
 
 const CONCURRENT_SEARCHES: usize = 128;
 
-/// The distinct names of a request.
-struct Names<'a> {
+/// The distinct lines of a request.
+struct Lines<'a> {
     scope: &'a TopicScope,
     topic: Option<&'a [u8]>,
     keys: Vec<&'a [u8]>,
-    /// Each key parsed as a message id, if it is one.
-    ids: Vec<Option<TimerId>>,
+    targets: Vec<Target>,
 }
 
-impl Names<'_> {
-    fn requests(&self, is_refused: &[bool]) -> Vec<KeyRequest> {
-        let keys = self.keys.iter().zip(is_refused).filter(|(_, is_refused)| !**is_refused);
-        keys.flat_map(|(key, _)| self.scope.restrict(KeyRequest::new(self.topic, key, None)))
-            .collect()
-    }
-
-    /// Returns one query per key if all keys are `SCHEDULE_NAME` marks.
-    fn schedule_names(&self) -> Option<Vec<KeyQuery>> {
-        self.keys.iter().map(|key| Some(KeyQuery::name(self.topic?, Mark::name_in(key)?))).collect()
-    }
-
-    fn is_id_of(&self, at: usize, timer: &Timer) -> bool {
-        self.ids[at].is_some_and(|id| [timer.id, timer.local_id].contains(&id))
-    }
-}
-
-/// Messages, and for each the positions of the names that it matches.
+/// Messages, and for each the positions of the lines that it matches.
 struct Matches {
     timers: Vec<Timer>,
-    names: Vec<BTreeSet<usize>>,
+    lines: Vec<BTreeSet<usize>>,
 }
 
 impl TimerService {
@@ -56,113 +36,60 @@ impl TimerService {
     pub(crate) async fn cancel_all(
         &self,
         topic: Option<&str>,
-        lines: &[&str],
+        texts: &[&str],
         is_forwarded: bool,
         scope: &TopicScope,
     ) -> Result<BulkResults, TimerError> {
         let deadline = Instant::now() + BULK_TIMEOUT.get();
-        let mut names =
-            Names { scope, topic: topic.map(str::as_bytes), keys: Vec::new(), ids: Vec::new() };
-        let mut distinct = HashMap::with_capacity(lines.len());
+        let topic = topic.map(str::as_bytes);
+        let mut lines = Lines { scope, topic, keys: Vec::new(), targets: Vec::new() };
+        let mut distinct = HashMap::with_capacity(texts.len());
         let mut positions = Vec::new();
-        for line in lines {
+        for text in texts {
             // Deduplicate by the parsed id, because an id has several text forms.
-            let id = self.parse_id(line, is_forwarded);
-            positions.push(*distinct.entry(id.ok_or(*line)).or_insert_with(|| {
-                names.keys.push(line.as_bytes());
-                names.ids.push(id);
-                names.keys.len() - 1
+            let (id, key) = (self.parse_id(text, is_forwarded), text.as_bytes());
+            positions.push(*distinct.entry(id.ok_or(key)).or_insert_with(|| {
+                lines.keys.push(key);
+                lines.targets.push(Target { id, scope: scope.clone(), ..Target::key(topic, key) });
+                lines.keys.len() - 1
             }));
         }
-        let unstored = self.prepare_bulk_change(&names).await;
-        let mut matches = with_deadline(deadline, self.match_all(&names)).await?;
-        let mut too_many = matches.too_many(&names);
+        self.begin_change(&mut lines.targets, SEND_TIMEOUT.get()).await;
+        let mut matches = with_deadline(deadline, self.match_all(&lines)).await?;
+        let mut targets = lines.targets;
+        let mut too_many = matches.too_many(&targets);
         if too_many.contains(&true) {
             self.inspect(&mut matches.timers).await;
-            too_many = matches.too_many(&names);
-            let all = matches.timers.into_iter().zip(matches.names);
-            (matches.timers, matches.names) =
-                all.filter(|(_, names)| names.iter().any(|at| !too_many[*at])).unzip();
+            too_many = matches.too_many(&targets);
+            let all = matches.timers.into_iter().zip(matches.lines);
+            (matches.timers, matches.lines) =
+                all.filter(|(_, lines)| lines.iter().any(|at| !too_many[*at])).unzip();
         }
-        // Repeated names repeat their results. Reject an oversized response before any change.
-        let mut repeats = vec![0; names.keys.len()];
-        positions.iter().for_each(|at| repeats[*at] += 1);
-        let size: usize = matches.names.iter().flatten().map(|at| repeats[*at]).sum();
-        if repeats.len() < lines.len() && size > 2 * MAX_BULK_RECORDS {
+        let by_line = matches.by_line(targets.len());
+        // Repeated lines repeat their results. Reject an oversized response before any change.
+        let size: usize = positions.iter().map(|at| by_line[*at].len()).sum();
+        if targets.len() < texts.len() && size > 2 * MAX_BULK_RECORDS {
             return Err(LookupError::TooMany.into());
         }
-        let all = matches.timers.iter_mut().zip(&matches.names);
-        let by_id = all.filter(|(timer, own)| own.iter().any(|at| names.is_id_of(*at, timer)));
+        for ((target, timers), is_refused) in targets.iter_mut().zip(by_line).zip(&too_many) {
+            target.request.take_if(|_| *is_refused);
+            let is_id = timers.iter().all(|it| it.has_id(target.id));
+            target.coverage = if is_id { Coverage::of_send(timers) } else { Coverage::Key };
+        }
+        let all = matches.timers.iter_mut().zip(&matches.lines);
+        let by_id = all.filter(|(timer, own)| own.iter().any(|at| timer.has_id(targets[*at].id)));
         let by_id = by_id.map(|(timer, _)| timer).collect();
         with_deadline(deadline, self.read_content_hashes(by_id)).await?;
-        let recorded =
-            self.record_for_replaced_proxies(Operation::Cancel, || names.requests(&too_many));
-        self.apply(&mut matches.timers, Operation::Cancel, deadline).await;
-        recorded.await;
-        let mut results: Vec<_> =
-            too_many.into_iter().map(|many| LineResult { many, ..LineResult::default() }).collect();
-        for (timer, positions) in matches.timers.iter().zip(&matches.names) {
-            for &at in positions {
-                let results = &mut results[at].results;
-                match names.is_id_of(at, timer) {
-                    true => self.add_result_with_send(timer, Operation::Cancel, results),
-                    false => self.add_result(timer, results),
-                }
-            }
-        }
-        if let Some(undecided) = self.result_for_set_aside(&Filter::default().due_ms) {
-            for LineResult { results, .. } in &mut results {
-                let is_by_id = results.messages.iter().any(|it| it.send.is_some());
-                results.messages.extend((!is_by_id).then(|| undecided.clone()));
-            }
-        }
-        Box::pin(self.mark_unmatched_undecided(&names, &mut results)).await;
-        for at in (0..results.len()).filter(|at| unstored.contains(names.keys[*at], names.ids[*at]))
-        {
-            let undecided = MessageResult {
-                outcome: Outcome::Undecided,
-                accepted_ms: Some(0),
-                ..MessageResult::default()
-            };
-            results[at].results.messages.push(undecided);
-        }
-        if results.len() < lines.len() {
+        self.execute_change(Operation::Cancel, &mut targets, &mut matches.timers, deadline).await;
+        let all = targets.iter().zip(matches.by_line(targets.len())).zip(too_many);
+        let mut results = Vec::from_iter(all.map(|((target, timers), many)| LineResult {
+            results: self.results_of(Operation::Cancel, target, timers),
+            many,
+        }));
+        if results.len() < texts.len() {
             results = positions.iter().map(|at| results[*at].clone()).collect();
         }
         Ok(BulkResults(results))
-    }
-
-    /// Prepares the change, and returns the ids and key hashes that a lookup may miss.
-    async fn prepare_bulk_change(&self, names: &Names<'_>) -> Unstored {
-        let hashes = names.keys.iter().copied().map(unique_key_hash).collect();
-        let mut unstored = self.prepare_change(hashes, &names.ids).await;
-        let wanted =
-            || LookupHashes::new(names.ids.iter().flatten().copied(), names.keys.iter().copied());
-        unstored.extend(self.store.find_unreachable(wanted).await);
-        unstored
-    }
-
-    /// Marks ids and keys without a match as undecided if the history may be missing entries.
-    async fn mark_unmatched_undecided(&self, names: &Names<'_>, results: &mut [LineResult]) {
-        let is_unmatched = |at: &usize| results[*at].results.is_empty() && !results[*at].many;
-        let unmatched: Vec<_> = (0..results.len()).filter(is_unmatched).collect();
-        if unmatched.is_empty() {
-            return;
-        }
-        let ids = || unmatched.iter().filter_map(|at| names.ids[*at]);
-        let keys =
-            unmatched.iter().flat_map(|at| HistoryQuery::hashes_of(names.topic, names.keys[*at]));
-        let query = HistoryQuery::new(ids(), keys.chain(ids().map(|id| id.0)));
-        let Err(cause) = self.check_history_intact(query).await else { return };
-        let undecided = MessageResult {
-            outcome: Outcome::Undecided,
-            why: Some(cause.to_string()),
-            accepted_ms: Some(0),
-            ..MessageResult::default()
-        };
-        for at in unmatched {
-            results[at].results.messages.push(undecided.clone());
-        }
     }
 
     /// Finds only pending messages, because a name can have thousands of replaced ones.
@@ -181,72 +108,67 @@ impl TimerService {
             .collect())
     }
 
-    async fn match_all(&self, names: &Names<'_>) -> Result<Matches, LookupError> {
-        let schedule_names = names.schedule_names();
-        let mut records = match &schedule_names {
-            Some(queries) => {
-                self.store.load_matches(|| LookupHashes::new([], names.keys.iter().copied())).await;
-                self.find_pending(queries).await?
-            }
-            None => {
-                self.store.find_all(names.topic, &names.keys, &names.ids, MAX_BULK_RECORDS).await?
-            }
+    async fn match_all(&self, lines: &Lines<'_>) -> Result<Matches, LookupError> {
+        let Lines { scope, topic, keys, targets } = lines;
+        let as_name = |key: &&[u8]| Some(KeyQuery::name((*topic)?, Mark::name_in(key)?));
+        let names: Option<Vec<_>> = keys.iter().map(as_name).collect();
+        let ids: Vec<_> = targets.iter().map(|it| it.id).collect();
+        let mut records = match &names {
+            Some(queries) => self.find_pending(queries).await?,
+            None => self.store.find_all(*topic, keys, &ids, MAX_BULK_RECORDS).await?,
         };
-        records.retain(|(_, record)| names.scope.has_record(record));
+        records.retain(|(_, record)| scope.has_record(record));
         let (mut matched, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
-        let mut has_record = vec![false; names.keys.len()];
+        let mut has_record = vec![false; keys.len()];
         matched.iter().flatten().for_each(|at| has_record[*at] = true);
 
         let has_transfers = self.has_recent_transfers();
-        let wanted = (0..names.keys.len()).filter(|at| has_transfers || !has_record[*at]);
-        let hashes = |at: usize| {
-            HistoryQuery::hashes_of(names.topic, names.keys[at]).chain(names.ids[at].map(|id| id.0))
-        };
+        let wanted = (0..keys.len()).filter(|at| has_transfers || !has_record[*at]);
         let by_hash: HashMap<_, _> =
-            wanted.clone().flat_map(|at| hashes(at).map(move |hash| (hash, at))).collect();
-        let mut wanted =
-            HistoryQuery::new(wanted.filter_map(|at| names.ids[at]), by_hash.keys().copied());
-        wanted.skips_replaced = schedule_names.is_some();
+            wanted.clone().flat_map(|at| targets[at].hashes().map(move |it| (it, at))).collect();
+        let mut wanted = Target::history_query(wanted.map(|at| &targets[at]));
+        wanted.skips_replaced = names.is_some();
         let mut history = if by_hash.is_empty() {
             Vec::new()
         } else {
             self.query_full_history(wanted, MAX_BULK_RECORDS).await?
         };
-        names.scope.filter_history(&mut history, &records);
+        scope.filter_history(&mut history, &records);
         let mut timers = Timer::join(records, history);
         for timer in &timers[matched.len()..] {
             let hashes = timer.history.iter().flat_map(|it| &it.keys).chain([&timer.local_id.0]);
-            let names = hashes.filter_map(|hash| by_hash.get(hash).copied());
+            let lines = hashes.filter_map(|hash| by_hash.get(hash).copied());
             matched
-                .push(names.filter(|at| !has_record[*at] || timer.has_changed_owner()).collect());
+                .push(lines.filter(|at| !has_record[*at] || timer.has_changed_owner()).collect());
         }
         let copies = self.delivered_copies(&timers).await?;
         let mut of_copies = vec![BTreeSet::new(); copies.timers.len()];
         for (positions, own) in matched.iter().zip(&copies.indexes_by_send) {
             // The copies of a message that was named by its id are changed in a second round.
-            let keys = positions.iter().filter(|at| names.ids[**at].is_none());
+            let keys = positions.iter().filter(|at| ids[**at].is_none());
             own.iter().flatten().for_each(|copy| of_copies[*copy].extend(keys.clone()));
         }
         timers.extend(copies.timers);
         matched.extend(of_copies);
-        Ok(Matches { timers, names: matched })
+        Ok(Matches { timers, lines: matched })
     }
 }
 
 impl Matches {
-    /// For each name, whether it matches so many messages that it is probably a mistake.
-    fn too_many(&self, names: &Names<'_>) -> Vec<bool> {
-        let (mut counts, mut first) = (vec![0; names.keys.len()], vec![None; names.keys.len()]);
-        for (timer, positions) in self.timers.iter().zip(&self.names) {
-            for &at in positions {
-                counts[at] += usize::from(timer.state.may_be_held());
-                if names.ids[at] == Some(timer.id)
-                    && is_ambiguous([*first[at].get_or_insert(timer), timer])
-                {
-                    counts[at] += MAX_UNCONFIRMED + 1;
-                }
-            }
+    fn by_line(&self, count: usize) -> Vec<Vec<&Timer>> {
+        let mut by_line = vec![Vec::new(); count];
+        for (timer, positions) in self.timers.iter().zip(&self.lines) {
+            positions.iter().for_each(|at| by_line[*at].push(timer));
         }
-        counts.into_iter().map(|count| count > MAX_UNCONFIRMED).collect()
+        by_line
+    }
+
+    /// For each line, whether it matches so many messages that it is probably a mistake.
+    fn too_many(&self, targets: &[Target]) -> Vec<bool> {
+        let is_refused = |(target, timers): (&Target, Vec<&Timer>)| {
+            timers.iter().filter(|it| it.state.may_be_held()).count() > MAX_UNCONFIRMED
+                || is_ambiguous(timers.into_iter().filter(|it| Some(it.id) == target.id))
+        };
+        targets.iter().zip(self.by_line(targets.len())).map(is_refused).collect()
     }
 }

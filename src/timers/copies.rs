@@ -5,18 +5,20 @@ mod everywhere;
 mod older_peers;
 mod results;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use tokio::time::Instant;
 
 pub(crate) use self::everywhere::Originals;
+use super::change::{CHANGE_TIMEOUT, SEND_TIMEOUT};
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
-use super::select::CHANGE_TIMEOUT;
+use super::target::{Coverage, Target};
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
-use crate::api::changes::{BulkResults, LineResult, Results};
+use crate::api::changes::{BulkResults, LineResult};
 use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
 use crate::config::Policy;
@@ -24,7 +26,6 @@ use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::remoting::properties::Properties;
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
-use crate::store::KeyRequest;
 use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
 
 /// Limits the work for a request whose messages share their unique key with many others.
@@ -54,6 +55,14 @@ impl Timer {
         send
     }
 
+    /// See [`SendIdentity::copy_due_times`]. A first record need not be decoded for this.
+    pub(super) fn copy_due_times(&self) -> Range<EpochMs> {
+        match self.record.as_ref().filter(|it| it.lsn.0 == self.id.0 && self.history.is_none()) {
+            Some(first) => SendIdentity::due_at(first.held.hold.due_ms).copy_due_times(),
+            None => self.send_identity().copy_due_times(),
+        }
+    }
+
     fn add_record(&self, record: &Found, send: &mut SendIdentity) {
         let hold = &record.held.hold;
         send.topic = text(&hold.lane.topic);
@@ -71,6 +80,10 @@ impl Timer {
 }
 
 impl SendIdentity {
+    pub(super) fn due_at(due_ms: EpochMs) -> Self {
+        Self { due_ms, ..Self::default() }
+    }
+
     fn set_unique_key(&mut self, key: &[u8]) {
         self.key_hash = (!key.is_empty()).then(|| unique_key_hash(key));
         self.unique_key = Some(text(key));
@@ -89,20 +102,6 @@ impl SendIdentity {
 }
 
 impl TimerService {
-    /// Adds a timer's result, with the identity that [`Self::extend_to_copies`] needs.
-    pub(super) fn add_result_with_send(
-        &self,
-        timer: &Timer,
-        operation: Operation,
-        results: &mut Results,
-    ) {
-        let before = results.messages.len();
-        self.add_result(timer, results);
-        let Some(result) = results.messages.get_mut(before) else { return };
-        let new_due_ms = operation.new_due_ms().filter(|_| timer.state == TimerState::Rescheduled);
-        result.send = Some(Box::new(SendIdentity { new_due_ms, ..timer.send_identity() }));
-    }
-
     /// Changes the copies at this proxy. Returns their results for each message of the request.
     pub(crate) async fn change_copies(
         &self,
@@ -112,39 +111,25 @@ impl TimerService {
         let limit =
             if sends.len() > MAX_UNCONFIRMED { BULK_TIMEOUT.get() } else { CHANGE_TIMEOUT.get() };
         let deadline = Instant::now() + limit;
-        let hashes: Vec<_> = sends.iter().filter_map(|it| it.key_hash).collect();
-        self.prepare_change(hashes, &[]).await.check_empty()?;
+        let mut targets = Vec::from_iter(sends.iter().map(|send| Target {
+            coverage: Coverage::Copies(send.copy_due_times()),
+            ..Target::unique_key(Some(send.topic.as_bytes()), send.key_hash)
+        }));
+        self.begin_change(&mut targets, SEND_TIMEOUT.get()).await;
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;
-        let Copies { mut timers, indexes_by_send, is_proven } = Copies::among(candidates, sends)?;
+        let Copies { mut timers, indexes_by_send, proven } = Copies::among(candidates, sends)?;
         let operation = request.due_ms.map_or(Operation::Cancel, Operation::Reschedule);
-        let select = |send: &SendIdentity| {
-            Some(KeyRequest::of_hash(Some(send.topic.as_bytes()), send.key_hash?, None))
+        self.execute_change(operation, &mut targets, &mut timers[..proven], deadline).await;
+        self.inspect(&mut timers[proven..]).await;
+        let result = |((send, copies), target): ((&SendIdentity, Option<Vec<usize>>), Target)| {
+            let timers = copies.iter().flatten().map(|at| &timers[*at]);
+            let mut results = self.results_of_copies(send, timers);
+            target.report(&mut results);
+            LineResult { results, many: copies.is_none() }
         };
-        let recorded = self
-            .record_for_replaced_proxies(operation, || sends.iter().filter_map(select).collect());
-        self.apply_to_proven_copies(&mut timers, &is_proven, operation, deadline).await;
-        recorded.await;
-        let result = |(send, copies): (&SendIdentity, Option<Vec<usize>>)| LineResult {
-            results: self.results_of_copies(send, copies.iter().flatten().map(|at| &timers[*at])),
-            many: copies.is_none(),
-        };
-        Ok(BulkResults(sends.iter().zip(indexes_by_send).map(result).collect()))
-    }
-
-    /// Applies `operation` to the proven copies, and only inspects the other timers.
-    pub(super) async fn apply_to_proven_copies(
-        &self,
-        timers: &mut [Timer],
-        is_proven: &[bool],
-        operation: Operation,
-        deadline: Instant,
-    ) {
-        for (wanted, operation) in [(true, operation), (false, Operation::Inspect)] {
-            let selected = timers.iter_mut().zip(is_proven).filter(|(_, it)| **it == wanted);
-            self.apply_to(selected.map(|(timer, _)| timer).collect(), operation, deadline).await;
-        }
+        Ok(BulkResults(sends.iter().zip(indexes_by_send).zip(targets).map(result).collect()))
     }
 
     /// Finds copies of `timers` that may have been delivered and remain only in the history. Use it
@@ -167,11 +152,11 @@ impl TimerService {
     }
 
     /// Finds the messages that share a unique key with `sends`. Reads the history only if a copy
-    /// may have been delivered or transferred, or if a cancel may be unreplicated.
+    /// may have been delivered or transferred.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
         let hashes = sends.iter().filter_map(|it| it.key_hash).collect();
         let records = self.store.find_by_unique_key_hashes(hashes, MAX_BULK_RECORDS).await?;
-        let latest_ms = match self.has_recent_transfers() || self.check_all_replicated().is_err() {
+        let latest_ms = match self.has_recent_transfers() {
             true => EpochMs::MAX,
             false => self.settings.attempts.recent_ms(),
         };
@@ -213,8 +198,8 @@ pub(super) struct Copies {
     /// For each message, the indexes of its copies in `timers`. `None` if there are too many to be
     /// retries of one send.
     pub(super) indexes_by_send: Vec<Option<Vec<usize>>>,
-    /// For each timer, whether it is certainly a copy.
-    is_proven: Vec<bool>,
+    /// How many of the timers are certainly copies. They come first.
+    proven: usize,
 }
 
 impl Copies {
@@ -233,30 +218,23 @@ impl Copies {
         if sends.iter().map(|send| group(send).len()).sum::<usize>() > MAX_COMPARISONS {
             return Err(LookupError::TooMany);
         }
-        let mut candidates: Vec<_> = candidates.into_iter().map(Some).collect();
-        let mut copies = Self::default();
-        let mut positions = HashMap::new();
-        for send in sends {
+        let mut is_proven = BTreeMap::new();
+        let mut indexes_by_send = Vec::from_iter(sends.iter().map(|send| {
             let is_copy =
                 |it: &SendIdentity| send.may_be_same_send(it) && !send.is_same_message(it);
             let matches = group(send).iter().filter(|(_, it)| is_copy(it));
             let matches: Vec<_> = matches.take(MAX_UNCONFIRMED + 1).collect();
-            if matches.len() > MAX_UNCONFIRMED {
-                copies.indexes_by_send.push(None);
-                continue;
+            let matches = Some(matches).filter(|it| it.len() <= MAX_UNCONFIRMED)?;
+            for (at, copy) in &matches {
+                *is_proven.entry(*at).or_insert(false) |= send.is_proven_copy(copy);
             }
-            let position = |(at, copy): &(usize, SendIdentity)| {
-                let position = *positions.entry(*at).or_insert_with(|| {
-                    copies.timers.extend(candidates[*at].take());
-                    copies.is_proven.push(false);
-                    copies.timers.len() - 1
-                });
-                copies.is_proven[position] |= send.is_proven_copy(copy);
-                position
-            };
-            let own = matches.into_iter().map(position).collect();
-            copies.indexes_by_send.push(Some(own));
-        }
-        Ok(copies)
+            Some(Vec::from_iter(matches.iter().map(|(at, _)| *at)))
+        }));
+        let mut order: Vec<usize> = is_proven.keys().copied().collect();
+        order.sort_by_key(|at| !is_proven[at]);
+        let positions: HashMap<_, _> = order.iter().copied().zip(0..).collect();
+        indexes_by_send.iter_mut().flatten().flatten().for_each(|at| *at = positions[at]);
+        let timers = order.iter().map(|at| candidates[*at].clone()).collect();
+        Ok(Self { timers, indexes_by_send, proven: order.partition_point(|at| is_proven[at]) })
     }
 }

@@ -80,7 +80,7 @@ impl Timer {
             EndedAs::Replaced => "a later message with the same name has replaced it".to_owned(),
             EndedAs::Expired => "it has expired, and was saved in expired/".to_owned(),
         });
-        let unreplicated = self.unreplicated.as_deref().map(str::to_owned);
+        let unreplicated = self.unreplicated.as_ref().map(ToString::to_string);
         let parts = [cause, self.state.explanation(), unreplicated];
         parts.into_iter().flatten().reduce(|all, it| format!("{all}; {it}"))
     }

@@ -12,13 +12,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
 use crate::sync::{Mutex, MutexGuard};
-use crate::util::slowdown::RequestTimeout;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
 /// A half message is evicted once the newer ones have this many keys in total.
 const MAX_KEYS: usize = 200_000;
-const COMMIT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub(crate) struct PendingCommits {
@@ -159,14 +157,14 @@ impl PendingCommits {
         PendingCommit { all: Arc::clone(self), keys, number }
     }
 
-    /// Waits briefly for commits with these key hashes, and returns the hashes still pending.
+    /// Waits for commits with these key hashes, and returns the hashes still pending.
     /// Ignores commits that begin after the call, which could block a busy key indefinitely.
-    pub(crate) async fn wait(&self, hashes: &[u64]) -> Vec<u64> {
+    pub(crate) async fn wait(&self, hashes: &[u64], max_wait: Duration) -> Vec<u64> {
         if self.lock().pending.is_empty() {
             return Vec::new();
         }
         let end = self.lock().next_number;
-        let deadline = Instant::now() + COMMIT_TIMEOUT.get();
+        let deadline = Instant::now() + max_wait;
         let mut open = hashes.to_vec();
         loop {
             open.retain(|hash| self.lock().has_pending_before(*hash, end));
@@ -216,9 +214,10 @@ mod tests {
             drop(earlier);
             later
         };
-        let (open, _later) = tokio::join!(biased; commits.wait(&keys), replace);
+        let (open, _later) =
+            tokio::join!(biased; commits.wait(&keys, Duration::from_millis(600)), replace);
         assert!(open.is_empty());
-        assert_eq!(commits.wait(&keys).await, keys);
+        assert_eq!(commits.wait(&keys, Duration::from_millis(600)).await, keys);
     }
 
     #[tokio::test(start_paused = true)]
@@ -254,9 +253,9 @@ mod tests {
         let commit = commits.begin(b"A1");
         record(0);
         let [order, a1, a2] = ["order-1", "A1", "A2"].map(|key| xxh3_64(key.as_bytes()));
-        assert_eq!(commits.wait(&[order, a1, a2]).await, [order, a1]);
+        assert_eq!(commits.wait(&[order, a1, a2], Duration::from_millis(600)).await, [order, a1]);
         drop(commit);
         let _commit = commits.begin(b"A1");
-        assert_eq!(commits.wait(&[order, a1]).await, [a1]);
+        assert_eq!(commits.wait(&[order, a1], Duration::from_millis(600)).await, [a1]);
     }
 }

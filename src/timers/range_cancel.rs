@@ -11,11 +11,11 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::resolve::{Operation, with_deadline};
-use super::results::add_unconfirmed;
+use super::target::Target;
 use super::timer::{Timer, TimerState};
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
-use crate::api::changes::{CancelRangeQuery, Changed, Results};
+use crate::api::changes::{CancelRangeQuery, Changed};
 use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
@@ -69,12 +69,12 @@ impl TimerService {
         query: &CancelRangeQuery,
         filter: &Filter,
     ) -> Result<Changed, TimerError> {
-        self.store.check_none_set_aside(&filter.due_ms)?;
+        let mut targets = [Target::due_times(query.topic.as_bytes(), filter.due_ms.clone())];
         let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
             let mut timers = self.by_local_ids(&set.ids).await?;
             self.replace_reassigned(&mut timers).await;
-            return self.save_and_cancel(timers, set).await;
+            return self.save_and_cancel(timers, targets, set).await;
         }
         let (mut records, losses) = self.store.list_page(filter, None, MAX_MESSAGES + 1).await?;
         // Ignore unindexed records: they are never delivered, and would fail every range.
@@ -86,9 +86,8 @@ impl TimerService {
         records.truncate(MAX_MESSAGES);
         let timers = Timer::join(records, Vec::new());
         if timers.is_empty() {
-            self.store.check_topic_confirmed(query.topic.as_bytes())?;
-            let mut results = Results::default();
-            add_unconfirmed(&mut results, self.check_all_replicated());
+            self.check_after_lookup(&mut targets).await;
+            let results = self.results_of(Operation::Cancel, &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
         // A hash, so that the token survives a restart if the range still has the same messages.
@@ -102,7 +101,7 @@ impl TimerService {
             more,
         };
         if set.is_confirmed_by(query) {
-            return self.save_and_cancel(timers, set).await;
+            return self.save_and_cancel(timers, targets, set).await;
         }
         let count = timers.len();
         let confirm = set.token.clone();
@@ -129,7 +128,8 @@ impl TimerService {
     async fn save_and_cancel(
         &self,
         timers: Vec<Timer>,
-        PreviewedSet { token, more, query, .. }: PreviewedSet,
+        mut targets: [Target; 1],
+        PreviewedSet { token, more, .. }: PreviewedSet,
     ) -> Result<Changed, TimerError> {
         // Only what is in the backup may be cancelled.
         let is_held =
@@ -142,13 +142,9 @@ impl TimerService {
             let save = timeout(BACKUP_TIMEOUT, self.save(&held, &token));
             saved = Some(save.await.map_err(|_| LookupError::Busy)??);
         }
-        self.apply(&mut held, Operation::Cancel, Instant::now() + BULK_TIMEOUT.get()).await;
-        let mut results = Results::default();
-        for timer in others.iter().chain(&held) {
-            self.add_result_with_send(timer, Operation::Cancel, &mut results);
-        }
-        add_unconfirmed(&mut results, self.store.check_topic_confirmed(query.topic.as_bytes()));
-        add_unconfirmed(&mut results, self.check_all_replicated());
+        let deadline = Instant::now() + BULK_TIMEOUT.get();
+        self.execute_change(Operation::Cancel, &mut targets, &mut held, deadline).await;
+        let results = self.results_of(Operation::Cancel, &targets[0], others.iter().chain(&held));
         let changed = Changed::new(MatchedBy::Filter, results);
         Ok(Changed { saved, more: Some(more), confirmed: vec![token], ..changed })
     }

@@ -14,7 +14,7 @@ use self::selection::Selection;
 use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
 use super::{TimerError, TimerService};
-use crate::api::changes::{MessageResult, Outcome, Recall, RecallOutcome, Recalled, Results};
+use crate::api::changes::{Outcome, Recall, RecallOutcome, Recalled, Results};
 use crate::api::copies::SendIdentity;
 use crate::api::recall::{Fit, RecallCandidate, RecallStep};
 use crate::store::LookupError;
@@ -67,14 +67,15 @@ impl TimerService {
         };
         let has_record = selection.timers.iter().any(|it| it.record.is_some());
         let if_empty = if has_record { RecallOutcome::Mismatch } else { RecallOutcome::Unknown };
-        let results = match decide(candidates) {
+        let mut results = match decide(candidates) {
             Decision::NoMatch => Results::default(),
             Decision::Target(target) if is_chosen(&target) => {
-                self.cancel_target(recall, &target, selection).await?
+                self.cancel_target(recall, &target, selection.timers, selection.deadline).await?
             }
             Decision::Ambiguous if chosen.is_none() => undecided(AMBIGUOUS),
             Decision::Ambiguous | Decision::Target(_) => undecided(CHANGED),
         };
+        selection.target.report(&mut results);
         Ok(Recalled::new(results, if_empty))
     }
 
@@ -82,7 +83,8 @@ impl TimerService {
         &self,
         recall: &Recall,
         target: &RecallCandidate,
-        Selection { mut timers, deadline }: Selection,
+        mut timers: Vec<Timer>,
+        deadline: Instant,
     ) -> Result<Results, LookupError> {
         match target.fit {
             Fit::Other | Fit::Unknown => {
@@ -156,8 +158,7 @@ impl TimerService {
 }
 
 fn undecided(why: &str) -> Results {
-    let result = MessageResult { why: Some(why.to_owned()), ..MessageResult::default() };
-    Results { messages: vec![result], ..Results::default() }
+    Results::without_id(Outcome::Undecided, Some(why.to_owned()))
 }
 
 /// Whether `timer` may be the message `sent`, transferred back from a proxy that rescheduled it.

@@ -27,10 +27,10 @@ impl Default for RecentChanges {
 }
 
 impl RecentChanges {
-    pub(super) fn record(&self, key_hashes: &[u64], now: Duration) {
+    pub(crate) fn record(&self, key_hashes: impl IntoIterator<Item = u64>, now: Duration) {
         for hash in key_hashes {
             let mut state = self.0.lock();
-            let latest = state.by_key_hash.get_or_insert_mut(*hash, || now);
+            let latest = state.by_key_hash.get_or_insert_mut(hash, || now);
             *latest = now.max(*latest);
             if state.by_key_hash.len() > MAX_KEYS {
                 let oldest = state.by_key_hash.pop_lru().map(|(_, time)| time);
@@ -56,13 +56,13 @@ mod tests {
     #[test]
     fn a_forgotten_change_counts_for_every_key() {
         let changes = RecentChanges::default();
-        changes.record(&[1], 5 * SECOND);
+        changes.record([1], 5 * SECOND);
         assert!(changes.may_include(&[0, 1], 5 * SECOND));
         assert!(!changes.may_include(&[0, 1], 6 * SECOND));
         assert!(!changes.may_include(&[0], Duration::ZERO));
 
         let others: Vec<_> = (2..).take(MAX_KEYS).collect();
-        changes.record(&others, 9 * SECOND);
+        changes.record(others, 9 * SECOND);
         assert!(changes.may_include(&[0], 5 * SECOND));
         assert!(!changes.may_include(&[0, 1], 6 * SECOND));
     }

@@ -13,6 +13,7 @@ use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::timer::{Timer, TimerState};
+use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
@@ -28,9 +29,6 @@ const OPERATIONS_PER_YIELD: usize = 500;
 const PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
 /// How much longer a lookup waits before it fails.
 const SECOND_PROBE_TIMEOUT: RequestTimeout = RequestTimeout::from_secs(3);
-const TIMED_OUT: &str = "a delivery is in flight, or the disk is busy";
-const UNCONFIRMED: &str =
-    "this proxy has withdrawn it, but a takeover can undo that until the journal has the cancel";
 /// Each unconfirmed cancel uses about 1 KiB of memory. Beyond this limit, cancels have no effect
 /// until the journal is writable.
 const MAX_UNCONFIRMED_CANCELS: usize = 200_000;
@@ -87,7 +85,7 @@ impl TimerService {
                 Ok(true) => timer.state = TimerState::Held,
                 Ok(false) => timer.state = self.blocked_state(timer).unwrap_or(TimerState::Ended),
                 // The records of a failed store stay visible, with the cause.
-                Err(err) => timer.state = TimerState::Unknown(err.to_string()),
+                Err(err) => timer.state = rejected(err),
             }
             if timer.state == TimerState::Ended {
                 ended.push(timer);
@@ -97,32 +95,13 @@ impl TimerService {
     }
 
     /// Applies the operation to every timer that may be held, and sets its state.
-    pub(crate) async fn apply(
+    pub(super) async fn apply(
         &self,
         timers: &mut [Timer],
         operation: Operation,
         deadline: Instant,
     ) {
-        self.apply_to(timers.iter_mut().collect(), operation, deadline).await;
-    }
-
-    pub(super) async fn apply_to(
-        &self,
-        mut timers: Vec<&mut Timer>,
-        operation: Operation,
-        deadline: Instant,
-    ) {
-        let open = timers.iter_mut().map(|it| &mut **it).collect();
-        self.repeat_attempts(open, operation, deadline).await;
-        self.mark_unreplicated(&mut timers);
-    }
-
-    async fn repeat_attempts(
-        &self,
-        mut open: Vec<&mut Timer>,
-        operation: Operation,
-        deadline: Instant,
-    ) {
+        let mut open: Vec<_> = timers.iter_mut().collect();
         let mut selected = self.selected_ids(&open).filter(|_| operation != Operation::Inspect);
         self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
@@ -140,7 +119,7 @@ impl TimerService {
                 ended
                     .into_iter()
                     .filter(|it| it.state == TimerState::Ended)
-                    .for_each(|it| it.state = TimerState::Unknown(err.to_string()));
+                    .for_each(|it| it.state = TimerState::Unknown(err.clone().into()));
             }
             self.follow_reassignments(&mut open, &mut selected, deadline).await;
             open.retain(|it| it.state == TimerState::Changing);
@@ -152,6 +131,7 @@ impl TimerService {
             }
             sleep(RETRY_INTERVAL).await;
         }
+        self.check_after_change(timers);
     }
 
     /// The state of a message that no operation may touch at the moment.
@@ -169,7 +149,7 @@ impl TimerService {
     fn unconfirmed_state(&self, timer: &Timer) -> Option<TimerState> {
         let record = timer.record.as_ref().filter(|_| self.store.is_unconfirmed(timer.local_id))?;
         let cause = self.store.begin_change(&record.held).err()?;
-        Some(TimerState::Unknown(format!("{UNCONFIRMED}; {cause}")))
+        Some(TimerState::Unknown(Undecided::Unconfirmed(cause)))
     }
 
     /// Runs the operation once. Sets [`TimerState::Ended`] if the record was not pending.
@@ -195,8 +175,8 @@ impl TimerService {
                             self.blocked_state(timer).unwrap_or(TimerState::Ended)
                         }
                         Ok(Ok(state)) => state,
-                        Ok(Err(err)) => TimerState::Unknown(err.to_string()),
-                        Err(_) => TimerState::Unknown(TIMED_OUT.to_owned()),
+                        Ok(Err(err)) => rejected(err),
+                        Err(_) => TimerState::Unknown(Undecided::TimedOut),
                     };
                 });
                 if started.len().is_multiple_of(OPERATIONS_PER_YIELD) {
@@ -230,7 +210,7 @@ impl TimerService {
         };
         let confirmation = match change {
             Ok(confirmation) => confirmation,
-            Err(cause) => return ready(Ok(TimerState::Unknown(cause))).boxed(),
+            Err(cause) => return ready(Ok(rejected(cause))).boxed(),
         };
         let maybe_sent = self.maybe_sent_before_start(record.lsn, &record.held.hold);
         let state = |success| {
@@ -246,25 +226,18 @@ impl TimerService {
                     |is_pending| if is_pending { TimerState::Held } else { TimerState::Ended };
                 self.store.is_pending(record).map_ok(state).err_into().boxed()
             }
-            Operation::Cancel => self
-                .store
-                .cancel_found(record, maybe_sent)
-                .map_ok(state(TimerState::Cancelled))
-                .err_into()
-                .boxed(),
-            Operation::Replace(by) => self
-                .store
-                .replace_found(record, by, maybe_sent)
-                .map_ok(state(TimerState::Cancelled))
-                .err_into()
-                .boxed(),
+            Operation::Cancel | Operation::Replace(_) => {
+                let by = if let Operation::Replace(by) = operation { Some(by) } else { None };
+                let cancel = self.store.cancel_found(record, by, maybe_sent);
+                cancel.map_ok(state(TimerState::Cancelled)).err_into().boxed()
+            }
             Operation::Reschedule(due_ms) => self
                 .store
                 .reschedule_with(record.held.id, due_ms, maybe_sent)
                 .map_ok(state(TimerState::Rescheduled))
                 .and_then(async |state| match confirmation {
                     Some(confirmation) if state != TimerState::Ended => {
-                        Ok(confirmation.await.map_or_else(TimerState::Unknown, |()| state))
+                        Ok(confirmation.await.map_or_else(rejected, |()| state))
                     }
                     _ => Ok(state),
                 })
@@ -313,7 +286,7 @@ impl TimerService {
                     timer.state = TimerState::MaybeDelivered;
                 }
                 Some(CancelCause::Unconfirmed { .. }) => {
-                    timer.state = TimerState::Unknown(UNCONFIRMED.to_owned());
+                    timer.state = TimerState::Unknown(Undecided::Unconfirmed("retry".into()));
                 }
                 _ => {}
             }
@@ -357,7 +330,7 @@ impl TimerService {
             Ok(records) => records,
             Err(err) => {
                 for timer in gone {
-                    timer.state = TimerState::Unknown(err.to_string());
+                    timer.state = TimerState::Unknown(err.clone().into());
                 }
                 return;
             }
@@ -399,9 +372,13 @@ impl TimerService {
     }
 }
 
+fn rejected(cause: impl ToString) -> TimerState {
+    TimerState::Unknown(Undecided::Rejected(cause.to_string()))
+}
+
 /// Whether the state is unknown for another reason than an unconfirmed cancel.
 fn is_unexplained(timer: &Timer) -> bool {
-    matches!(&timer.state, TimerState::Unknown(cause) if !cause.starts_with(UNCONFIRMED))
+    matches!(&timer.state, TimerState::Unknown(cause) if !matches!(cause, Undecided::Unconfirmed(_)))
 }
 
 /// Bounds a lookup by a deadline. Not an `async fn`, whose future would store `lookup` twice.

@@ -1,22 +1,40 @@
 //! Turns the states of messages after a cancel or reschedule into the outcomes that users get.
 
-use std::ops::Range;
-
 use super::TimerService;
+use super::resolve::Operation;
+use super::target::{Coverage, Target};
 use super::timer::{Timer, TimerState};
 use crate::api::changes::{MessageResult, Outcome, Results, Transferred};
-use crate::clock::EpochMs;
+use crate::api::copies::SendIdentity;
 use crate::remoting::message_id;
-use crate::store::LookupError;
 
 impl TimerService {
-    pub(super) fn results<'a>(&self, timers: impl IntoIterator<Item = &'a Timer>) -> Results {
+    /// The results of a change. They are undecided if the target may have further messages.
+    pub(super) fn results_of<'a>(
+        &self,
+        operation: Operation,
+        target: &Target,
+        timers: impl IntoIterator<Item = &'a Timer>,
+    ) -> Results {
         let mut results = Results::default();
-        timers.into_iter().for_each(|timer| self.add_result(timer, &mut results));
+        for timer in timers {
+            // Such a selection does not include the copies, so a second round needs their identity.
+            let is_original =
+                timer.has_id(target.id) || matches!(target.coverage, Coverage::Topic(_));
+            let new_due_ms =
+                operation.new_due_ms().filter(|_| timer.state == TimerState::Rescheduled);
+            let send = is_original.then(|| SendIdentity { new_due_ms, ..timer.send_identity() });
+            self.add_result(timer, send, &mut results);
+        }
+        target.report(&mut results);
         results
     }
 
-    pub(super) fn add_result(&self, timer: &Timer, results: &mut Results) {
+    pub(super) fn results<'a>(&self, timers: impl IntoIterator<Item = &'a Timer>) -> Results {
+        self.results_of(Operation::Inspect, &Target::default(), timers)
+    }
+
+    fn add_result(&self, timer: &Timer, send: Option<SendIdentity>, results: &mut Results) {
         let id = message_id::short(timer.id.0);
         let outcome = match &timer.state {
             TimerState::Cancelled if timer.unreplicated.is_some() => Outcome::Undecided,
@@ -41,9 +59,9 @@ impl TimerService {
                 return;
             }
         };
-        // A bulk cancel has one list per name, nearly always with one entry.
+        // A bulk cancel has one list per line, nearly always with one entry.
         results.messages.reserve_exact(usize::from(results.messages.is_empty()));
-        let mut result = MessageResult {
+        results.messages.push(MessageResult {
             id,
             outcome,
             at: timer.ended_at(),
@@ -51,36 +69,8 @@ impl TimerService {
             why: timer.explanation(),
             accepted_ms: Some(timer.accepted_ms),
             forgotten: timer.state == TimerState::Ended,
+            send: send.map(Box::new),
             ..MessageResult::default()
-        };
-        if !self.store.set_aside_slots().is_empty()
-            && let Some(copies) = self.result_for_set_aside(&timer.send_identity().copy_due_times())
-        {
-            result.include_copy(&copies);
-        }
-        results.messages.push(result);
-    }
-
-    /// Returns an undecided result if a slot with these due times is set aside. Lookups miss its
-    /// messages, but they will be delivered if the slot is restored.
-    pub(super) fn result_for_set_aside(&self, due_ms: &Range<EpochMs>) -> Option<MessageResult> {
-        self.store.check_none_set_aside(due_ms).err().map(undecided_matches)
-    }
-}
-
-/// Adds an undecided result if `check` failed and there is none yet. It represents matches that a
-/// lookup may miss, such as messages with an unconfirmed cancel.
-pub(super) fn add_unconfirmed(results: &mut Results, check: Result<(), LookupError>) {
-    if results.messages.iter().all(|it| it.outcome != Outcome::Undecided) {
-        results.messages.extend(check.err().map(undecided_matches));
-    }
-}
-
-fn undecided_matches(cause: LookupError) -> MessageResult {
-    MessageResult {
-        outcome: Outcome::Undecided,
-        why: Some(format!("further messages may match: {cause}")),
-        accepted_ms: Some(0),
-        ..MessageResult::default()
+        });
     }
 }

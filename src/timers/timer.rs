@@ -1,5 +1,6 @@
 //! A message and its state at this proxy.
 
+use super::undecided::Undecided;
 use crate::clock::EpochMs;
 use crate::store::{Completion, Found, HistoryRecord, TimerId};
 
@@ -21,7 +22,7 @@ pub(crate) enum TimerState {
     /// Another request is cancelling, rescheduling or transferring it.
     Changing,
     /// The store could not determine the state, for this reason.
-    Unknown(String),
+    Unknown(Undecided),
 }
 
 impl TimerState {
@@ -56,7 +57,7 @@ impl TimerState {
             Self::Ended => "it was delivered, cancelled or transferred; the history entry has expired or was lost in a crash".into(),
             Self::InDoubt(to) => format!("in doubt: {to} has not confirmed its transfer; see the handoff command"),
             Self::Changing => "another request is changing or transferring it".into(),
-            Self::Unknown(cause) => cause.clone(),
+            Self::Unknown(cause) => cause.to_string(),
         })
     }
 }
@@ -76,7 +77,7 @@ pub(crate) struct Timer {
     /// Computed only when needed to recognize copies, because `record` omits the body.
     pub(super) content_hash: Option<u64>,
     /// Why a [`TimerState::Cancelled`] must not be confirmed yet.
-    pub(crate) unreplicated: Option<Box<str>>,
+    pub(crate) unreplicated: Option<Box<Undecided>>,
 }
 
 impl From<Found> for Timer {
@@ -133,6 +134,10 @@ impl Timer {
             self.state = TimerState::of(&history);
             self.history = Some(Box::new(history));
         }
+    }
+
+    pub(super) fn has_id(&self, id: Option<TimerId>) -> bool {
+        id.is_some_and(|id| [self.id, self.local_id].contains(&id))
     }
 
     /// Whether another proxy may report on the same message.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use crate::store::KeyRequest;
 use crate::store::{Found, HistoryRecord};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum TopicScope {
+    #[default]
     All,
     Only(Arc<[String]>),
 }

@@ -223,8 +223,7 @@ async fn is_known(
 async fn is_key(api: &AdminServices, call: &mut ApiCall, topic: Option<&str>, key: &str) -> bool {
     let query = KeyQuery { topic: topic.map(Into::into), key: key.into(), tag: None, body: None };
     let by_key = Request::get(path::TIMERS).query(&query);
-    let scope = call.scope.clone();
-    let selector = Selector::Key { topic: query.topic, key: query.key, tag: None, scope };
+    let selector = Selector::key(query.topic, query.key, None, call.scope.clone());
     let found = call.peers.gather(&by_key, find_local(api, &selector, false)).await;
     !found.bodies.is_empty()
 }

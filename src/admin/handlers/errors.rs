@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 
 use crate::api::problem::Problem;
 use crate::store::LookupError;
-use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError};
+use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, Undecided};
 use crate::transfer::TransferError;
 
 impl From<LookupError> for Problem {
@@ -28,9 +28,11 @@ impl From<LookupError> for Problem {
 impl From<TimerError> for Problem {
     fn from(err: TimerError) -> Self {
         let status = match err {
-            TimerError::Lookup(err) => return err.into(),
+            TimerError::Lookup(err) | TimerError::Undecided(Undecided::Lookup(err)) => {
+                return err.into();
+            }
             TimerError::Unconfirmed(preview) => return preview.into(),
-            TimerError::CommitPending => StatusCode::SERVICE_UNAVAILABLE,
+            TimerError::Undecided(_) => StatusCode::SERVICE_UNAVAILABLE,
             TimerError::NotFound => StatusCode::NOT_FOUND,
             TimerError::KeyWithoutTopic(_) => StatusCode::BAD_REQUEST,
             TimerError::AmbiguousId | TimerError::UnexpectedCount(_) => StatusCode::CONFLICT,

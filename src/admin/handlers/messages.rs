@@ -34,7 +34,7 @@ pub(super) fn by_key(
              write + as %2B)";
         return Err(Problem::of("key", cause));
     }
-    Ok(Selector::Key { topic, key, tag, scope: call.scope.clone() })
+    Ok(Selector::key(topic, key, tag, call.scope.clone()))
 }
 
 pub(super) fn by_schedule_name(
@@ -51,7 +51,7 @@ pub(super) fn by_id(api: &AdminServices, name: &str, call: &ApiCall) -> Result<S
         return Err(Problem::of("id", "is empty"));
     }
     let selector = api.timers.selector(name, call.is_forwarded(), call.scope.clone());
-    if let Selector::Name { topic: Some(topic), .. } = &selector {
+    if let Some(topic) = &selector.topic {
         call.check_topic(topic)?;
     }
     Ok(selector)

@@ -36,7 +36,6 @@ use prometheus_client::metrics::counter::Counter;
 use self::file_filters::{FileFilters, history_path, list_files};
 use self::files::HistoryFiles;
 pub(crate) use self::files::{HistoryGap, verify};
-use self::identity::ANY_TOPIC;
 pub use self::identity::Identity;
 pub(crate) use self::labels::{EncodedLabels, TagReader};
 use self::record::HistoryBlock;
@@ -137,19 +136,6 @@ impl HistoryQuery {
     /// Also matches `key` as a unique key or as a message key in `topic`.
     pub(crate) fn or_key(mut self, topic: Option<&[u8]>, key: &[u8]) -> Self {
         self.keys.extend(Self::hashes_of(topic, key));
-        self
-    }
-
-    /// Also matches the messages that have this local or original id.
-    pub(crate) fn or_id(mut self, id: TimerId) -> Self {
-        self.ids.insert(id);
-        self.keys.insert(id.0);
-        self
-    }
-
-    /// Also matches a message key in any topic. Records from early releases lack this hash.
-    pub(crate) fn or_key_in_any_topic(mut self, word: &[u8]) -> Self {
-        self.keys.insert(key_hash(ANY_TOPIC, word));
         self
     }
 

@@ -261,9 +261,6 @@ fn a_slot_without_completions_or_cancel_records_is_set_aside_until_restored_or_r
             let listed = block_on(fixture.store.list(&Filter::default(), None, 9)).unwrap();
             assert_eq!(listed.iter().map(|it| it.held.id).collect::<Vec<_>>(), [store.rescheduled]);
             assert_eq!(fixture.store.check_none_set_aside(&(NOW + DAY..i64::MAX)), Ok(()));
-            let unknown = KeyQuery::any_key(Some(b"T"), b"unknown");
-            let find = || block_on(fixture.store.find_candidates(&unknown, 9, Duration::MAX));
-            wait_until("an error", || matches!(find(), Err(LookupError::Io(_))));
             let err = fixture.store.check_none_set_aside(&(NOW..NOW + DAY)).unwrap_err();
             assert!(err.to_string().contains("0000000001.release"), "{err}");
             fixture.close();

@@ -69,7 +69,7 @@ fn finds_completions_by_id_and_by_key() {
         assert_eq!(by_key(None, b"order-2", 9), []);
         let in_any_topic = |word: &[u8]| {
             let records = block_on(
-                fixture.store.query_history(HistoryQuery::default().or_key_in_any_topic(word), 9),
+                fixture.store.query_history(HistoryQuery::new([], [key_hash(b"", word)]), 9),
             )
             .unwrap();
             records.into_iter().map(|record| Ending::from(record.ending)).collect::<Vec<_>>()

@@ -31,14 +31,14 @@ impl UsedKey {
         let ids: Vec<_> = delays.map(|it| fixture.hold(hold(NOW + it, b"x")).unwrap()).collect();
         fixture.flush_to_slots(COMPLETED as i64 / 3);
         let found: Vec<_> = ids.into_iter().map(|id| fixture.find(id).unwrap()).collect();
-        let cancels = found.iter().map(|found| fixture.store.cancel_found(found, false));
+        let cancels = found.iter().map(|found| fixture.store.cancel_found(found, None, false));
         block_on(try_join_all(cancels)).unwrap();
         Self { fixture, oldest }
     }
 
     fn search(&mut self, limit: usize) -> Result<Candidates, LookupError> {
         change(&mut self.fixture, &mut Vec::new(), move |store| {
-            let find = || block_on(store.find_candidates(&query(), limit, PATIENCE));
+            let find = || block_on(store.search_key(&query(), limit, PATIENCE));
             Ok(retry_until_ready(|| match find() {
                 Err(LookupError::NotReady) => Err(()),
                 result => Ok(result),
@@ -150,7 +150,7 @@ fn a_completed_record_is_examined_only_once() {
     cancel(&mut key.fixture, &mut Vec::new(), id);
     assert_eq!(key.search(10).unwrap().omitted, omitted + 1);
     // Nobody plays the dispatcher now, so a question about a completed near message would time out.
-    let again = block_on(key.fixture.store.find_candidates(&query(), 10, PATIENCE)).unwrap();
+    let again = block_on(key.fixture.store.search_key(&query(), 10, PATIENCE)).unwrap();
     assert_eq!((again.open.len(), again.omitted), (1, omitted + 1));
     key.fixture.close();
 }
@@ -207,7 +207,7 @@ fn finds_a_message_that_is_rescheduled_during_the_search() {
     let id = key.fixture.hold(hold(NOW, b"due")).unwrap();
     let mut queued = key.fixture.wait_due(1);
     let store = key.fixture.store.clone();
-    let search = std::thread::spawn(move || block_on(store.find_candidates(&query(), 9, PATIENCE)));
+    let search = std::thread::spawn(move || block_on(store.search_key(&query(), 9, PATIENCE)));
     let probe = loop {
         if let Some(Notice::Withdraw(probe)) = key.fixture.notices.blocking_recv() {
             break probe;

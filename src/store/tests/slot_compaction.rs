@@ -161,7 +161,7 @@ fn a_record_found_before_its_removal_cannot_be_cancelled_again() {
         fixture.clock.advance(Duration::from_millis(50));
         fixture.metrics.store_reclaimed_bytes.get() > 0
     });
-    assert_eq!(block_on(fixture.store.cancel_found(&stale, false)), Ok(Changed::TooLate));
+    assert_eq!(block_on(fixture.store.cancel_found(&stale, None, false)), Ok(Changed::TooLate));
     assert_eq!(fixture.store.pending(), 15);
     fixture.close();
 }

@@ -112,9 +112,13 @@ fn a_start_resumes_a_cancel_until_it_is_settled_even_without_its_message() {
         assert_eq!((fixture.store.pending(), resume(&fixture, "broker-a")), (0, 0));
         roll_the_log(&mut fixture, dir.path());
         assert!(!is_cancelled(&fixture, id));
-        let by_key = HistoryQuery::default().or_key(None, &message.unique_key);
-        assert_eq!(fixture.store.check_confirmed(&by_key), Err(LookupError::Unconfirmed));
-        assert_eq!(fixture.store.check_topic_confirmed(b"other"), Ok(()));
+        let by_key = || HistoryQuery::default().or_key(None, &message.unique_key);
+        assert!(fixture.store.has_unconfirmed_cancel(by_key));
+        assert!(
+            !fixture
+                .store
+                .has_unconfirmed_cancel(|| HistoryQuery::new([], [key_hash(b"other", b"")]))
+        );
         fixture.close();
 
         let (fixture, journal) = start(dir.path(), NOW + downtime_ms);
@@ -126,7 +130,7 @@ fn a_start_resumes_a_cancel_until_it_is_settled_even_without_its_message() {
         then(Replicated::Done);
         block_on(fixture.store.sync()).unwrap();
         assert_eq!(fixture.store.unconfirmed_cancels(), 0);
-        assert_eq!(fixture.store.check_confirmed(&by_key), Ok(()));
+        assert!(!fixture.store.has_unconfirmed_cancel(by_key));
         fixture.close();
 
         for later_ms in [downtime_ms, 7 * DAY + 12 * HOUR, 20 * DAY] {

@@ -242,7 +242,8 @@ fn an_original_id_is_found_in_the_log_in_slot_files_and_in_the_history() {
     assert_eq!(indexed.lsn.0, id.0);
     cancel(&mut fixture, &mut Vec::new(), id);
     let history =
-        block_on(fixture.store.query_history(HistoryQuery::default().or_id(original), 9)).unwrap();
+        block_on(fixture.store.query_history(HistoryQuery::new([original], [original.0]), 9))
+            .unwrap();
     assert_eq!(history[0].public_id(), original);
     fixture.close();
 }

@@ -31,7 +31,7 @@ impl SendIdentity {
         match own.outcome {
             Outcome::Undecided if !self.is_proven_copy(other) => {
                 let why = format!("{}, and was left alone; if it is one, change it too", cause());
-                Some(MessageResult { why: Some(why), ..MessageResult::default() })
+                Some(MessageResult::undecided(why))
             }
             _ if self.is_same_send(other) => Some(own),
             Outcome::Cancelled | Outcome::Rescheduled => None,

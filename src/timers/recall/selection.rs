@@ -10,18 +10,16 @@ use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::RequestedDelay;
 use crate::remoting::properties::{Properties, name};
-use crate::store::KeyRequest;
 use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
+use crate::timers::change::{RECALL_TIMEOUT, SEND_TIMEOUT};
 use crate::timers::resolve::{Operation, with_deadline};
+use crate::timers::target::{Coverage, Target};
 use crate::timers::timer::{Timer, TimerState};
 use crate::timers::{MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
-use crate::util::slowdown::RequestTimeout;
-
-/// Shorter than the clients' timeout of 3 s.
-const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
 
 /// This proxy's messages with the key of a recall.
 pub(super) struct Selection {
+    pub(super) target: Target,
     pub(super) timers: Vec<Timer>,
     pub(super) deadline: Instant,
 }
@@ -29,20 +27,26 @@ pub(super) struct Selection {
 impl TimerService {
     pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
         let deadline = Instant::now() + RECALL_TIMEOUT.get();
-        self.prepare_change_of(recall.key.as_bytes(), None).await?;
-        let request =
-            || KeyRequest::new(Some(recall.topic.as_bytes()), recall.key.as_bytes(), None);
-        let recorded = self.record_for_replaced_proxies(Operation::Cancel, || vec![request()]);
+        let mut targets = [Target::of_recall(recall)];
+        self.begin_change(&mut targets, SEND_TIMEOUT.get()).await;
+        // The choice needs every match.
+        targets[0].check()?;
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
-        recorded.await;
-        Ok(Selection { timers, deadline })
+        targets[0].coverage = Coverage::of_send(&timers);
+        // Record and check it now, because the chosen message may be at another proxy.
+        self.execute_change(Operation::Cancel, &mut targets, &mut [], deadline).await;
+        let [target] = targets;
+        if timers.iter().all(|it| it.record.is_none()) {
+            target.check()?;
+        }
+        Ok(Selection { target, timers, deadline })
     }
 
     /// Finds out the states, and the content of the messages that a decision compares.
     pub(super) async fn prepare_comparison(
         &self,
         recall: &Recall,
-        Selection { timers, deadline }: &mut Selection,
+        Selection { timers, deadline, .. }: &mut Selection,
     ) -> Result<(), LookupError> {
         self.apply(timers, Operation::Inspect, *deadline).await;
         let candidates = self.recall_candidates(recall, timers);
@@ -98,9 +102,7 @@ impl TimerService {
     async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
         let Recall { topic, key, due_ms, .. } = recall;
         let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
-        self.store.check_reachable(|| query.lookup_hashes()).await?;
-        let candidates =
-            self.store.find_candidates(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
+        let candidates = self.store.search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());
         let is_target = |it: &RecallCandidate| due_ms.is_none() || it.fit >= Fit::CurrentDue;
         let targets = timers.iter().map(|it| self.recall_candidate(recall, it)).filter(is_target);
@@ -124,13 +126,10 @@ impl TimerService {
     ) -> Result<Vec<HistoryRecord>, LookupError> {
         let with_key = || HistoryQuery::default().or_key(None, recall.key.as_bytes());
         let newest = self.store.query_history(with_key(), MAX_MESSAGES + 1).await?;
-        if newest.is_empty() && timers.is_empty() {
-            Box::pin(self.check_history_intact(with_key())).await?;
-        }
         if newest.len() <= MAX_MESSAGES {
             return Ok(newest);
         }
-        let named = recall.due_ms.map(|due_ms| SendIdentity { due_ms, ..SendIdentity::default() });
+        let named = recall.due_ms.map(SendIdentity::due_at);
         let sends: Vec<_> = timers.iter().map(Timer::send_identity).chain(named).collect();
         match SendIdentity::all_copy_due_times(&sends) {
             Some(due_ms) => {

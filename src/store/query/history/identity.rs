@@ -14,7 +14,7 @@ use crate::store::message::{Held, TimerId};
 use crate::store::message_key::MessageKey;
 
 /// Stands for any topic in key hashes. No real topic is empty.
-pub(super) const ANY_TOPIC: &[u8] = b"";
+const ANY_TOPIC: &[u8] = b"";
 
 /// The id, keys and details that the history records for a message.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,0 +1,171 @@
+//! Decides whether a change may be confirmed: no matching message can have been missed, and no
+//! cancelled one can return. Every route uses these checks, and has none of its own.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::target::{Coverage, Target};
+use super::timer::{Timer, TimerState};
+use super::undecided::Undecided;
+use super::{MAX_BULK_RECORDS, TimerService};
+use crate::clock::EpochMs;
+use crate::store::{LaneKey, LookupError, LookupHashes, UnreplicatedCancels};
+use crate::util::slowdown::RequestTimeout;
+
+const HISTORY_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(500);
+
+/// The stages of a send, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SendStage {
+    /// It is being committed or checked.
+    Received,
+    /// It is in the writer's queue, or being synced.
+    Queued,
+    Stored,
+}
+
+impl TimerService {
+    /// Waits up to `max_wait` for the sends at each stage from `first` on. Checks the stages in
+    /// order, so it cannot miss a message that advances meanwhile.
+    pub(crate) async fn check_before_lookup(
+        &self,
+        targets: &mut [Target],
+        first: SendStage,
+        max_wait: Duration,
+    ) {
+        let wanted = || LookupHashes {
+            ids: targets.iter().filter_map(|it| it.id).collect(),
+            hashes: targets.iter().filter_map(|it| it.key_hash).collect(),
+        };
+        let mut unstored = HashSet::new();
+        if first <= SendStage::Queued {
+            let LookupHashes { ids, mut hashes } = wanted();
+            if first == SendStage::Received {
+                unstored.extend(self.commits.wait(&hashes, max_wait).await);
+            }
+            hashes.extend(ids.iter().map(|id| id.0));
+            unstored.extend(self.store.wait_for_holds(hashes, max_wait).await);
+        }
+        let unreachable = self.store.find_unreachable(wanted).await;
+        for target in targets {
+            if target.hashes().any(|hash| unstored.contains(&hash)) {
+                target.cause = Some(Undecided::Unstored);
+            } else if target.hashes().any(|hash| unreachable.contains(&hash)) {
+                target.cause = Some(LookupError::Unreachable.into());
+            }
+        }
+    }
+
+    /// Checks what each target's coverage requires. A cancel is unconfirmed before it is in the
+    /// history, so that is checked first.
+    pub(crate) async fn check_after_lookup(&self, targets: &mut [Target]) {
+        for target in targets.iter_mut().filter(|it| it.cause.is_none()) {
+            target.cause = self.check_store(target).err();
+        }
+        let is_unmatched =
+            |it: &&mut Target| it.cause.is_none() && it.coverage == Coverage::History;
+        let unmatched: Vec<_> = targets.iter_mut().filter(is_unmatched).collect();
+        if !unmatched.is_empty() {
+            Box::pin(self.check_history(unmatched)).await;
+        }
+        let is_matched = |it: &&mut Target| {
+            it.cause.is_none() && !matches!(it.coverage, Coverage::Pending | Coverage::History)
+        };
+        let unreplicated = self.store.unreplicated_cancels();
+        if !unreplicated.is_empty() {
+            let matched = targets.iter_mut().filter(is_matched).collect();
+            Box::pin(self.check_replicated(matched, &unreplicated)).await;
+        }
+    }
+
+    /// Marks the cancels that only a master broker has. They are final in this store, so only
+    /// their reported outcome changes.
+    pub(super) fn check_after_change(&self, timers: &mut [Timer]) {
+        let all = self.store.unreplicated_cancels();
+        for timer in timers {
+            timer.unreplicated = find_unreplicated(&all, timer).map(Box::new);
+        }
+    }
+
+    fn check_store(&self, target: &Target) -> Result<(), Undecided> {
+        self.store.check_none_set_aside(match &target.coverage {
+            Coverage::Copies(due_ms) | Coverage::Topic(due_ms) => due_ms,
+            _ => &(EpochMs::MIN..EpochMs::MAX),
+        })?;
+        match self.store.has_unconfirmed_cancel(|| Target::history_query([target].into_iter())) {
+            true => Err(Undecided::EarlierCancel),
+            false => Ok(()),
+        }
+    }
+
+    async fn check_history(&self, targets: Vec<&mut Target>) {
+        let query = Target::history_query(targets.iter().map(|it| &**it));
+        let failure = match self.store.search_history(query, usize::MAX).await {
+            Ok(found) => found.gap.map(|gap| LookupError::Io(gap.to_string())),
+            Err(err) => Some(err),
+        };
+        targets.into_iter().for_each(|it| it.cause = failure.clone().map(Undecided::Lookup));
+    }
+
+    /// Searches the history for earlier cancels that may be among `all`.
+    async fn check_replicated(&self, mut targets: Vec<&mut Target>, all: &[UnreplicatedCancels]) {
+        let lacks_history = |it: &UnreplicatedCancels| {
+            // After a takeover, the history includes the tombstones of the former owners.
+            let from_ms = if it.from_ms == EpochMs::MIN { self.now_ms() } else { it.from_ms };
+            !self.store.has_history_since(from_ms)
+        };
+        for target in &mut targets {
+            let is_unsearchable = |cancels: &&UnreplicatedCancels| match target.coverage {
+                // The history has no index of due times.
+                Coverage::Topic(_) => true,
+                Coverage::Key => lacks_history(cancels),
+                _ => false,
+            };
+            target.cause =
+                all.iter().filter(|it| !it.is_forced).find(is_unsearchable).map(cause_of);
+        }
+        targets.retain(|it| it.cause.is_none());
+        let first = all.iter().min_by_key(|it| it.from_ms);
+        let Some(first) = first.filter(|_| !targets.is_empty()) else { return };
+        let query = Target::history_query(targets.iter().map(|it| &**it)).ended_from(first.from_ms);
+        let max_wait = HISTORY_TIMEOUT.get() + Duration::from_micros(100 * targets.len() as u64);
+        let records =
+            match timeout(max_wait, self.store.search_history(query, MAX_BULK_RECORDS)).await {
+                Ok(Ok(it)) if it.gap.is_none() && it.records.len() < MAX_BULK_RECORDS => it.records,
+                _ => return targets.into_iter().for_each(|it| it.cause = Some(cause_of(first))),
+            };
+        let mut by_hash = HashMap::new();
+        for timer in records.into_iter().map(Timer::from) {
+            let Some(cause) = find_unreplicated(all, &timer) else { continue };
+            let hashes = timer.history.iter().flat_map(|it| &it.keys);
+            by_hash.extend(hashes.map(|hash| (*hash, cause.clone())));
+        }
+        for target in targets {
+            target.cause = target.hashes().find_map(|hash| by_hash.get(&hash)).cloned();
+        }
+    }
+}
+
+fn cause_of(cancels: &UnreplicatedCancels) -> Undecided {
+    Undecided::Unreplicated(cancels.cause.clone())
+}
+
+/// `None` unless the timer's cancel may be among `all`.
+fn find_unreplicated(all: &[UnreplicatedCancels], timer: &Timer) -> Option<Undecided> {
+    let may_include = |cancels: &&UnreplicatedCancels| {
+        let has_same_queue = match (&timer.record, timer.details()) {
+            (Some(record), _) => record.held.hold.lane.broker == cancels.lane_broker,
+            (None, Some(details)) if !details.broker.is_empty() => {
+                let broker = String::from_utf8_lossy(&details.broker);
+                LaneKey::split_broker(&broker).0 == LaneKey::split_broker(&cancels.lane_broker).0
+            }
+            (None, _) => true,
+        };
+        timer.state == TimerState::Cancelled
+            && has_same_queue
+            && timer.history.as_ref().is_none_or(|it| it.ending.at_ms >= cancels.from_ms)
+    };
+    all.iter().find(may_include).map(cause_of)
+}

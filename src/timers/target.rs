@@ -1,0 +1,104 @@
+//! One id or key of a request, and what is known about the messages that it may have missed.
+
+use std::ops::Range;
+
+use super::timer::Timer;
+use super::topic_scope::TopicScope;
+use super::undecided::Undecided;
+use crate::api::changes::{MessageResult, Outcome, Recall, Results};
+use crate::clock::EpochMs;
+use crate::store::{HistoryQuery, KeyRequest, TimerId, key_hash, unique_key_hash};
+
+/// The messages that a result must account for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// Every message that may still be delivered from this store.
+    #[default]
+    Pending,
+    /// Also the completed ones. This is needed to report that nothing matches.
+    History,
+    /// Every message with the key, including cancelled ones that may return.
+    Key,
+    /// The same for the copies of one send, which are due in this range.
+    Copies(Range<EpochMs>),
+    /// The same for a whole topic, within this range of due times.
+    Topic(Range<EpochMs>),
+}
+
+impl Coverage {
+    /// For the matches of an id or a unique key.
+    pub(super) fn of_send<'a>(timers: impl IntoIterator<Item = &'a Timer> + Clone) -> Self {
+        let ranges = timers.clone().into_iter().map(Timer::copy_due_times);
+        match ranges.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)) {
+            Some(due_ms) if timers.into_iter().any(|it| it.record.is_some()) => {
+                Self::Copies(due_ms)
+            }
+            Some(_) => Self::Key,
+            None => Self::History,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Target {
+    pub(super) id: Option<TimerId>,
+    pub(super) key_hash: Option<u64>,
+    /// Set if message keys match as well as unique keys.
+    pub(super) topic_key_hash: Option<u64>,
+    /// What a replaced proxy must apply when it returns.
+    pub(crate) request: Option<KeyRequest>,
+    pub(super) scope: TopicScope,
+    pub(crate) coverage: Coverage,
+    /// Only [`super::completeness`] sets it.
+    pub(super) cause: Option<Undecided>,
+}
+
+impl Target {
+    /// Without a topic, only unique keys match.
+    pub(crate) fn key(topic: Option<&[u8]>, key: &[u8]) -> Self {
+        let topic_key_hash = topic.map(|topic| key_hash(topic, key));
+        Self { topic_key_hash, ..Self::unique_key(topic, Some(unique_key_hash(key))) }
+    }
+
+    pub(super) fn unique_key(topic: Option<&[u8]>, key_hash: Option<u64>) -> Self {
+        let request = key_hash.map(|hash| KeyRequest::of_hash(topic, hash, None));
+        Self { key_hash, request, ..Self::default() }
+    }
+
+    pub(super) fn of_recall(Recall { topic, key, .. }: &Recall) -> Self {
+        Self::unique_key(Some(topic.as_bytes()), Some(unique_key_hash(key.as_bytes())))
+    }
+
+    pub(super) fn due_times(topic: &[u8], due_ms: Range<EpochMs>) -> Self {
+        // The empty key represents its topic.
+        let topic_key_hash = Some(key_hash(topic, b""));
+        Self { topic_key_hash, coverage: Coverage::Topic(due_ms), ..Self::default() }
+    }
+
+    pub(super) fn hashes(&self) -> impl Iterator<Item = u64> + use<> {
+        [self.id.map(|id| id.0), self.key_hash, self.topic_key_hash].into_iter().flatten()
+    }
+
+    pub(super) fn history_query<'a>(
+        targets: impl Iterator<Item = &'a Self> + Clone,
+    ) -> HistoryQuery {
+        HistoryQuery::new(targets.clone().filter_map(|it| it.id), targets.flat_map(Self::hashes))
+    }
+
+    /// Fails if a message may have been missed.
+    pub(crate) fn check(&self) -> Result<(), Undecided> {
+        self.cause.clone().map_or(Ok(()), Err)
+    }
+
+    /// Makes the results undecided if a message may have been missed.
+    pub(super) fn report(&self, Results { messages, .. }: &mut Results) {
+        let Some(cause) = &self.cause else { return };
+        let why = format!("further messages may match: {cause}");
+        if matches!(self.coverage, Coverage::Copies(_)) && !messages.is_empty() {
+            // A message's outcome includes its copies.
+            messages.iter_mut().for_each(|it| it.set_unconfirmed(&why));
+        } else if messages.iter().all(|it| it.outcome != Outcome::Undecided) {
+            messages.push(MessageResult { accepted_ms: Some(0), ..MessageResult::undecided(why) });
+        }
+    }
+}
