@@ -15,12 +15,9 @@ mod stamp_bound;
 mod table;
 mod transactions;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use futures_util::FutureExt;
-use futures_util::future::join;
-
-use self::rounds::RoundQueue;
+use self::rounds::{MAX_CONCURRENT_ROUNDS, RoundQueue};
 pub(crate) use self::send::{Applied, Member, NamedSend};
 use self::stamp_bound::StampBound;
 use self::table::{NameGuard, NameTable};
@@ -34,6 +31,7 @@ use crate::timers::TimerService;
 use crate::util::log_limit::LogLimiter;
 
 pub(crate) struct NameService {
+    this: Weak<Self>,
     timers: Arc<TimerService>,
     peers: Arc<Peers>,
     overrides: Arc<OverrideStore>,
@@ -49,17 +47,15 @@ pub(crate) struct NameService {
 }
 
 impl NameService {
-    /// Returns the service and its background task.
     pub(crate) fn new(
         timers: Arc<TimerService>,
         peers: Arc<Peers>,
         overrides: Arc<OverrideStore>,
         journal: Option<Arc<Journal>>,
         metrics: NameMetrics,
-    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
-        let (send_rounds, sends) = RoundQueue::new();
-        let (commit_rounds, commits) = RoundQueue::new();
-        let service = Arc::new(Self {
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             stamp_bound: StampBound::new(Arc::clone(&overrides), journal.clone()),
             timers,
             peers,
@@ -68,11 +64,9 @@ impl NameService {
             metrics,
             log: LogLimiter::default(),
             table: Arc::default(),
-            send_rounds,
-            commit_rounds,
-        });
-        let rounds = join(sends.run(Arc::clone(&service)), commits.run(Arc::clone(&service)));
-        (service, rounds.map(|_| ()))
+            send_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
+            commit_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
+        })
     }
 
     pub(crate) fn timers(&self) -> &Arc<TimerService> {

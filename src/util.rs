@@ -8,6 +8,7 @@ pub(crate) mod line_reader;
 pub mod log_limit;
 pub(crate) mod random;
 pub(crate) mod reload;
+pub(crate) mod rounds;
 pub(crate) mod slowdown;
 pub(crate) mod text;
 pub(crate) mod text_file;

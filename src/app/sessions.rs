@@ -37,14 +37,13 @@ impl AppContext {
             // The descriptor budget sets the limit, which depends on the number of brokers.
             max_connections: usize::MAX,
         };
-        let (names, name_task) = NameService::new(
+        let names = NameService::new(
             Arc::clone(&self.services.timers),
             Arc::clone(&self.services.peers),
             Arc::clone(&self.services.overrides),
             self.journal.clone(),
             self.metrics.names.clone(),
         );
-        tasks.spawn(name_task.map(Ok));
         let request_parts = LocalRequestParts {
             store: store.clone(),
             clock: Arc::clone(&self.clock),

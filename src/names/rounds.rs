@@ -1,79 +1,30 @@
 //! Runs steps at every proxy. The steps of concurrent sends share a request to each peer,
 //! and a search for floors.
 
-use std::sync::Arc;
+use std::sync::Weak;
 
+use futures_util::FutureExt;
 use hyper::Method;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
 
 use super::NameService;
 use crate::api::client::Request;
 use crate::api::names::{MAX_STEPS, NameResult, NameStep, NameSteps};
 use crate::api::{Merged, path};
 use crate::peers::Extent;
+use crate::util::rounds::Rounds;
 
 /// Several rounds keep a slow message from delaying all sends. The limit bounds peer connections.
-const MAX_CONCURRENT_ROUNDS: usize = 8;
+pub(super) const MAX_CONCURRENT_ROUNDS: usize = 8;
 /// A round takes no further send once it has this many steps.
 pub(super) const ROUND_STEPS: usize = 1_024;
-const MAX_QUEUED_SENDS: usize = 4_096;
 
 const _: () = assert!(ROUND_STEPS + crate::intercept::batch::MAX_NAMES <= MAX_STEPS);
 
 type Job = (Vec<NameStep>, oneshot::Sender<Vec<NameResult>>);
 
-pub(super) struct RoundQueue(mpsc::Sender<Job>);
-
-pub(super) struct RoundRunner(mpsc::Receiver<Job>);
-
-impl RoundQueue {
-    pub(super) fn new() -> (Self, RoundRunner) {
-        let (sender, jobs) = mpsc::channel(MAX_QUEUED_SENDS);
-        (Self(sender), RoundRunner(jobs))
-    }
-
-    async fn run(&self, steps: Vec<NameStep>) -> Vec<NameResult> {
-        let count = steps.len();
-        let (reply, results) = oneshot::channel();
-        // If the task has ended, the reply is dropped with the job.
-        drop(self.0.send((steps, reply)).await);
-        let stopping = |_| vec![NameResult::undecided("the proxy is stopping"); count];
-        results.await.unwrap_or_else(stopping)
-    }
-}
-
-impl RoundRunner {
-    pub(super) async fn run(mut self, service: Arc<NameService>) {
-        let mut rounds = JoinSet::new();
-        while let Some(first) = self.0.recv().await {
-            while rounds.try_join_next().is_some() {}
-            if rounds.len() == MAX_CONCURRENT_ROUNDS {
-                rounds.join_next().await;
-            }
-            let mut steps = Vec::new();
-            let mut replies = Vec::new();
-            let mut next = Some(first);
-            while let Some((own, reply)) = next {
-                if !reply.is_closed() {
-                    replies.push((own.len(), reply));
-                    steps.extend(own);
-                }
-                next = (steps.len() < ROUND_STEPS).then(|| self.0.try_recv().ok()).flatten();
-            }
-            if steps.is_empty() {
-                continue;
-            }
-            let service = Arc::clone(&service);
-            rounds.spawn(async move {
-                let mut results = service.run_round(steps).await.into_iter();
-                for (count, reply) in replies {
-                    drop(reply.send(results.by_ref().take(count).collect()));
-                }
-            });
-        }
-    }
-}
+/// Each job belongs to a request, whose number is limited, and each round ends in time.
+pub(super) type RoundQueue = Rounds<Job>;
 
 impl NameService {
     pub(super) async fn run_once(
@@ -82,11 +33,29 @@ impl NameService {
         steps: Vec<NameStep>,
     ) -> Vec<NameResult> {
         if steps.is_empty() {
-            Vec::new()
+            return Vec::new();
         } else if self.is_alone() && !steps.iter().any(NameStep::wants_floor) {
-            Box::pin(self.run_here(&steps)).await.results
-        } else {
-            queue.run(steps).await
+            return Box::pin(self.run_here(&steps)).await.results;
+        }
+        let count = steps.len();
+        let (reply, results) = oneshot::channel();
+        let has_room = |jobs: &[Job]| jobs.iter().map(|it| it.0.len()).sum::<usize>() < ROUND_STEPS;
+        let service = self.this.clone();
+        queue.submit((steps, reply), has_room, || |jobs| Self::run_jobs(service, jobs).boxed());
+        let stopping = |_| vec![NameResult::undecided("the proxy is stopping"); count];
+        results.await.unwrap_or_else(stopping)
+    }
+
+    async fn run_jobs(service: Weak<Self>, jobs: Vec<Job>) {
+        let (mut steps, mut replies) = (Vec::new(), Vec::new());
+        for (own, reply) in jobs.into_iter().filter(|(_, reply)| !reply.is_closed()) {
+            replies.push((own.len(), reply));
+            steps.extend(own);
+        }
+        let Some(service) = service.upgrade().filter(|_| !steps.is_empty()) else { return };
+        let mut results = service.run_round(steps).await.into_iter();
+        for (count, reply) in replies {
+            drop(reply.send(results.by_ref().take(count).collect()));
         }
     }
 

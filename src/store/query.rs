@@ -4,7 +4,6 @@
 //! A lookup only finds the record. Whether the message is still pending is known by the thread that
 //! owns it.
 
-mod batcher;
 mod bulk_lookup;
 mod completed_records;
 pub(super) mod history;
@@ -23,9 +22,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, oneshot};
+use futures_util::FutureExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use self::batcher::Batcher;
 use self::history::{History, HistoryMatches, HistoryQuery};
 use self::key_index::{KeyIndex, NotReady};
 use self::key_progress::ProgressCache;
@@ -40,8 +39,11 @@ use super::message::{Held, Lsn, TimerId};
 use super::reader::RecordFiles;
 use super::withdrawn::WithdrawnSet;
 use crate::sync::Mutex;
+use crate::util::rounds::Rounds;
 
 const MAX_CONCURRENT_LOOKUPS: usize = 8;
+const MAX_QUEUED_LOOKUPS: usize = 1_024;
+const LOOKUPS_PER_ROUND: usize = 32;
 const KEY_PROGRESS_BYTES: usize = 16 << 20;
 /// Enough for about 200,000 names that are used repeatedly.
 const NAME_PROGRESS_BYTES: usize = 64 << 20;
@@ -213,7 +215,8 @@ pub(super) struct Finder {
     pub(super) withdrawn: Arc<WithdrawnSet>,
     key_progress: Arc<ProgressCache>,
     name_progress: Arc<ProgressCache>,
-    batcher: Arc<Batcher<Self>>,
+    rounds: Arc<Rounds<(LookupJob, Option<OwnedSemaphorePermit>)>>,
+    queue_permits: Arc<Semaphore>,
     lookup_permits: Arc<Semaphore>,
     list_permits: Arc<Semaphore>,
     history_permits: Arc<Semaphore>,
@@ -233,7 +236,8 @@ impl Finder {
             withdrawn: Arc::default(),
             key_progress: Arc::new(ProgressCache::new(KEY_PROGRESS_BYTES)),
             name_progress: Arc::new(ProgressCache::new(NAME_PROGRESS_BYTES)),
-            batcher: Arc::default(),
+            rounds: Arc::new(Rounds::new(MAX_CONCURRENT_LOOKUPS)),
+            queue_permits: semaphore(MAX_QUEUED_LOOKUPS),
             lookup_permits: semaphore(MAX_CONCURRENT_LOOKUPS),
             list_permits: semaphore(1),
             history_permits: semaphore(1),
@@ -330,8 +334,22 @@ impl Finder {
                 drop(reply.send(query(finder)));
             }
         };
-        self.batcher.submit(self, LookupJob::Other(Box::new(job))).await;
+        self.submit(LookupJob::Other(Box::new(job))).await;
         result.await.unwrap_or(Err(LookupError::Busy))
+    }
+
+    /// Waking a thread costs more than a lookup in cached files, so concurrent jobs share one.
+    async fn submit(&self, job: LookupJob) {
+        // The semaphore is never closed.
+        let permit = Arc::clone(&self.queue_permits).acquire_owned().await.ok();
+        let runner = || {
+            let finder = self.clone();
+            move |jobs: Vec<_>| {
+                let jobs = jobs.into_iter().map(|(job, _)| job).collect();
+                tokio::task::spawn_blocking(move || finder.run_batch(jobs)).map(drop).boxed()
+            }
+        };
+        self.rounds.submit((job, permit), |jobs| jobs.len() < LOOKUPS_PER_ROUND, runner);
     }
 
     /// Runs `query` on the blocking pool once a lookup permit is available.

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use tokio::sync::oneshot;
 
-use super::batcher::BatchRunner;
 use super::key_index::{NotReady, SlotLocation};
 use super::log_lookup::LogCandidates;
 use super::{Finder, Found, KeyQuery, LookupError, OnCorrupt};
@@ -84,10 +83,8 @@ pub(super) enum LookupJob {
     Other(Box<dyn FnOnce(&Finder) + Send>),
 }
 
-impl BatchRunner for Finder {
-    type Job = LookupJob;
-
-    fn run_batch(&self, jobs: Vec<LookupJob>) {
+impl Finder {
+    pub(super) fn run_batch(&self, jobs: Vec<LookupJob>) {
         let mut searches = Vec::new();
         let mut replies = Vec::new();
         for job in jobs {
@@ -115,9 +112,7 @@ impl BatchRunner for Finder {
             drop(reply.send(result));
         }
     }
-}
 
-impl Finder {
     pub(in crate::store) async fn read_page_of(
         &self,
         request: PageRequest,
@@ -128,7 +123,7 @@ impl Finder {
         let (reply, attempt) = oneshot::channel();
         let job = LookupJob::Page(request, reply);
         if is_small {
-            self.batcher.submit(self, job).await;
+            self.submit(job).await;
         } else {
             let alone = |finder: &Self| {
                 finder.run_batch(vec![job]);
