@@ -6,6 +6,7 @@
 pub(crate) mod access;
 pub(crate) mod activity;
 pub(crate) mod cancel_list;
+pub(crate) mod cancel_steps;
 pub(crate) mod cancelled_keys;
 pub(crate) mod changes;
 pub(crate) mod client;
@@ -32,6 +33,7 @@ pub(crate) mod path {
     pub(crate) const TIMER: &str = "/api/v1/timers/{id}";
     pub(crate) const BULK_CANCEL: &str = "/api/v1/timers/cancel";
     pub(crate) const RECALL: &str = "/api/v1/recall";
+    pub(crate) const CANCEL_STEPS: &str = "/api/v1/cancels";
     pub(crate) const COPIES: &str = "/api/v1/copies";
     pub(crate) const CANCELLED_KEYS: &str = "/api/v1/copies/cancelled";
     pub(crate) const TRANSACTIONS: &str = "/api/v1/transactions";
@@ -136,6 +138,10 @@ pub(crate) struct Merged<T> {
 }
 
 impl<T> Merged<T> {
+    pub(crate) fn complete(body: T) -> Self {
+        Self { body, unanswered: Vec::new(), problems: Vec::new() }
+    }
+
     /// Returns the body, or an error that lists the proxies and journals that gave no result.
     pub(crate) fn into_complete(self) -> Result<T, String> {
         if !self.is_partial() {

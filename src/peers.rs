@@ -35,7 +35,7 @@ pub(crate) use self::fan_out::FanOut;
 use self::handover::Handover;
 pub(crate) use self::members::PeerMembers;
 use self::resolution::Resolution;
-pub(crate) use self::responses::Responses;
+pub(crate) use self::responses::{LOCAL, Responses};
 use self::scope::ScopeSource;
 pub(crate) use self::scope::{Extent, MissCheck, ScopeSnapshot};
 pub(crate) use self::survey::PeerSurvey;

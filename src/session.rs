@@ -13,6 +13,7 @@
 
 mod broker_port;
 mod buffer_pool;
+mod cancel;
 mod classify;
 mod compat;
 mod connection;

@@ -98,6 +98,7 @@ pub(crate) use self::query::open_files::{max_open_slot_files, open_file_limit};
 pub use self::query::scan::Filter;
 pub(crate) use self::query::scan::totals::BrokerTotals;
 pub(crate) use self::query::scan::{MessagePage, PageOrder, Scan};
+pub(crate) use self::query::sole_match::SoleMatch;
 pub(crate) use self::query::{KeyQuery, LookupError};
 pub use self::recovery::Recovery;
 pub(crate) use self::replication::{

@@ -129,6 +129,10 @@ impl<S: Sync> FromRequestParts<S> for Principal {
     }
 }
 
+/// A response extension: the entries to log instead of the request.
+#[derive(Clone)]
+pub(crate) struct AuditedSteps(pub(super) Vec<(AuditKind, AuditEntry)>);
+
 /// Middleware that authorizes a request and records it in the audit log unless it is read-only.
 pub(super) async fn authorize(
     State((auth, route)): State<(AuthState, RoutePolicy)>,
@@ -143,10 +147,7 @@ pub(super) async fn authorize(
         };
     let (mut parts, body) = request.into_parts();
     parts.extensions.insert(Principal(Arc::clone(&principal)));
-    let audit_kind = match permission {
-        Permission::Application(_) => AuditKind::Applications,
-        Permission::Read | Permission::Full => route.audit_kind,
-    };
+    let is_application = matches!(permission, Permission::Application(_));
     parts.extensions.insert(permission);
     let Some(audited) = limits.audited_bytes.filter(|_| is_change(&parts.method)) else {
         return next.run(Request::from_parts(parts, body)).await;
@@ -171,22 +172,21 @@ pub(super) async fn authorize(
             Some(fence) => fence.guard(run).await,
             None => Some(run.await),
         };
-        let response = response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
-        let entry = AuditEntry {
-            who: principal.to_string(),
-            request,
-            body: audited,
-            status: response.status().as_u16(),
-            forwarded,
-            ..AuditEntry::default()
-        };
+        let mut response =
+            response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response());
+        let status = response.status().as_u16();
         // Applications make thousands of requests a second, also with an operator's token.
-        if audit_kind == AuditKind::Operators && !route.allows_applications {
-            let AuditEntry { who, request, body, status, .. } = &entry;
+        if route.audit_kind == AuditKind::Operators && !route.allows_applications {
             // Fields are escaped, so a request cannot inject log lines.
-            tracing::info!(principal = who, request, body, status, forwarded, "admin request");
+            let (principal, body) = (&*principal, &audited);
+            tracing::info!(principal, request, body, status, forwarded, "admin request");
         }
-        auth.audit.record(audit_kind, entry);
+        let whole = AuditEntry { request, body: audited, status, ..AuditEntry::default() };
+        let steps = response.extensions_mut().remove().map(|AuditedSteps(steps)| steps);
+        for (kind, entry) in steps.unwrap_or_else(|| vec![(route.audit_kind, whole)]) {
+            let kind = if is_application { AuditKind::Applications } else { kind };
+            auth.audit.record(kind, AuditEntry { who: principal.to_string(), forwarded, ..entry });
+        }
         response
     });
     run_and_log.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())

@@ -4,6 +4,7 @@
 pub(super) mod access;
 pub(super) mod bulk_cancel;
 mod cancel_list;
+pub(super) mod cancel_steps;
 pub(super) mod changes;
 pub(super) mod compat;
 mod errors;
@@ -28,7 +29,7 @@ use crate::api::Merged;
 use crate::api::problem::Problem;
 use crate::names::NameService;
 use crate::peers::Peers;
-use crate::timers::TimerService;
+use crate::timers::{CancelRounds, TimerService};
 use crate::transfer::{EvacuatorHandle, Importer, SavedFiles};
 
 type Api = State<Arc<AdminServices>>;
@@ -36,6 +37,7 @@ type Reply<T> = Result<Json<Merged<T>>, Problem>;
 
 pub(crate) struct AdminServices {
     pub(crate) timers: Arc<TimerService>,
+    pub(crate) cancels: Arc<CancelRounds>,
     pub(crate) names: Arc<NameService>,
     pub(crate) importer: Arc<Importer>,
     pub(crate) evacuation: EvacuatorHandle,

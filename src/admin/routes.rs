@@ -12,13 +12,14 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Patch, Post, Put};
 use super::auth::{AuthState, BodyLimits, RoutePolicy, authorize};
 use super::handlers::transfer::JSON_LINES;
 use super::handlers::{
-    AdminServices, access, bulk_cancel, changes, compat, journal, messages, names, overrides,
-    peers, status, transactions, transfer,
+    AdminServices, access, bulk_cancel, cancel_steps, changes, compat, journal, messages, names,
+    overrides, peers, status, transactions, transfer,
 };
 use super::route::{Route, openapi};
 use crate::api::access::{Access, AuditLog, AuditQuery};
 use crate::api::activity::Activity;
 use crate::api::cancel_list::CancelListQuery;
+use crate::api::cancel_steps::{CancelSteps, StepResults};
 use crate::api::cancelled_keys::{CancelledKeys, CancelledKeysQuery};
 use crate::api::changes::{
     BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeByNameQuery, Changed, Recall, Recalled,
@@ -122,6 +123,12 @@ fn peer_routes() -> Vec<Route> {
             .audited_with_applications()
             .body::<Recall>()
             .returns::<Recalled>(),
+        Route::new(Post, path::CANCEL_STEPS, cancel_steps::run_steps)
+            .named("runCancelSteps", "between proxies: forward a round of cancels")
+            .audited_with_applications()
+            .for_applications()
+            .body::<CancelSteps>()
+            .returns::<StepResults>(),
         Route::new(Post, path::COPIES, changes::change_copies)
             .named("changeCopies", "between proxies: change the copies from retried sends")
             .audited_with_applications()

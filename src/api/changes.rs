@@ -208,7 +208,11 @@ impl Results {
         self.messages.iter().max_by_key(|result| result.outcome)
     }
 
-    fn extend(&mut self, other: Self) {
+    pub(crate) fn label(&mut self, proxy: &str) {
+        self.messages.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+    }
+
+    pub(crate) fn extend(&mut self, other: Self) {
         self.messages.extend(other.messages);
         self.transferred.extend(other.transferred);
         self.candidates.extend(other.candidates);
@@ -332,7 +336,7 @@ impl Merge for Changed {
     }
 
     fn label(&mut self, proxy: &str) {
-        self.results.messages.iter_mut().for_each(|it| it.proxy = Some(proxy.to_owned()));
+        self.results.label(proxy);
         self.saved = self.saved.take().map(|file| format!("{file} ({proxy})"));
     }
 }

@@ -96,7 +96,18 @@ impl App {
         }
         let audit = AuditLogger::in_dir(&settings.config.data_dir, Arc::clone(&context.clock));
         let saved_files = self.start_saved_files(context, &settings.config.data_dir);
-        Ok(AdminServices { timers, names, importer, evacuation, saved_files, status, peers, audit })
+        let cancels = Arc::clone(self.requests.cancels());
+        Ok(AdminServices {
+            timers,
+            cancels,
+            names,
+            importer,
+            evacuation,
+            saved_files,
+            status,
+            peers,
+            audit,
+        })
     }
 
     fn spawn_peer_synchronization(&mut self, context: &AppContext, guard: StartupGuard) {

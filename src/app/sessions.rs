@@ -11,6 +11,7 @@ use crate::names::NameService;
 use crate::session;
 use crate::session::local_requests::{LocalRequestParts, LocalRequests};
 use crate::store::Store;
+use crate::timers::CancelRounds;
 use crate::upstream::order::{self, OrderSettings};
 
 impl AppContext {
@@ -58,6 +59,11 @@ impl AppContext {
             stopping: self.stopping.clone(),
             timers: Arc::clone(&self.services.timers),
             names,
+            cancels: CancelRounds::new(
+                Arc::clone(&self.services.timers),
+                Arc::clone(&self.services.peers),
+                self.journal.as_ref().map(|it| it.fence().clone()).unwrap_or_default(),
+            ),
             peers: Arc::clone(&self.services.peers),
             broker_names: self.services.overrides.clone(),
         };

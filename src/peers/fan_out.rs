@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use hyper::StatusCode;
 use tokio::time::Instant;
 
 use super::addresses::label;
 use super::compat::LegacyPeers;
 use super::members::Member;
 use super::owners::Owners;
-use super::responses::{LOCAL, Responses};
+use super::responses::Responses;
 use super::scope::{Extent, ScopeSnapshot};
 use super::{Candidate, Peers};
 use crate::api::changes::{HasResults, Results};
@@ -88,31 +87,30 @@ impl FanOut {
         let own_scope = self.own_scope();
         if !self.has_peers() {
             self.scopes.clear();
-            return self.combine(own_scope, local.await, Vec::new());
+            let local = local.await;
+            return self.combine(own_scope, Vec::new()).with_local(local);
         }
         let (local, remote) = join(
             local,
             Box::pin(self.send_each(own_scope.as_ref(), |address, _| request(address))),
         )
         .await;
-        self.combine(own_scope, local, remote)
+        self.combine(own_scope, remote).with_local(local)
     }
 
     /// Call it before the local request.
-    fn own_scope(&self) -> Option<ScopeSnapshot> {
+    pub(crate) fn own_scope(&self) -> Option<ScopeSnapshot> {
         self.local.as_ref()?.scope_snapshot(self.extent?)
     }
 
     fn combine<T: Merge>(
         &mut self,
         own_scope: Option<ScopeSnapshot>,
-        local: Result<T, Problem>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
         self.scopes.extend(own_scope.map(ScopeSnapshot::finish));
         let mut all = Responses::new(self.missing_responses(), self.has_peers());
         all.unsearched = self.unsearched();
-        all.push(LOCAL.to_owned(), local);
         for (address, response) in remote {
             all.push(
                 address,
@@ -189,54 +187,24 @@ impl FanOut {
         self.follow_transfers(first, request, local).await
     }
 
-    /// Runs the first round of a change with a group-wide limit, without counting first. This works
-    /// if only one proxy has pending matches, because that proxy can check the limit alone.
-    ///
-    /// `if_none` is `request` with the condition that nothing pending matches. `prepare` finds the
-    /// local matches, and returns whether any may be pending, and the future that changes them.
-    /// `None`: the caller must count first.
-    pub(crate) async fn change_at_one_proxy<T: Merge, F: Future<Output = Result<T, Problem>>>(
-        &mut self,
-        request: &Request,
-        if_none: &Request,
-        prepare: impl Future<Output = Option<(bool, F)>>,
-    ) -> Option<Responses<T>> {
-        let own_scope = self.own_scope();
-        let (is_pending_here, local) = prepare.await?;
-        // A frozen peer could execute the change long after the response.
-        if !is_pending_here && !self.peers.as_ref()?.has_one_responsive_peer() {
-            return None;
-        }
-        let choose = |peers| if is_pending_here || peers > 1 { if_none } else { request };
-        let remote =
-            Box::pin(self.send_each(own_scope.as_ref(), |_, peers| choose(peers).clone())).await;
-        let is_decided =
-            |status: StatusCode| status.is_success() || status == StatusCode::NOT_FOUND;
-        if !remote.iter().all(|(_, response)| is_decided(response.0.status())) {
-            return None;
-        }
-        Some(self.combine(own_scope, local.await, remote))
+    /// Whether the only peer may decide on a change alone, if this proxy has no matches. A frozen
+    /// peer must not, because it could execute the change long after the response.
+    pub(crate) fn may_delegate(&self) -> bool {
+        self.peers.as_ref().is_some_and(|it| it.has_one_responsive_peer())
     }
 
-    /// The first round of a change that needs one decision for all proxies. Peers get `select`,
-    /// which changes nothing, unless there is only one and this proxy has no matches.
-    ///
-    /// `has_matches` looks for them here. The local response is empty, or its error.
-    pub(crate) async fn select_or_change<T: Merge + Default>(
+    /// Sends the peers a request that depends on a finished local search. `request` is told whether
+    /// it may delegate. The result has no local response yet.
+    pub(crate) async fn ask_after_search<T: Merge>(
         &mut self,
-        change: &Request,
-        select: &Request,
-        has_matches: impl Future<Output = Result<bool, Problem>>,
+        own_scope: Option<ScopeSnapshot>,
+        request: impl Fn(bool) -> Request,
     ) -> Responses<T> {
-        let own_scope = self.own_scope();
-        let has_matches = has_matches.await;
-        // A frozen peer could execute the change long after the response.
-        let may_delegate = matches!(has_matches, Ok(false))
-            && self.peers.as_ref().is_some_and(|it| it.has_one_responsive_peer());
-        let choose = |peers| if may_delegate && peers == 1 { change } else { select };
-        let remote =
-            Box::pin(self.send_each(own_scope.as_ref(), |_, peers| choose(peers).clone())).await;
-        self.combine(own_scope, has_matches.map(|_| T::default()), remote)
+        let may_delegate = self.may_delegate();
+        let send =
+            self.send_each(own_scope.as_ref(), |_, peers| request(may_delegate && peers == 1));
+        let remote = Box::pin(send).await;
+        self.combine(own_scope, remote)
     }
 
     /// The rest of [`Self::change`], after its first round.
@@ -372,6 +340,11 @@ impl FanOut {
                 });
             }
         }
+    }
+
+    /// Continues a request for which these peers have not responded.
+    pub(crate) fn skip(&mut self, unanswered: BTreeSet<String>) {
+        self.unanswered.extend(unanswered);
     }
 
     pub(crate) fn unanswered(&self) -> &BTreeSet<String> {

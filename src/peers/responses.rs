@@ -8,7 +8,7 @@ use crate::api::problem::{Preview, Problem};
 use crate::api::{Merge, Merged};
 
 /// The name of the proxy that received the request.
-pub(super) const LOCAL: &str = "here";
+pub(crate) const LOCAL: &str = "here";
 
 /// Responses and errors by the proxy's address, the local one first.
 pub(crate) struct Responses<T> {
@@ -28,12 +28,20 @@ impl<T: Merge> Responses<T> {
     pub(super) fn push(&mut self, proxy: String, response: Result<T, Problem>) {
         match response {
             Ok(body) => self.bodies.push((proxy, body)),
-            Err(problem) if proxy != LOCAL && is_from_earlier_release(&problem) => {
+            Err(problem) if is_from_earlier_release(&problem) => {
                 let detail = format!("runs a release without this request ({problem})");
                 self.errors.push((proxy, Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)));
             }
             Err(problem) => self.errors.push((proxy, problem)),
         }
+    }
+
+    pub(crate) fn with_local(mut self, response: Result<T, Problem>) -> Self {
+        match response {
+            Ok(body) => self.bodies.insert(0, (LOCAL.to_owned(), body)),
+            Err(problem) => self.errors.insert(0, (LOCAL.to_owned(), problem)),
+        }
+        self
     }
 
     /// Keeps only the `silent` peers in `unanswered`, and drops journals that are changing owners.

@@ -257,12 +257,7 @@ impl RequestContext {
                 }
                 return Some((Forward::DelayedHalf(half), request, reservation));
             }
-            (Ok(Some(_)), Intent::Cancel) => {
-                let fence = self.fence.clone();
-                self.respond_later(request, reservation, |requests, request, origin| async move {
-                    (fence.guard(requests.cancel(&request, &origin)).await.flatten(), None)
-                });
-            }
+            (Ok(Some(_)), Intent::Cancel) => self.cancel(request, reservation),
             (Ok(Some(admitted)), Intent::Read) => {
                 self.respond_later(request, reservation, |requests, request, origin| async move {
                     let (response, permit) = requests.lookup(&request, &origin, &admitted).await;

@@ -42,7 +42,7 @@ use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::route::BrokerId;
 use crate::shutdown::Stopping;
 use crate::store::Store;
-use crate::timers::TimerService;
+use crate::timers::{CancelRounds, TimerService};
 use crate::upstream::broker_names::BrokerNames;
 use crate::upstream::cluster::Cluster;
 use crate::upstream::cluster_binding::ClusterBinding;
@@ -120,6 +120,7 @@ pub(crate) struct LocalRequestParts {
     pub(crate) metrics: Metrics,
     pub(crate) stopping: Stopping,
     pub(crate) timers: Arc<TimerService>,
+    pub(crate) cancels: Arc<CancelRounds>,
     pub(crate) names: Arc<NameService>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) broker_names: Arc<dyn BrokerNames>,
@@ -163,6 +164,10 @@ impl LocalRequests {
 
     pub(super) fn failover(&self) -> Option<Failover> {
         self.has_peers().then(|| Failover::new(Arc::clone(&self.parts.peers)))
+    }
+
+    pub(crate) fn cancels(&self) -> &Arc<CancelRounds> {
+        &self.parts.cancels
     }
 
     pub(crate) fn names(&self) -> &Arc<NameService> {
@@ -251,7 +256,11 @@ fn ext_bytes<'a>(request: &'a Command, key: &str) -> &'a [u8] {
 }
 
 /// Builds a response with ext fields.
-fn reply_with_ext(request: &Command, code: i32, ext: &[(&'static str, &str)]) -> Command {
+pub(super) fn reply_with_ext(
+    request: &Command,
+    code: i32,
+    ext: &[(&'static str, &str)],
+) -> Command {
     let mut response = request.reply(code, None);
     for (key, value) in ext {
         let value = Bytes::copy_from_slice(value.as_bytes());

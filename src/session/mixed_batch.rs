@@ -138,7 +138,7 @@ impl RequestContext {
             // Without a history, a second cancel may no longer find the message.
             let mut applied = HashSet::new();
             for recall in cancels.into_iter().filter(|it| applied.insert(it.clone())) {
-                let Err(rejection) = requests.recall(&recall).await else { continue };
+                let Err(rejection) = requests.recall(&recall, None).await else { continue };
                 let cause = &rejection.remark;
                 if let Some(unlogged) =
                     this.shared.log.may_log("cancel", this.shared.clock.monotonic())

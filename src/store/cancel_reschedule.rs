@@ -204,6 +204,11 @@ impl Store {
         changed.map_ok(adjust)
     }
 
+    /// Announces cancels that are about to start, so that they share a sync.
+    pub(crate) fn expect_cancels(&self, count: usize) {
+        self.shared.queue.expect_cancels(count);
+    }
+
     /// Whether a record is waiting for delivery. If not, its message has completed, has a newer
     /// record, or [`Store::is_withdrawn`]. The request is queued when this returns.
     pub(crate) fn is_pending(&self, found: &Found) -> BoxFuture<'static, Result<bool, HoldError>> {

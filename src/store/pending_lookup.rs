@@ -1,6 +1,7 @@
 //! Finds the pending messages of a key, even if many completed messages have the same key.
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,7 +12,9 @@ use super::lookup_hashes::LookupHashes;
 use super::message::Lsn;
 use super::query::key_progress::KeyProgress;
 use super::query::page::{BATCHED_PAGE_RECORDS, PAGE_RECORDS, Page, PageRequest};
-use super::query::{Found, KeyQuery, LookupError, insert_latest};
+use super::query::sole_match::SoleMatch;
+use super::query::{Finder, Found, KeyQuery, LookupError, insert_latest};
+use crate::clock::EpochMs;
 
 /// The maximum number of completed records to return. Above it, a search returns none of them and
 /// caches its progress.
@@ -92,6 +95,24 @@ impl Store {
         Ok(self.without_stale(self.shared.finder.find_by_unique_key_hashes(hashes, limit).await?))
     }
 
+    /// Returns one result per query, which must have a topic and no id. The history is consulted
+    /// unless a message has always been due after `history_until_ms`.
+    pub(crate) async fn find_sole_matches(
+        &self,
+        queries: Vec<KeyQuery>,
+        history_until_ms: EpochMs,
+    ) -> Result<Vec<SoleMatch>, LookupError> {
+        // Fails until recovery has published the first checkpoint.
+        self.shared.finder.key_index.latest()?;
+        self.load_matches(|| LookupHashes::new([], queries.iter().map(|it| &it.key[..]))).await;
+        let history = Arc::clone(&self.shared.history);
+        let find = move |it: &Finder| Ok(it.find_sole_matches(queries, &history, history_until_ms));
+        let mut found = self.shared.finder.run_lookup(find).await?;
+        let is_stale = |it: &&mut _| matches!(it, SoleMatch::One(it) if !self.is_current(&it.held));
+        found.iter_mut().filter(is_stale).for_each(|it| *it = SoleMatch::Unknown);
+        Ok(found)
+    }
+
     /// Tells later searches for `query` to skip these records, which have completed.
     pub(crate) fn forget_completed(&self, query: &KeyQuery, completed: &[Lsn]) {
         if !completed.is_empty() {
@@ -117,7 +138,7 @@ impl Store {
         let first = PageRequest {
             from: progress.next,
             earlier: progress.open.clone(),
-            ..PageRequest::first(query, BATCHED_PAGE_RECORDS)
+            ..PageRequest::first(query.clone(), BATCHED_PAGE_RECORDS)
         };
         let page = within(max_wait, finder.read_page_of(first)).await?;
         let is_one_message = page.found.windows(2).all(|pair| pair[0].held.id == pair[1].held.id);
@@ -150,8 +171,11 @@ impl Search<'_> {
                 (false, false) => self.open.len().clamp(BATCHED_PAGE_RECORDS, PAGE_RECORDS),
             };
             let from = self.progress.next;
-            let next =
-                PageRequest { from, skips_completed, ..PageRequest::first(self.query, size) };
+            let next = PageRequest {
+                from,
+                skips_completed,
+                ..PageRequest::first(self.query.clone(), size)
+            };
             page = within(max_wait, self.store.shared.finder.read_page_of(next)).await?;
             may_have_newer = false;
         }

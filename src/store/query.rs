@@ -15,6 +15,7 @@ pub(super) mod open_files;
 pub(super) mod page;
 pub(super) mod scan;
 mod slot_lookup;
+pub(super) mod sole_match;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -112,7 +113,7 @@ pub(crate) struct KeyQuery {
     id: Option<TimerId>,
     /// `None` for all topics.
     topic: Option<Bytes>,
-    key: Bytes,
+    pub(super) key: Bytes,
     is_unique_key: bool,
     /// The key is the mark of a name.
     is_name: bool,
@@ -274,14 +275,15 @@ impl Finder {
         limit: usize,
     ) -> Result<Vec<Found>, LookupError> {
         let mut found = BTreeMap::new();
-        let mut request = PageRequest::first(query, limit.clamp(1, BATCHED_PAGE_RECORDS));
+        let mut request = PageRequest::first(query.clone(), limit.clamp(1, BATCHED_PAGE_RECORDS));
         loop {
             let page = self.read_page_of(request).await?;
             page.found.into_iter().for_each(|record| insert_latest(&mut found, record));
             if page.is_last || found.len() >= limit {
                 break;
             }
-            request = PageRequest { from: page.next, ..PageRequest::first(query, PAGE_RECORDS) };
+            request =
+                PageRequest { from: page.next, ..PageRequest::first(query.clone(), PAGE_RECORDS) };
         }
         let mut found = found.into_values().take(limit).collect();
         query.prefer_id(&mut found);

@@ -19,10 +19,11 @@ use super::message::{Due, Hold, Home, Lsn, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::relocated::Relocations;
 use super::queues::holds::QueuedHold;
+use super::queues::linger::Linger;
 use super::queues::to_far::FarInbox;
 use super::queues::to_wheel::WheelHandle;
 use super::queues::to_writer::{
-    CommitQueue, DurableCallback, Linger, SnapshotPurpose, WriterCommand, WriterWork,
+    CommitQueue, DurableCallback, SnapshotPurpose, WriterCommand, WriterWork,
 };
 use super::replication::{Replicator, StoredRecord};
 use crate::clock::{Clock, EpochMs};

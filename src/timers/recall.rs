@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use self::decision::{Decision, decide, shortlist};
 use self::selection::Selection;
+pub(super) use self::selection::query_of;
 use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
 use super::{TimerError, TimerService};

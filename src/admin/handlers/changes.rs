@@ -4,13 +4,15 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
+use tokio::sync::oneshot;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
 use super::{AdminServices, Api, Reply};
+use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::{
-    BulkResults, CancelRangeQuery, ChangeQuery, Changed, MessageResult, Outcome, Recall, Recalled,
-    Reschedule, Results, Time,
+    BulkResults, CancelRangeQuery, ChangeByKeyQuery, ChangeQuery, Changed, MessageResult, Outcome,
+    Recall, Recalled, Reschedule, Results, Time,
 };
 use crate::api::client::Request;
 use crate::api::copies::ChangeCopies;
@@ -161,21 +163,43 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
     {
         Box::pin(api.names.cancel_transactions(&it.topic, &[&it.name])).await?;
     }
-    if !call.peers.has_peers() {
-        return change(api, &selector, operation, expect, call).await;
-    }
     let (selector, query) = (&selector, &query);
-    if expect.is_some() {
+    if expect.is_some() && call.peers.has_peers() {
         // Do not retry across a handover: a second attempt would count fewer messages.
         return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
     let attempt = |mut call: ApiCall| async move {
+        if let Some(results) = cancel_in_round(api, operation, query, &mut call).await {
+            return finish(Merged::complete(Changed::new(MatchedBy::Key, results)), &call);
+        } else if !call.peers.has_peers() {
+            return Box::pin(change(api, selector, operation, expect, call)).await;
+        }
         match Box::pin(change_at_one_proxy(api, selector, operation, query, &mut call)).await {
             Some(changed) => finish(changed?, &call),
             None => Box::pin(count_and_change(api, selector, operation, query, call)).await,
         }
     };
     call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
+}
+
+/// `None`: the request must run alone.
+async fn cancel_in_round(
+    api: &AdminServices,
+    operation: Operation,
+    query: &ChangeQuery,
+    call: &mut ApiCall,
+) -> Option<Results> {
+    let ChangeQuery::Key(ChangeByKeyQuery { topic, key, tag: None, expect: None }) = query.clone()
+    else {
+        return None;
+    };
+    if operation != Operation::Cancel || call.is_forwarded() {
+        return None;
+    }
+    let (sender, outcome) = oneshot::channel();
+    let reply = Box::new(|_: &_, outcome| drop(sender.send(outcome)));
+    api.cancels.submit(CancelStep::Key { topic, key }, call.token.clone(), reply);
+    outcome.await.ok()?.into_results(&mut call.peers)
 }
 
 /// The limit applies to the total, so all proxies count first.
@@ -212,7 +236,7 @@ async fn count_and_change(
     finish(changed.merge()?, &call)
 }
 
-/// See [`crate::peers::FanOut::change_at_one_proxy`].
+/// If only one proxy has pending matches, it can check the limit alone. `None`: all must count first.
 async fn change_at_one_proxy(
     api: &AdminServices,
     selector: &Selector,
@@ -220,17 +244,23 @@ async fn change_at_one_proxy(
     query: &ChangeQuery,
     call: &mut ApiCall,
 ) -> Option<Result<Merged<Changed>, Problem>> {
-    let prepare = async {
-        let selection = Box::pin(api.timers.select(selector, None)).await;
-        if let Err(TimerError::UnexpectedCount(_)) = selection {
-            return None;
-        }
-        let is_pending = selection.as_ref().is_ok_and(|it| it.may_have_pending());
-        let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
-        Some((is_pending, Box::pin(execute)))
+    let scope = call.peers.own_scope();
+    let selection = api.timers.select(selector, None).await;
+    let is_pending = selection.as_ref().is_ok_and(|it| it.may_have_pending());
+    if matches!(selection, Err(TimerError::UnexpectedCount(_)))
+        || !(is_pending || call.peers.may_delegate())
+    {
+        return None;
+    }
+    let request = |may_delegate: bool| {
+        call.request.clone().query(&query.expecting((is_pending || !may_delegate).then_some(0)))
     };
-    let if_none = call.request.clone().query(&query.expecting(Some(0)));
-    let first = call.peers.change_at_one_proxy(&call.request, &if_none, prepare).await?;
+    let remote = call.peers.ask_after_search(scope, request).await;
+    if !remote.errors.iter().all(|(_, problem)| problem.is_not_found()) {
+        return None;
+    }
+    let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
+    let first = remote.with_local(execute.await);
     let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
     Some(call.peers.follow_transfers(first, &call.request, local).await)
 }

@@ -177,7 +177,9 @@ fn has_key_or_name(uri: &Uri) -> bool {
 pub(in crate::admin) fn extent_of(uri: &Uri) -> Extent {
     match uri.path() {
         path::TIMERS if has_key_or_name(uri) => Extent::Names,
-        path::RECALL | path::COPIES | path::NAMES | path::LIVE => Extent::Names,
+        path::RECALL | path::CANCEL_STEPS | path::COPIES | path::NAMES | path::LIVE => {
+            Extent::Names
+        }
         path::CANCELLED_KEYS | path::TRANSACTIONS => Extent::Cancels,
         path::TIMERS | path::PARKED => Extent::Overview,
         path::STATUS | path::TOPICS | path::BROKERS | path::FORECAST => Extent::Overview,

@@ -1,41 +1,21 @@
 //! Cancellation by clients: a recall with the handle from a send response, or a send with
 //! `TIMER_DEL_UNIQKEY`. It succeeds only if the message is certain never to be delivered.
 
-use super::{LocalRequests, RequestOrigin, ext_bytes, reply_with_ext};
+use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
+use crate::api::Merged;
 use crate::api::changes::{Recall, RecallOutcome, Recalled};
-use crate::intercept::hold::PendingResponse;
 use crate::metrics::why;
 use crate::peers::Extent;
-use crate::remoting::code::response::{ILLEGAL_OPERATION, SUCCESS, SYSTEM_BUSY};
+use crate::remoting::code::response::{ILLEGAL_OPERATION, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
 use crate::remoting::recall_handle::RecallHandle;
-use crate::remoting::send::{Send, is_send};
-use crate::store::{LookupError, TimerId};
-use crate::timers::TimerError;
+use crate::remoting::send::Send;
+use crate::store::LookupError;
+use crate::timers::{RoundOutcome, TimerError};
 
 impl LocalRequests {
-    /// Executes a recall or a cancelling send. `None`: it needs no response.
-    pub(crate) async fn cancel(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-    ) -> Option<Command> {
-        let result = match target_of(request) {
-            Ok(recall) => self.recall(&recall).await.map(|()| recall.key),
-            Err(cause) => Err(illegal(cause)),
-        };
-        let send = is_send(request).then(|| PendingResponse::of(request, origin.host, origin.port));
-        match (result, send) {
-            // Clients expect a message id, although nothing is stored.
-            (Ok(_), Some(send)) => send.answer(Ok(TimerId(0))),
-            (Ok(key), None) => Some(reply_with_ext(request, SUCCESS, &[("msgId", &key)])),
-            (Err(err), Some(send)) => send.error_response(err.code, &err.remark),
-            (Err(err), None) => Some(request.reply(err.code, Some(&err.remark))),
-        }
-    }
-
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
     pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, LookupError> {
         let Ok(Recall { topic, key, .. }) = target_of(request) else { return Ok(false) };
@@ -47,21 +27,32 @@ impl LocalRequests {
             .is_empty())
     }
 
-    /// Cancels the messages at whichever proxy holds them.
-    pub(crate) async fn recall(&self, recall: &Recall) -> Result<(), Rejection> {
+    /// Cancels the messages at whichever proxy holds them. `round` is the first attempt, if any.
+    pub(crate) async fn recall(
+        &self,
+        recall: &Recall,
+        mut round: Option<RoundOutcome>,
+    ) -> Result<(), Rejection> {
         let wait = self.parts.peers.handover_wait();
         loop {
-            match self.recall_once(recall).await {
+            match self.recall_once(recall, round.take()).await {
                 Err(it) if it.code == SYSTEM_BUSY && wait.should_repeat().await => {}
                 result => return result,
             }
         }
     }
 
-    async fn recall_once(&self, recall: &Recall) -> Result<(), Rejection> {
+    async fn recall_once(
+        &self,
+        recall: &Recall,
+        round: Option<RoundOutcome>,
+    ) -> Result<(), Rejection> {
         let undecided = |cause: String| Rejection::unavailable(format!("undecided: {cause}"));
         let mut peers = self.parts.peers.fan_out().for_messages(Extent::Names);
-        let merged = self.parts.timers.recall_everywhere(recall, &mut peers).await;
+        let merged = match round.and_then(|it| it.into_results(&mut peers)) {
+            Some(results) => Ok(Merged::complete(Recalled { results, ..Recalled::default() })),
+            None => self.parts.timers.recall_everywhere(recall, &mut peers).await,
+        };
         let mut merged =
             merged.map_err(|err| Rejection::new(SYSTEM_BUSY, why::UNAVAILABLE, err.detail))?;
         merged.body.results.finish();
@@ -92,12 +83,12 @@ impl LocalRequests {
     }
 }
 
-fn illegal(remark: impl Into<String>) -> Rejection {
+pub(crate) fn illegal(remark: impl Into<String>) -> Rejection {
     Rejection::new(ILLEGAL_OPERATION, why::ILLEGAL, remark)
 }
 
 /// Parses the target of a recall or a cancelling send.
-fn target_of(request: &Command) -> Result<Recall, String> {
+pub(crate) fn target_of(request: &Command) -> Result<Recall, String> {
     if let Some(recall) = cancel_target(request) {
         return Ok(recall);
     }

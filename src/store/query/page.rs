@@ -30,14 +30,8 @@ pub(in crate::store) struct PageRequest {
 }
 
 impl PageRequest {
-    pub(in crate::store) fn first(query: &KeyQuery, limit: usize) -> Self {
-        Self {
-            query: query.clone(),
-            from: Lsn(0),
-            limit,
-            earlier: Vec::new(),
-            skips_completed: false,
-        }
+    pub(in crate::store) fn first(query: KeyQuery, limit: usize) -> Self {
+        Self { query, from: Lsn(0), limit, earlier: Vec::new(), skips_completed: false }
     }
 
     /// The records that the request names by position. An id is the LSN of a first record.
@@ -85,31 +79,38 @@ pub(super) enum LookupJob {
 
 impl Finder {
     pub(super) fn run_batch(&self, jobs: Vec<LookupJob>) {
-        let mut searches = Vec::new();
-        let mut replies = Vec::new();
+        let (mut requests, mut replies) = (Vec::new(), Vec::new());
         for job in jobs {
             match job {
                 LookupJob::Other(run) => run(self),
                 LookupJob::Page(_, reply) if reply.is_closed() => {}
-                LookupJob::Page(request, reply) => match self.search_log(request) {
-                    Ok(search) => {
-                        searches.push(search);
-                        replies.push(reply);
-                    }
-                    Err(err) => drop(reply.send(Err(err))),
-                },
+                LookupJob::Page(request, reply) => {
+                    requests.push(request);
+                    replies.push(reply);
+                }
             }
         }
-        if searches.is_empty() {
-            return;
-        }
-        let results: Vec<_> = match self.key_index.has_caught_up() {
-            true => self.finish_pages(&searches).map(|page| page.map(Attempt::Done)).collect(),
-            false => searches.into_iter().map(|search| self.without_key_index(search)).collect(),
-        };
         // All at once, so that the runtime is woken only once.
-        for (reply, result) in replies.into_iter().zip(results) {
+        for (reply, result) in replies.into_iter().zip(self.read_pages(requests)) {
             drop(reply.send(result));
+        }
+    }
+
+    /// Returns one result per request.
+    pub(super) fn read_pages(
+        &self,
+        requests: Vec<PageRequest>,
+    ) -> Vec<Result<Attempt, LookupError>> {
+        let count = requests.len();
+        let searches: Result<Vec<_>, _> =
+            requests.into_iter().map(|it| self.search_log(it)).collect();
+        match searches {
+            Ok(searches) if count > 0 && self.key_index.has_caught_up() => {
+                self.finish_pages(&searches).map(|page| page.map(Attempt::Done)).collect()
+            }
+            Ok(searches) => searches.into_iter().map(|it| self.without_key_index(it)).collect(),
+            // The index of a segment is unreadable.
+            Err(err) => (0..count).map(|_| Err(err.clone())).collect(),
         }
     }
 

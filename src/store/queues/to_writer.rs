@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
+use super::linger::Linger;
 use crate::clock::Clock;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
@@ -96,15 +97,6 @@ pub(crate) enum SnapshotPurpose {
     TopicCounts,
 }
 
-/// How long the first hold or cancel waits for others to share its sync. Clients that got their
-/// responses together send again in quick succession; the first would always be synced alone.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Linger {
-    /// Stop waiting once this many are queued.
-    pub(crate) requests: usize,
-    pub(crate) timeout: Duration,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueuePhase {
     Recovering,
@@ -120,6 +112,8 @@ struct State {
     /// The queued work. `take_all` fills in its `holds` and `closed` fields.
     work: WriterWork,
     first_completion_at: Duration,
+    /// Replaces the usual linger until the next cancel is taken, unless holds are waiting.
+    announced: Option<Linger>,
     /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its
     /// wake condition is met.
     writer_sleeps: Option<WakeCondition>,
@@ -175,6 +169,7 @@ impl CommitQueue {
             holds: HoldQueue::new(counts),
             work: WriterWork::default(),
             first_completion_at: Duration::ZERO,
+            announced: None,
             writer_sleeps: None,
             last_take_at: Duration::ZERO,
             watchdog_idle: false,
@@ -242,6 +237,10 @@ impl CommitQueue {
     /// Writes the record with the next completion or sync.
     pub(crate) fn add_cancel_record(&self, record: CancelRecord) {
         self.lock().work.cancels.push(QueuedCancel { due: None, record });
+    }
+
+    pub(crate) fn expect_cancels(&self, count: usize) {
+        self.lock().announced = Linger::for_announced(count);
     }
 
     /// Writes cancel records and their completions, and calls `on_durable` after the sync.
@@ -396,6 +395,7 @@ impl CommitQueue {
                 let waited = self.clock.monotonic().saturating_sub(state.first_completion_at);
                 MAX_COMPLETION_DELAY.saturating_sub(waited)
             });
+            let linger = state.announced.filter(|_| state.holds.len() == 0).unwrap_or(linger);
             let enough = lingered || state.requests() >= linger.requests;
             let waiting = state.requests() > 0;
             let is_urgent = !state.work.commands.is_empty() || !state.work.rescheduled.is_empty();
@@ -490,6 +490,7 @@ impl CommitQueue {
 }
 
 fn take_all(state: &mut State, closed: bool) -> WriterWork {
+    state.announced.take_if(|_| !state.work.on_durable.is_empty());
     WriterWork { holds: state.holds.len(), closed, ..std::mem::take(&mut state.work) }
 }
 

@@ -50,13 +50,15 @@ impl TimerService {
     ) -> Result<Merged<Recalled>, Problem> {
         let change = request(recall, None)?;
         let select = request(recall, Some(&RecallStep::Select))?;
-        let mut own = None;
-        let has_matches = async {
-            own = Some(self.select_for(recall).await?).filter(|it| !it.timers.is_empty());
-            Ok(own.is_some())
+        let scope = peers.own_scope();
+        let (own, local) = match self.select_for(recall).await {
+            Ok(own) => (Some(own).filter(|it| !it.timers.is_empty()), Ok(Recalled::default())),
+            Err(err) => (None, Err(err.into())),
         };
-        let first = peers.select_or_change(&change, &select, has_matches).await;
-        let mut first: Merged<Recalled> = first.merge()?;
+        let has_none = local.is_ok() && own.is_none();
+        let choose =
+            |may_delegate| if may_delegate && has_none { change.clone() } else { select.clone() };
+        let mut first = peers.ask_after_search(scope, choose).await.with_local(local).merge()?;
         if let Some(own) = own {
             let is_alone = !first.is_partial()
                 && first.body.selected.is_empty()

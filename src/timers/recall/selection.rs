@@ -57,6 +57,11 @@ impl TimerService {
         with_deadline(*deadline, self.read_content_hashes(compared)).await
     }
 
+    /// Whether the message has what the recall says about its target.
+    pub(in crate::timers) fn is_target(&self, recall: &Recall, timer: &Timer) -> bool {
+        recall.due_ms.is_none() || self.recall_candidate(recall, timer).fit >= Fit::CurrentDue
+    }
+
     pub(super) fn recall_candidates(
         &self,
         recall: &Recall,
@@ -100,13 +105,11 @@ impl TimerService {
 
     /// Finds the messages with the recall's key. Skips history entries that cannot affect it.
     async fn with_unique_key(&self, recall: &Recall) -> Result<Vec<Timer>, LookupError> {
-        let Recall { topic, key, due_ms, .. } = recall;
-        let query = KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes());
+        let (topic, query) = (&recall.topic, query_of(recall));
         let candidates = self.store.search_key(&query, MAX_MESSAGES, RECALL_TIMEOUT.get()).await?;
         let timers = Timer::join(candidates.into_records(), Vec::new());
-        let is_target = |it: &RecallCandidate| due_ms.is_none() || it.fit >= Fit::CurrentDue;
-        let targets = timers.iter().map(|it| self.recall_candidate(recall, it)).filter(is_target);
-        let targets: Vec<_> = targets.map(|it| it.send).collect();
+        let targets = timers.iter().filter(|it| self.is_target(recall, it));
+        let targets: Vec<_> = targets.map(|it| self.recall_candidate(recall, it).send).collect();
         let mut history = if targets.is_empty() || self.has_recent_transfers() {
             self.history_of_key(recall, &timers).await?
         } else {
@@ -138,6 +141,10 @@ impl TimerService {
             None => Ok(newest),
         }
     }
+}
+
+pub(in crate::timers) fn query_of(Recall { topic, key, .. }: &Recall) -> KeyQuery {
+    KeyQuery::id_or_unique_key(None, Some(topic.as_bytes()), key.as_bytes())
 }
 
 /// How well a message fits the recall, assuming that the broker matches.

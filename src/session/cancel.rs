@@ -1,0 +1,71 @@
+//! Passes a recall or a cancelling send to a round, and responds. Only a cancel that the round has
+//! not confirmed gets a task.
+
+use std::sync::Arc;
+
+use super::context::RequestContext;
+use super::local_requests::recall::{illegal, target_of};
+use super::local_requests::reply_with_ext;
+use super::response_queue::Reservation;
+use crate::admission::Rejection;
+use crate::api::cancel_steps::CancelStep;
+use crate::api::changes::Outcome;
+use crate::intercept::hold::PendingResponse;
+use crate::remoting::code::response::SUCCESS;
+use crate::remoting::command::Command;
+use crate::remoting::send::is_send;
+use crate::store::TimerId;
+use crate::timers::RoundOutcome;
+
+impl RequestContext {
+    pub(super) fn cancel(self: &Arc<Self>, request: Command, reservation: Reservation) {
+        let (recall, requests) = match (target_of(&request), self.shared.requests.clone()) {
+            (Ok(recall), Some(requests)) if !self.fence.is_fenced() => (recall, requests),
+            (Ok(_), _) => return self.respond((None, None), reservation.permit),
+            (Err(cause), _) => {
+                return self.respond_to_cancel(&request, Err(illegal(cause)), reservation);
+            }
+        };
+        let (this, rounds) = (Arc::clone(self), Arc::clone(requests.cancels()));
+        // A graceful shutdown waits for this token.
+        let running = self.shared.tasks.token();
+        let reply = move |step: &CancelStep, outcome| {
+            let _running = running;
+            let CancelStep::Recall(recall) = step else { unreachable!("it was submitted as one") };
+            if let RoundOutcome::Done(results) = &outcome
+                && results.worst().is_some_and(|it| it.outcome == Outcome::Cancelled)
+            {
+                return this.respond_to_cancel(&request, Ok(&recall.key), reservation);
+            }
+            let recall = recall.clone();
+            Arc::clone(&this).spawn(async move {
+                match this.fence.guard(Box::pin(requests.recall(&recall, Some(outcome)))).await {
+                    Some(done) => {
+                        this.respond_to_cancel(&request, done.map(|()| &*recall.key), reservation)
+                    }
+                    None => this.respond((None, None), reservation.permit),
+                }
+            });
+        };
+        rounds.submit(CancelStep::Recall(recall), None, Box::new(reply));
+    }
+
+    /// A success has the message's unique key.
+    fn respond_to_cancel(
+        &self,
+        request: &Command,
+        result: Result<&str, Rejection>,
+        reservation: Reservation,
+    ) {
+        let send =
+            is_send(request).then(|| PendingResponse::of(request, self.host, self.port.port));
+        let response = match (result, send) {
+            // Clients expect a message id, although nothing is stored.
+            (Ok(_), Some(send)) => send.answer(Ok(TimerId(0))),
+            (Ok(key), None) => Some(reply_with_ext(request, SUCCESS, &[("msgId", key)])),
+            (Err(err), Some(send)) => send.error_response(err.code, &err.remark),
+            (Err(err), None) => Some(request.reply(err.code, Some(&err.remark))),
+        };
+        self.respond((response.filter(|_| !request.is_oneway()), None), reservation.permit);
+    }
+}

@@ -1,0 +1,167 @@
+//! Runs concurrent cancels together: one lookup, one request to each peer and one sync.
+//!
+//! A round handles the keys that have exactly one message in the group. Any other step leaves it,
+//! and its caller continues alone.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use hyper::Method;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use super::TimerService;
+use super::change::{CHANGE_TIMEOUT, RECALL_TIMEOUT};
+use super::round_steps::SelectedStep;
+use crate::api::cancel_steps::{
+    CancelStep, CancelSteps, ForwardedStep, MAX_CANCEL_STEPS, StepResults,
+};
+use crate::api::changes::Results;
+use crate::api::client::Request;
+use crate::api::path;
+use crate::net::fence::{Fence, FenceToken};
+use crate::peers::{Extent, FanOut, LOCAL, Peers, SHORT_TIMEOUT, ScopeSnapshot};
+use crate::util::rounds::Rounds;
+
+pub(crate) enum RoundOutcome {
+    /// Every proxy has contributed, and the results are not empty.
+    Done(Results),
+    /// The caller must continue alone. It need not wait for these peers again.
+    Left { unanswered: BTreeSet<String> },
+}
+
+impl RoundOutcome {
+    /// Without results, prepares `peers` for continuing alone.
+    pub(crate) fn into_results(self, peers: &mut FanOut) -> Option<Results> {
+        match self {
+            Self::Done(results) => return Some(results),
+            Self::Left { unanswered } => peers.skip(unanswered),
+        }
+        None
+    }
+}
+
+/// Must not block.
+type Reply = Box<dyn FnOnce(&CancelStep, RoundOutcome) + Send + Sync>;
+
+/// It leaves its round when it is dropped.
+struct QueuedStep {
+    step: CancelStep,
+    /// For the peers. `None`: the proxy's own token.
+    token: Option<String>,
+    reply: Option<Reply>,
+}
+
+impl QueuedStep {
+    fn reply(&mut self, outcome: RoundOutcome) {
+        if let Some(reply) = self.reply.take() {
+            reply(&self.step, outcome);
+        }
+    }
+}
+
+impl Drop for QueuedStep {
+    fn drop(&mut self) {
+        self.reply(RoundOutcome::Left { unanswered: BTreeSet::new() });
+    }
+}
+
+pub(crate) struct CancelRounds {
+    timers: Arc<TimerService>,
+    peers: Arc<Peers>,
+    fence: Fence,
+    /// Each step belongs to a running request, whose number is limited.
+    rounds: Rounds<QueuedStep>,
+}
+
+impl CancelRounds {
+    pub(crate) fn new(timers: Arc<TimerService>, peers: Arc<Peers>, fence: Fence) -> Arc<Self> {
+        Arc::new(Self { timers, peers, fence, rounds: Rounds::new(Semaphore::MAX_PERMITS) })
+    }
+
+    pub(crate) fn submit(self: &Arc<Self>, step: CancelStep, token: Option<String>, reply: Reply) {
+        let runner = || {
+            // The first step has the oldest token.
+            let (this, fence) = (Arc::clone(self), self.fence.token());
+            |steps| this.run(steps, fence).boxed()
+        };
+        let step = QueuedStep { step, token, reply: Some(reply) };
+        self.rounds.submit(step, |steps| steps.len() < MAX_CANCEL_STEPS, runner);
+    }
+
+    async fn run(self: Arc<Self>, steps: Vec<QueuedStep>, fence: FenceToken) {
+        let mut by_token: HashMap<_, Vec<_>> = HashMap::new();
+        for mut step in steps {
+            by_token.entry(step.token.take()).or_default().push(step);
+        }
+        let groups = by_token.into_iter().map(|(token, steps)| self.run_group(token, steps));
+        fence.guard(join_all(groups)).await;
+    }
+
+    async fn run_group(&self, token: Option<String>, steps: Vec<QueuedStep>) {
+        let started = Instant::now();
+        let token = token.or_else(|| self.peers.own_token());
+        let mut peers =
+            FanOut::new(&self.peers, token, SHORT_TIMEOUT.get()).for_messages(Extent::Names);
+        let scope = peers.own_scope();
+        let selected = self.timers.select_steps(steps.iter().map(|it| &it.step).collect()).await;
+        let mut steps =
+            Vec::from_iter(steps.into_iter().zip(selected).filter_map(|(step, own)| {
+                Some((step, own.filter(|it| it.timer.is_some() || peers.may_delegate())?))
+            }));
+        if steps.is_empty() {
+            return;
+        }
+        let remote = ask_peers(&mut peers, scope, &steps).await;
+        let local =
+            steps.iter().zip(&remote).filter(|((_, own), it)| own.timer.is_some() && it.is_some());
+        self.timers.store.expect_cancels(local.count());
+        let finish = async |((step, own), remote): (&mut (QueuedStep, _), _)| {
+            let deadline = match step.step {
+                CancelStep::Recall(_) => started + RECALL_TIMEOUT.get(),
+                CancelStep::Key { .. } => Instant::now() + CHANGE_TIMEOUT.get(),
+            };
+            step.reply(match self.add_local(own, remote, deadline).await {
+                Some(results) => RoundOutcome::Done(results),
+                None => RoundOutcome::Left { unanswered: peers.unanswered().clone() },
+            });
+        };
+        join_all(steps.iter_mut().zip(remote).map(finish)).await;
+    }
+
+    async fn add_local(
+        &self,
+        own: &mut SelectedStep,
+        remote: Option<Results>,
+        deadline: Instant,
+    ) -> Option<Results> {
+        let remote = remote?;
+        let mut results = self.timers.cancel_step(own, deadline).await?;
+        if self.peers.is_enabled() {
+            results.label(LOCAL);
+        }
+        results.extend(remote);
+        results.messages.iter().any(|it| !it.id.is_empty()).then_some(results)
+    }
+}
+
+/// The peers' results for each step. Peers of earlier releases give none.
+async fn ask_peers(
+    peers: &mut FanOut,
+    scope: Option<ScopeSnapshot>,
+    steps: &[(QueuedStep, SelectedStep)],
+) -> Vec<Option<Results>> {
+    let request = |may_delegate: bool| {
+        let steps = steps.iter().map(|(queued, own)| ForwardedStep {
+            step: queued.step.clone(),
+            may_cancel: may_delegate && own.timer.is_none(),
+        });
+        Request::new(Method::POST, path::CANCEL_STEPS).json(&CancelSteps { steps: steps.collect() })
+    };
+    let responses = peers.ask_after_search(scope, request).await;
+    let is_complete = responses.errors.is_empty() && responses.unanswered.is_empty();
+    let empty = StepResults(vec![is_complete.then(Results::default); steps.len()]);
+    responses.with_local(Ok(empty)).merge().map(|it| it.body.0).unwrap_or_default()
+}
