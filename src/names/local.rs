@@ -7,14 +7,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::floors::Floor;
-use super::table::NameGuard;
+use super::table::{NameGuard, hash_of};
 use crate::api::names::{
     NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
     TopicAndName,
 };
 use crate::clock::since_boot;
 use crate::dispatch::overrides::explain_name_target;
-use crate::intercept::schedule::name_hash;
 use crate::remoting::message_id;
 use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
 use crate::timers::{
@@ -61,9 +60,8 @@ impl NameService {
         of: &TopicAndName,
         search: NameSearch,
     ) -> (NameResult, Matches) {
-        let hash = || name_hash(&of.name, of.topic.as_bytes());
         if search.awaits_commits
-            && !self.timers.commits.wait(&[hash()], SEND_TIMEOUT.get()).await.is_empty()
+            && !self.timers.commits.wait(&[hash_of(of)], SEND_TIMEOUT.get()).await.is_empty()
         {
             return (
                 NameResult { has_open_commit: true, ..NameResult::default() },

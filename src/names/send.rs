@@ -8,15 +8,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::NameService;
 use super::local::{Matches, replacement_of};
-use super::stamp_bound::is_in_future;
-use super::table::{NameGuard, Progress, Stamper};
+use super::table::{NameGuard, Progress, Stamper, hash_of};
 use super::transactions::floor_until_ms;
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
 };
 use crate::clock::EpochMs;
-use crate::intercept::schedule::name_hash;
 use crate::remoting::code::response::SLAVE_NOT_AVAILABLE;
 use crate::store::{Hold, Lsn, Outcome, TimerId};
 use crate::timers::CHANGE_TIMEOUT;
@@ -44,8 +42,6 @@ pub(crate) struct NamedSend {
     members: Vec<Member>,
     /// Sorted by name.
     names: Vec<NameGuard>,
-    /// The [`NameGuard::floor`] of each name when the request arrived.
-    floors: Vec<Stamp>,
     arrival_ms: EpochMs,
     earlier: Vec<Arc<Progress>>,
     progress: Arc<Progress>,
@@ -110,20 +106,6 @@ impl Member {
 }
 
 impl NamedSend {
-    /// Fails if a peer has applied a later request of a name while this one waited for admission.
-    /// Later requests at this proxy, which has the id `store`, wait for their turn instead.
-    fn check_not_overtaken(&self, store: u64) -> Result<(), String> {
-        let is_overtaken = |(name, before): (&NameGuard, &Stamp)| {
-            let stamp = name.floor();
-            let is_later = is_in_future(stamp.time, self.arrival_ms);
-            stamp != *before && stamp.store != store && is_later
-        };
-        match self.names.iter().zip(&self.floors).any(is_overtaken) {
-            true => Err("another proxy has applied a later request with this name".to_owned()),
-            false => Ok(()),
-        }
-    }
-
     /// A `keep` must not replace a message that an incomplete search has missed.
     fn check_keeps(&self, found: &[NameResult]) -> Result<(), String> {
         for (name, found) in self.names.iter().zip(found) {
@@ -198,7 +180,7 @@ impl NamedSend {
                 withdrawal.latest_due_ms = plan.latest_due_ms;
                 if cause == WithdrawalCause::Cancel {
                     // A stalled attempt has another unique key if the message was built again.
-                    withdrawal.key_hashes.push(name_hash(&name.of.name, name.of.topic.as_bytes()));
+                    withdrawal.key_hashes.push(hash_of(&name.of));
                     withdrawal.floor_until_ms = Some(floor_until_ms(self.arrival_ms, found));
                 }
                 let action = NameAction::Withdraw(withdrawal);
@@ -251,7 +233,6 @@ impl NameService {
         NamedSend {
             broker: broker.to_owned(),
             members: Vec::new(),
-            floors: names.iter().map(NameGuard::floor).collect(),
             arrival_ms: self.timers.now_ms(),
             names,
             earlier,
@@ -269,14 +250,12 @@ impl NameService {
         submit: impl FnOnce(Vec<Hold>) -> F,
     ) -> Result<Applied, String> {
         let store = self.timers.store.store_id();
-        send.check_not_overtaken(store)?;
         send.members = members;
         let deadline = send.started + SUBMIT_TIMEOUT.get();
         let has_keep = send.members.iter().any(|member| matches!(member, Member::Keep(..)));
         let search =
             NameSearch { wants_survivor: has_keep, awaits_commits: has_keep, ..<_>::default() };
-        let search = timeout_at(deadline, self.search(&send, search)).await;
-        let (found, records) = search.map_err(|_| TIMED_OUT)??;
+        let (found, records) = self.search(&send, search).await?;
         self.check_may_submit(&send.broker, deadline)?;
         let planned = self.table.stamp(send.arrival_ms, store, |stamper| {
             let mut plan = send.plan(&found, stamper)?;
@@ -327,10 +306,9 @@ impl NameService {
     /// Issues the stamp of a half message. It exceeds the name's floors, whatever the clocks say.
     pub(crate) async fn stamp_half_message(&self, send: NamedSend) -> Result<Stamp, String> {
         let store = self.timers.store.store_id();
-        send.check_not_overtaken(store)?;
         let search = self.search(&send, NameSearch { wants_floor: true, ..NameSearch::default() });
         let deadline = send.started + SUBMIT_TIMEOUT.get();
-        let (found, _) = timeout_at(deadline, search).await.map_err(|_| TIMED_OUT)??;
+        let (found, _) = search.await?;
         let ([name], [found]) = (&send.names[..], &found[..]) else {
             unreachable!("a half message has one name");
         };
@@ -351,16 +329,20 @@ impl NameService {
         send: &NamedSend,
         search: NameSearch,
     ) -> Result<(Vec<NameResult>, Option<Matches>), String> {
-        // A `keep` must not return a message that an earlier send is about to withdraw.
-        for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
-            earlier.finished.wait().await;
-        }
-        let wait_for_turn = async {
-            for earlier in &send.earlier {
-                earlier.submitted.wait().await;
+        let find = async {
+            // A `keep` must not return a message that an earlier send is about to withdraw.
+            for earlier in send.earlier.iter().filter(|_| search.wants_survivor) {
+                earlier.finished.wait().await;
             }
+            let wait_for_turn = async {
+                for earlier in &send.earlier {
+                    earlier.submitted.wait().await;
+                }
+            };
+            join(wait_for_turn, self.find_everywhere(send, search)).await.1
         };
-        let ((), (found, records)) = join(wait_for_turn, self.find_everywhere(send, search)).await;
+        let (found, records) =
+            timeout_at(send.started + SUBMIT_TIMEOUT.get(), find).await.map_err(|_| TIMED_OUT)?;
         if found.iter().any(|it| it.has_open_commit) {
             return Err("a transaction with this name is being committed".to_owned());
         } else if let Some(failed) = found.iter().find(|it| it.has_failed) {

@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
 
 use crate::api::names::{NameResult, Stamp, TopicAndName};
 use crate::clock::EpochMs;
+use crate::intercept::schedule::name_hash;
 use crate::store::Replacement;
 use crate::sync::Mutex;
 
@@ -58,6 +59,10 @@ pub(super) struct Stamper<'a> {
     entries: &'a mut HashMap<TopicAndName, Entry>,
     now: Stamp,
     latest_half: &'a AtomicU64,
+}
+
+pub(super) fn hash_of(of: &TopicAndName) -> u64 {
+    name_hash(&of.name, of.topic.as_bytes())
 }
 
 impl NameTable {

@@ -19,10 +19,11 @@ fn cancel_during_admission(mut test: Test, at: Side) -> i32 {
     sender.connect(A).unwrap();
     test.broker.inject(&[ROUTE], Fault::Slow(2_000));
     let response = thread::scope(|scope| {
-        let first = scope.spawn(|| sender.send(A, Kind::Single, &[named(NAME, "replace", HOUR)]));
+        let message = || Record { born_ms: now_ms(), ..named(NAME, "replace", HOUR) };
+        let first = scope.spawn(move || sender.send_as_born(A, Kind::Single, &[message()]));
         let is_waiting = || test.broker.has_slow_requests().then(now_ms);
         let seen_ms = poll_until(TIMEOUT, || "a route request".into(), is_waiting);
-        poll_until(TIMEOUT, || "a later time".into(), || (now_ms() > seen_ms).then_some(()));
+        poll_until(TIMEOUT, || "a later time".into(), || (now_ms() > seen_ms + 300).then_some(()));
         test.apply(at, "cancel");
         first.join().unwrap()
     });
