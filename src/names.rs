@@ -8,6 +8,7 @@
 
 mod floors;
 mod local;
+mod open_halves;
 mod rounds;
 mod searches;
 mod send;
@@ -17,6 +18,7 @@ mod transactions;
 
 use std::sync::{Arc, Weak};
 
+use self::open_halves::OpenHalves;
 use self::rounds::{MAX_CONCURRENT_ROUNDS, RoundQueue};
 pub(crate) use self::send::{Applied, Member, NamedSend};
 use self::stamp_bound::StampBound;
@@ -39,6 +41,7 @@ pub(crate) struct NameService {
     metrics: NameMetrics,
     log: LogLimiter,
     table: Arc<NameTable>,
+    open_halves: OpenHalves,
     stamp_bound: StampBound,
     send_rounds: RoundQueue,
     /// A separate queue for commits, because the search of a `keep` waits for them. Half messages
@@ -64,6 +67,7 @@ impl NameService {
             metrics,
             log: LogLimiter::default(),
             table: Arc::default(),
+            open_halves: OpenHalves::new(),
             send_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
             commit_rounds: RoundQueue::new(MAX_CONCURRENT_ROUNDS),
         })

@@ -162,6 +162,9 @@ impl NameService {
     /// Stops the earlier sends that are still on their way.
     pub(super) fn begin_withdrawal(&self, name: &NameGuard, withdrawal: &NameWithdrawal) {
         name.raise_floor(withdrawal.below);
+        if withdrawal.cause.has_replacement() {
+            self.open_halves.remove_up_to(&name.of, withdrawal.below);
+        }
         self.timers.recent_changes.record(withdrawal.key_hashes.iter().copied(), since_boot());
     }
 

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::NameService;
 use super::floors::Floor;
 use super::stamp_bound::is_in_future;
+use crate::api::changes::{Outcome as ChangeOutcome, Results};
 use crate::api::names::{
     NameAction, NameResult, NameSearch, NameStep, NameWithdrawal, Stamp, TopicAndName,
     WithdrawalCause,
@@ -19,6 +20,8 @@ use crate::timers::CHANGE_TIMEOUT;
 
 /// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
+
+const VOIDED: &str = "a transaction with this name has not been committed, and is now void";
 
 const FIND_HIGHEST: NameAction = NameAction::Find(NameSearch {
     wants_survivor: false,
@@ -50,11 +53,12 @@ pub(super) fn floor_until_ms(now_ms: EpochMs, found: &NameResult) -> EpochMs {
 
 impl NameService {
     /// Voids the open transactions of these names. Every proxy runs this for a cancel over HTTP.
+    /// Returns the results that each name gets if no message matches.
     pub(crate) async fn cancel_transactions(
         &self,
         topic: &str,
         names: &[&str],
-    ) -> Result<(), LookupError> {
+    ) -> Result<Vec<Option<Results>>, LookupError> {
         let now_ms = self.timers.now_ms();
         let of = |name: &&str| TopicAndName { topic: topic.into(), name: (*name).into() };
         let entries: Vec<_> = names.iter().map(|name| self.table.enter(of(name))).collect();
@@ -69,13 +73,15 @@ impl NameService {
         if let Some(floor) = floors.iter().find(|it| is_in_future(it.stamp.time, now_ms)) {
             self.announce_latest_half(floor.of, deadline).await;
         }
-        Ok(())
+        let voided = || Results::without_id(ChangeOutcome::Cancelled, Some(VOIDED.to_owned()));
+        Ok(entries.iter().map(|it| self.open_halves.contains(&it.of).then(voided)).collect())
     }
 
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt
     /// commit needs no response from a peer.
     pub(super) fn expect_commit(&self, of: &TopicAndName, stamp: Stamp) {
         let name = self.table.enter(of.clone());
+        self.open_halves.insert(of, stamp);
         name.record_half_message(stamp);
         tokio::spawn(sleep(HALF_ENTRY_LIFETIME).map(|()| drop(name)));
     }

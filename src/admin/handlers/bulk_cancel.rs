@@ -62,9 +62,10 @@ async fn cancel_lines(
     call: ApiCall,
 ) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
     let names: Option<Vec<_>> = lines.iter().map(|it| Mark::name_in(it.as_bytes())).collect();
-    if let Some((topic, names)) = topic.zip(names) {
-        api.names.cancel_transactions(topic, &names).await?;
-    }
+    let voided = match topic.zip(names) {
+        Some((topic, names)) => api.names.cancel_transactions(topic, &names).await?,
+        None => Vec::new(),
+    };
     // Peers of every release read plain lines.
     let plain = CancelListQuery { topic: topic.map(Into::into), ..CancelListQuery::default() };
     let request = call.request.clone().query(&plain).body(lines.join("\n"));
@@ -73,7 +74,12 @@ async fn cancel_lines(
         let mut results = merged.body.0.iter().flat_map(|it| &it.results.messages);
         !merged.is_partial() && results.all(|it| it.outcome != Outcome::Undecided)
     };
-    call.across_handover(api, is_decided, attempt).await
+    let (mut merged, call) = call.across_handover(api, is_decided, attempt).await?;
+    for (line, voided) in merged.body.0.iter_mut().zip(voided).filter(|it| it.0.results.is_empty())
+    {
+        line.results = voided.unwrap_or_default();
+    }
+    Ok((merged, call))
 }
 
 /// Retries the lines that matched no id or key as `SCHEDULE_NAME`s.

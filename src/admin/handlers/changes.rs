@@ -157,17 +157,14 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
         ChangeQuery::Key(it) => by_key(Some(it.topic), it.key, it.tag, &call)?,
         ChangeQuery::Name(it) => by_schedule_name(Some(it.topic), &it.name, &call)?,
     };
-    // A wrong `expect` must have no effect. If the request was forwarded, it is already checked.
-    if let (ChangeQuery::Name(it), Operation::Cancel) = (&query, operation)
-        && (expect.is_none() || call.is_forwarded())
-    {
-        Box::pin(api.names.cancel_transactions(&it.topic, &[&it.name])).await?;
-    }
     let (selector, query) = (&selector, &query);
-    if expect.is_some() && call.peers.has_peers() {
+    // A wrong `expect` must void no transaction. If the request was forwarded, it is already checked.
+    let voids_here = matches!(query, ChangeQuery::Name(_)) && !call.is_forwarded();
+    if expect.is_some() && (call.peers.has_peers() || voids_here) {
         // Do not retry across a handover: a second attempt would count fewer messages.
         return Box::pin(count_and_change(api, selector, operation, query, call)).await;
     }
+    let voided = void_transaction(api, operation, query).await?;
     let attempt = |mut call: ApiCall| async move {
         if let Some(results) = cancel_in_round(api, operation, query, &mut call).await {
             return finish(Merged::complete(Changed::new(MatchedBy::Key, results)), &call);
@@ -179,7 +176,28 @@ async fn change_by_key(api: &AdminServices, operation: Operation, call: ApiCall)
             None => Box::pin(count_and_change(api, selector, operation, query, call)).await,
         }
     };
-    call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await
+    let reply = call.across_handover(api, |it| is_final(api, operation, &it.body), attempt).await;
+    or_voided(reply, voided)
+}
+
+/// For a cancel by name. Returns the results for [`or_voided`].
+async fn void_transaction(
+    api: &AdminServices,
+    operation: Operation,
+    query: &ChangeQuery,
+) -> Result<Option<Results>, Problem> {
+    let (ChangeQuery::Name(it), Operation::Cancel) = (query, operation) else { return Ok(None) };
+    Ok(Box::pin(api.names.cancel_transactions(&it.topic, &[&it.name])).await?.pop().flatten())
+}
+
+fn or_voided(reply: Reply<Changed>, voided: Option<Results>) -> Reply<Changed> {
+    reply.or_else(|problem| {
+        let results = voided.filter(|_| problem.is_not_found()).ok_or(problem)?;
+        Ok(Json(Merged::complete(Changed {
+            complete: true,
+            ..Changed::new(MatchedBy::Key, results)
+        })))
+    })
 }
 
 /// `None`: the request must run alone.
@@ -227,13 +245,14 @@ async fn count_and_change(
     if expect.is_none() {
         return change(api, selector, operation, None, call).await;
     }
+    let voided = void_transaction(api, operation, query).await?;
     let share = |peer: Option<&str>| Some(found.of(peer).map_or(0, held));
     let local = async { Ok(api.timers.change(selector, operation, share(None)).await?) };
     let changed = call
         .peers
         .gather_each(|peer| call.request.clone().query(&query.expecting(share(Some(peer)))), local)
         .await;
-    finish(changed.merge()?, &call)
+    or_voided(changed.merge().and_then(|it| finish(it, &call)), voided)
 }
 
 /// If only one proxy has pending matches, it can check the limit alone. `None`: all must count first.

@@ -49,6 +49,27 @@ fn only_a_commit_replaces() {
 }
 
 #[test]
+fn every_cancel_by_name_confirms_that_it_has_voided_a_transaction() {
+    let mut test = Test::journal_pair();
+    for at in [A, B] {
+        let names = ["single", "counted", "listed"].map(|it| format!("{it}-{at}"));
+        let halves = names.each_ref().map(|name| test.prepare(named(name, "replace", 0)));
+        let [single, counted, listed] = &names;
+        let output = test.expect_exit(at, &["cancel", "--name", single, "--topic", TOPIC], 0);
+        assert!(output.contains("is now void"), "{output}");
+        test.expect_exit(at, &["cancel", "--name", counted, "--topic", TOPIC, "--expect=0"], 0);
+        let path = format!("timers/cancel?topic={TOPIC}");
+        let list = test.group.api(at, "POST", &path, &format!("{listed}\nnone"));
+        assert_eq!(list.body, format!("never {listed}\nunknown none\n"));
+        for half in &halves {
+            test.end(half, Decision::Commit);
+        }
+    }
+    test.await_transactions();
+    test.finish(&[]);
+}
+
+#[test]
 fn keep_and_cancel_are_rejected() {
     let mut test = Test::single(&[]);
     for mode in ["keep", "cancel"] {
@@ -135,7 +156,7 @@ fn a_check_back_finds_the_floors_after_the_loss_of_all_disks() {
     let mut test = Test::journal_pair();
     let names = ["cancelled", "replaced", "delivered", "untouched", NAME];
     let halves = names.map(|name| test.prepare(named(name, "replace", HOUR)));
-    test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 4);
+    test.expect_exit(A, &["cancel", "--name", NAME, "--topic", TOPIC], 0);
     test.broker.inject(&[VIEW], Fault::Reject(BUSY));
     for half in &halves {
         assert_eq!(test.end(half, Decision::Commit), BUSY);

@@ -1,0 +1,38 @@
+//! The names whose half messages this process has relayed, until a later message takes the name.
+//! This only decides how a cancel is reported. Its floor voids a transaction in any case.
+
+use std::num::NonZeroUsize;
+
+use lru::LruCache;
+
+use super::table::hash_of;
+use crate::api::names::{Stamp, TopicAndName};
+use crate::sync::Mutex;
+
+/// About 7 MiB.
+const MAX_NAMES: NonZeroUsize = NonZeroUsize::new(100_000).unwrap();
+
+pub(super) struct OpenHalves(Mutex<LruCache<u64, Stamp>>);
+
+impl OpenHalves {
+    pub(super) fn new() -> Self {
+        let mut stamps = LruCache::unbounded();
+        stamps.resize(MAX_NAMES);
+        Self(Mutex::new(stamps))
+    }
+
+    pub(super) fn insert(&self, of: &TopicAndName, stamp: Stamp) {
+        self.0.lock().put(hash_of(of), stamp);
+    }
+
+    pub(super) fn remove_up_to(&self, of: &TopicAndName, stamp: Stamp) {
+        let mut stamps = self.0.lock();
+        if !stamps.is_empty() && stamps.peek(&hash_of(of)).is_some_and(|it| *it <= stamp) {
+            stamps.pop(&hash_of(of));
+        }
+    }
+
+    pub(super) fn contains(&self, of: &TopicAndName) -> bool {
+        self.0.lock().contains(&hash_of(of))
+    }
+}
