@@ -155,8 +155,8 @@ impl<T> Merged<T> {
         !self.unanswered.is_empty() || !self.problems.is_empty()
     }
 
-    /// Adds the proxies that gave no result in another round of the same request.
-    pub(crate) fn add_missing(&mut self, round: Merged<()>) {
+    /// Adds the proxies that gave no result in another round of the same request, and returns its body.
+    pub(crate) fn add_missing<U>(&mut self, round: Merged<U>) -> U {
         let add = |all: &mut Vec<String>, more: Vec<String>| {
             all.extend(more);
             all.sort_unstable();
@@ -164,6 +164,7 @@ impl<T> Merged<T> {
         };
         add(&mut self.unanswered, round.unanswered);
         add(&mut self.problems, round.problems);
+        round.body
     }
 }
 

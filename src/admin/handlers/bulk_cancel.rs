@@ -10,6 +10,7 @@ use super::cancel_list::{self, ListedLine};
 use super::extract::{ApiCall, Caller};
 use super::messages::find_local;
 use super::{AdminServices, Api};
+use crate::admin::auth::BodyLimits;
 use crate::api::cancel_list::{CancelListQuery, ListFormat};
 use crate::api::changes::{BulkResults, LineResult, Outcome};
 use crate::api::client::Request;
@@ -22,6 +23,8 @@ use crate::store::Mark;
 use crate::timers::{Operation, Originals, Selector};
 use crate::util::background::run_in_background;
 
+/// Their floors are written together, within the timeout of one change.
+const NAMES_PER_PAGE: usize = 5_000;
 /// The limit on lookups of alternative spellings of unmatched lines.
 const MAX_LOOKUPS: usize = 32;
 /// A longer name is neither looked up nor quoted in full.
@@ -55,7 +58,31 @@ pub(crate) async fn cancel(
     Ok((unanswered, text).into_response())
 }
 
+/// Lines can grow beyond a peer's limit: by the mark of a name, or from UTF-16 to UTF-8.
 async fn cancel_lines(
+    api: &AdminServices,
+    topic: Option<&str>,
+    mut lines: &[&str],
+    mut call: ApiCall,
+) -> Result<(Merged<BulkResults>, ApiCall), Problem> {
+    let mut all = Merged::complete(BulkResults(Vec::new()));
+    while let Some(first) = lines.first() {
+        let limit = Mark::name_in(first.as_bytes()).map_or(usize::MAX, |_| NAMES_PER_PAGE);
+        let mut bytes = 0;
+        let fitting = lines.iter().take(limit).take_while(|line| {
+            bytes += line.len() + 1;
+            bytes <= BodyLimits::DEFAULT.max_bytes
+        });
+        let (page, merged);
+        (page, lines) = lines.split_at(fitting.count().max(1));
+        (merged, call) = cancel_page(api, topic, page, call).await?;
+        let results = all.add_missing(merged);
+        all.body.0.extend(results.0);
+    }
+    Ok((all, call))
+}
+
+async fn cancel_page(
     api: &AdminServices,
     topic: Option<&str>,
     lines: &[&str],
@@ -101,13 +128,12 @@ async fn cancel_unmatched_by_name(
         return Ok(call);
     }
     let marks: Vec<_> = marks.iter().map(String::as_str).collect();
-    let (Merged { body, unanswered, problems }, call) =
-        cancel_lines(api, topic, &marks, call).await?;
-    for (result, by_name) in unmatched.into_iter().zip(body.0) {
-        *result = by_name;
+    let (mut by_name, call) = cancel_lines(api, topic, &marks, call).await?;
+    for (result, of_name) in unmatched.into_iter().zip(by_name.body.0.drain(..)) {
+        *result = of_name;
         result.results.drop_earlier_deliveries();
     }
-    merged.add_missing(Merged { body: (), unanswered, problems });
+    merged.add_missing(by_name);
     Ok(call)
 }
 

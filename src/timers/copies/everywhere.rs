@@ -80,7 +80,7 @@ impl TimerService {
 
 impl<'a> CopyRound<'a> {
     fn new(timers: &'a TimerService, peers: &'a mut FanOut, operation: Operation) -> Self {
-        let missing = Merged { body: (), unanswered: Vec::new(), problems: Vec::new() };
+        let missing = Merged::complete(());
         Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
     }
 
@@ -126,13 +126,10 @@ impl<'a> CopyRound<'a> {
     /// Unwraps the response, and records the proxies that gave no result.
     pub(super) fn body_of<T>(&mut self, response: Result<Merged<T>, Problem>) -> Option<T> {
         match response {
-            Ok(Merged { body, unanswered, problems }) => {
-                self.missing.add_missing(Merged { body: (), unanswered, problems });
-                Some(body)
-            }
+            Ok(merged) => Some(self.missing.add_missing(merged)),
             Err(problem) => {
                 let problems = vec![format!("cannot check for copies: {problem}")];
-                self.missing.add_missing(Merged { body: (), unanswered: Vec::new(), problems });
+                self.missing.add_missing(Merged { problems, ..Merged::complete(()) });
                 None
             }
         }

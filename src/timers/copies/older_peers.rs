@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::content::hash_of_message;
 use super::everywhere::CopyRound;
-use crate::api::changes::{Changed, MessageResult, Outcome, Reschedule, Time};
+use crate::api::changes::{Changed, MessageResult, Reschedule, Time};
 use crate::api::client::Request;
 use crate::api::copies::SendIdentity;
 use crate::api::messages::{IdQuery, KeyQuery, MatchedBy, Message, MessageState, Messages};
@@ -60,9 +60,11 @@ impl CopyRound<'_> {
         send: &SendIdentity,
         due_ms: Option<EpochMs>,
     ) -> Vec<MessageResult> {
-        let Some(key) = send.unique_key.clone() else { return vec![unchecked(NO_UNIQUE_KEY)] };
+        let Some(key) = send.unique_key.clone() else {
+            return vec![MessageResult::undecided(NO_UNIQUE_KEY)];
+        };
         if Instant::now() >= self.deadline {
-            return vec![unchecked(OUT_OF_TIME)];
+            return vec![MessageResult::undecided(OUT_OF_TIME)];
         }
         let topic = Some(send.topic.clone());
         let query = KeyQuery { topic, key: key.clone(), tag: None, body: Some(true) };
@@ -112,11 +114,6 @@ impl CopyRound<'_> {
 
 fn not_here<T>() -> Ready<Result<T, Problem>> {
     ready(Err(TimerError::NotFound.into()))
-}
-
-fn unchecked(why: &str) -> MessageResult {
-    let why = Some(why.to_owned());
-    MessageResult { outcome: Outcome::Undecided, why, ..MessageResult::default() }
 }
 
 pub(super) fn identity(message: &Message) -> Option<SendIdentity> {

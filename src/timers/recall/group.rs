@@ -107,8 +107,7 @@ impl TimerService {
         let step = RecallStep::Cancel(chosen.clone());
         let local = || async { Ok(self.recall(recall, Some(&step)).await?) };
         let mut merged = peers.change(&request(recall, Some(&step))?, local).await?;
-        let Merged { unanswered, problems, .. } = first;
-        merged.add_missing(Merged { body: (), unanswered, problems });
+        merged.add_missing(first);
         // An older peer does not recognize a copy with the same delay and another due time.
         if merged.body.has_mismatch
             && chosen.fit >= Fit::CurrentDue

@@ -55,6 +55,19 @@ fn what_matches_no_key_is_taken_as_a_name() {
 }
 
 #[test]
+fn a_list_of_names_that_fills_the_body_is_decided_in_a_pair() {
+    let mut test = Test::journal_pair();
+    let names = Vec::from_iter((0..65_000).map(|number| format!("{number:x>128}")));
+    test.accept(A, &named(&names[0], "replace", HOUR));
+    test.accept(B, &named(&names[64_999], "replace", HOUR));
+    let path = format!("timers/cancel?topic={TOPIC}");
+    let list = test.group.api(A, "POST", &path, &names.join("\n")).body;
+    let known = list.lines().filter(|line| !line.starts_with("unknown ")).take(3);
+    assert_eq!(Vec::from_iter(known), [0, 64_999].map(|at| format!("never {}", names[at])));
+    test.finish(&[]);
+}
+
+#[test]
 fn a_repeated_cancel_does_not_report_an_earlier_delivery_of_the_name() {
     let mut test = Test::journal_pair();
     let delivered = named(NAME, "replace", 0);
