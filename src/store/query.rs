@@ -17,6 +17,7 @@ pub(super) mod scan;
 mod slot_lookup;
 pub(super) mod sole_match;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -112,8 +113,10 @@ impl Found {
 pub(crate) struct KeyQuery {
     id: Option<TimerId>,
     /// `None` for all topics.
-    topic: Option<Bytes>,
-    pub(super) key: Bytes,
+    topic: Option<Arc<[u8]>>,
+    pub(super) key: Arc<[u8]>,
+    /// What the indexes are searched for. The two may be equal.
+    hashes: [u64; 2],
     is_unique_key: bool,
     /// The key is the mark of a name.
     is_name: bool,
@@ -122,18 +125,20 @@ pub(crate) struct KeyQuery {
 impl KeyQuery {
     /// Matches a unique key or one of the message keys.
     pub(crate) fn any_key(topic: Option<&[u8]>, key: &[u8]) -> Self {
-        Self { is_unique_key: false, ..Self::id_or_unique_key(None, topic, key) }
+        let mut query = Self { is_unique_key: false, ..Self::id_or_unique_key(None, topic, key) };
+        query.hashes[1] = topic.map_or(query.hashes[0], |topic| key_hash(topic, key));
+        query
     }
 
     pub(crate) fn id_or_unique_key(id: Option<TimerId>, topic: Option<&[u8]>, key: &[u8]) -> Self {
-        let topic = topic.map(Bytes::copy_from_slice);
-        Self { id, topic, key: Bytes::copy_from_slice(key), is_unique_key: true, is_name: false }
+        let hash = unique_key_hash(key);
+        let (topic, hashes) = (topic.map(Arc::from), [hash, id.map_or(hash, |id| id.0)]);
+        Self { id, topic, key: key.into(), hashes, is_unique_key: true, is_name: false }
     }
 
     pub(crate) fn name(topic: &[u8], name: &str) -> Self {
-        let topic = Some(Bytes::copy_from_slice(topic));
-        let key = Mark::Name(name).to_string().into();
-        Self { id: None, topic, key, is_unique_key: false, is_name: true }
+        let query = Self::any_key(Some(topic), Mark::Name(name).to_string().as_bytes());
+        Self { hashes: [query.hashes[1]; 2], is_name: true, ..query }
     }
 
     pub(super) fn is_name(&self) -> bool {
@@ -157,23 +162,20 @@ impl KeyQuery {
 
     /// The hashes to search an index for. It needs the index's `topics`, because a message key is
     /// hashed together with its topic.
-    fn hashes(&self, topics: &[impl AsRef<[u8]>]) -> Vec<u64> {
-        let mut hashes = Vec::from_iter((!self.is_name).then(|| unique_key_hash(&self.key)));
-        hashes.extend(self.id.map(|id| id.0));
-        match &self.topic {
-            _ if self.is_unique_key => {}
-            Some(topic) => hashes.push(key_hash(topic, &self.key)),
-            None => hashes.extend(topics.iter().map(|topic| key_hash(topic.as_ref(), &self.key))),
+    fn hashes(&self, topics: &[impl AsRef<[u8]>]) -> Cow<'_, [u64]> {
+        let [first, second] = self.hashes;
+        if !self.searches_all_topics() {
+            return Cow::Borrowed(&self.hashes[usize::from(first == second)..]);
         }
-        hashes
+        topics.iter().map(|topic| key_hash(topic.as_ref(), &self.key)).chain([first]).collect()
     }
 
     /// Compares the actual ids and keys, because hashes can collide.
     fn matches(&self, held: &Held) -> bool {
         let hold = &held.hold;
-        let has_key = hold.unique_key == self.key
-            || (!self.is_unique_key && split_keys(&hold.keys).any(|word| word == self.key));
-        let has_topic = self.topic.as_ref().is_none_or(|topic| *topic == hold.lane.topic);
+        let has_key = hold.unique_key == self.key[..]
+            || (!self.is_unique_key && split_keys(&hold.keys).any(|word| *word == *self.key));
+        let has_topic = self.topic.as_ref().is_none_or(|topic| hold.lane.topic == topic[..]);
         (has_key && has_topic) || self.id.is_some_and(|id| held.has_id(id))
     }
 }

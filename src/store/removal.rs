@@ -238,7 +238,7 @@ impl Removal {
                 Completion::Transferred
             }
         };
-        let (_, record) = self.history_record(completion);
+        let record = self.identity.take_record(completion, self.history.now_ms());
         self.complete_locally(due, record, done);
     }
 

@@ -1,4 +1,4 @@
-//! Counts the proxy's allocations per request. The counter covers the process, so there is one test.
+//! Counts the proxy's allocations and syncs per request. The counter covers the process, so there is one test.
 
 #![allow(clippy::unwrap_used, reason = "tests and their helpers fail by panicking")]
 
@@ -16,6 +16,7 @@ use test_support::bytes;
 use test_support::client::{RawClient, send_v2};
 use test_support::peer::ScriptedPeer;
 
+const ROUNDS: u64 = 100;
 const IN_FLIGHT: i32 = 32;
 
 static ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
@@ -48,9 +49,10 @@ unsafe impl GlobalAlloc for CountingAllocator {
 /// The lowest count of many rounds, because background work can only add to it.
 async fn allocations_per_send(client: &mut RawClient, property: &str) -> usize {
     let mut lowest = usize::MAX;
-    for round in 0..100 {
+    for round in 0..ROUNDS {
         let frames = (0..IN_FLIGHT).flat_map(|opaque| {
             let key = format!("{round}-{opaque}");
+            let property = property.replace("{key}", &key);
             let properties = format!("KEYS\u{1}order-{key}\u{2}UNIQ_KEY\u{1}{key}\u{2}{property}");
             let mut send = send_v2("Orders", 0, &properties, "body");
             send.header.opaque = opaque;
@@ -65,6 +67,13 @@ async fn allocations_per_send(client: &mut RawClient, property: &str) -> usize {
         lowest = lowest.min(ALLOCATIONS.load(Ordering::Relaxed));
     }
     lowest / IN_FLIGHT as usize
+}
+
+fn syncs_of(app: &App) -> u64 {
+    let mut page = String::new();
+    prometheus_client::encoding::text::encode(&mut page, app.metrics.registry()).unwrap();
+    let count = page.lines().find_map(|line| line.split_once("store_sync_seconds_count "));
+    count.unwrap().1.parse().unwrap()
 }
 
 #[tokio::test]
@@ -97,10 +106,17 @@ async fn requests_stay_within_their_allocations() {
 
     let relayed = allocations_per_send(&mut client, "").await;
     let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}3600").await;
+    let syncs = syncs_of(&app);
+    let cancel = "TIMER_DEL_UNIQKEY\u{1}{key}\u{2}TIMER_DELIVER_MS\u{1}1800003600000";
+    let cancelled = allocations_per_send(&mut client, cancel).await;
+    let syncs = syncs_of(&app) - syncs;
     drop(client);
     runtime.spawn(app.stop()).await.unwrap();
     runtime.shutdown_background();
     println!("{relayed} allocations per relayed send, {held} per hold");
+    println!("{cancelled} per cancel, {syncs} syncs");
     assert_eq!(relayed, 0);
     assert!((1..=26).contains(&held));
+    assert!((1..=60).contains(&cancelled));
+    assert!((ROUNDS..=2 * ROUNDS).contains(&syncs));
 }

@@ -138,7 +138,8 @@ impl Finder {
         on_corrupt: OnCorrupt,
     ) -> Result<BTreeMap<TimerId, Found>, LookupError> {
         let hashes: Vec<_> = query.hashes().collect();
-        let by_hash = self.log_candidates(&|_| hashes.clone(), Lsn(0), usize::MAX, |_| true)?;
+        let by_hash =
+            self.log_candidates(&|_| hashes.as_slice().into(), Lsn(0), usize::MAX, |_| true)?;
         // An id is the LSN of the message's first record. Later records are indexed with the id as
         // their hash.
         let by_position = query.ids.keys().filter_map(|id| self.log_position(Lsn(id.0)));

@@ -168,17 +168,17 @@ pub(crate) struct ActiveMatches {
 
 impl ActiveKeyIndex {
     /// Like [`SealedKeyIndex::find`]. `hashes` gets the segment's topics, and `from` its number.
-    pub(crate) fn find(
+    pub(crate) fn find<H: AsRef<[u64]>>(
         &self,
         segments: &Segments,
-        hashes: impl Fn(&[Bytes]) -> Vec<u64>,
+        hashes: impl Fn(&[Bytes]) -> H,
         from: impl Fn(SegmentSeq) -> u64,
         limit: usize,
     ) -> ActiveMatches {
         let state = self.caught_up(segments);
         let from = from(state.seq);
-        let hashes = hashes(&state.topics).into_iter().map(short_hash);
-        let lists = hashes.filter_map(|hash| {
+        let hashes = hashes(&state.topics);
+        let lists = hashes.as_ref().iter().copied().map(short_hash).filter_map(|hash| {
             let first = *state.first_offsets.get(&hash)?;
             let later = state.later_offsets.get(&hash).map_or(&[][..], Vec::as_slice);
             let later = &later[later.partition_point(|offset| u64::from(*offset) < from)..];

@@ -1,5 +1,6 @@
 //! Finds and reads records in the timerlog.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,7 +36,8 @@ impl Finder {
     ) -> Result<Option<(Lsn, Held)>, LookupError> {
         let first = self.log_position(Lsn(id.0));
         let is_rescheduled = |segment: &Segment| segment.rescheduled.load(Ordering::Acquire);
-        let later = self.log_candidates(&|_| vec![id.0], Lsn(0), usize::MAX, is_rescheduled)?;
+        let later =
+            self.log_candidates(&|_| vec![id.0].into(), Lsn(0), usize::MAX, is_rescheduled)?;
         for record in later.records.iter().rev().chain(&first) {
             if let Some(held) = self.read_in_log(record, on_corrupt)?.filter(|held| held.id == id) {
                 return Ok(Some((record.lsn, held)));
@@ -51,9 +53,9 @@ impl Finder {
 
     /// Returns the first `limit` records from `from` on that may have one of the hashes, in the
     /// segments that `include` selects. `hashes` computes them from a segment's topics.
-    pub(super) fn log_candidates(
+    pub(super) fn log_candidates<'a>(
         &self,
-        hashes: &dyn Fn(&[Bytes]) -> Vec<u64>,
+        hashes: &dyn Fn(&[Bytes]) -> Cow<'a, [u64]>,
         from: Lsn,
         limit: usize,
         include: impl Fn(&Segment) -> bool,

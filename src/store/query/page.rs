@@ -200,7 +200,7 @@ impl Finder {
         self.key_index.with_cursor(|cursor| {
             let locate = |PageSearch { request, in_log }: &PageSearch| {
                 let mut locations = Vec::new();
-                for hash in request.query.hashes(&topics) {
+                for &hash in request.query.hashes(&topics).iter() {
                     cursor.locate(hash, request.from, request.limit + 1, &mut locations)?;
                 }
                 let is_in_log = |lsn| in_log.records.iter().rev().any(|it| it.lsn == lsn);

@@ -24,10 +24,10 @@ impl Finder {
         history: &History,
         history_until_ms: EpochMs,
     ) -> Vec<SoleMatch> {
-        let hashes: Vec<_> = queries.iter().map(|it| it.hashes(&[b""; 0])).collect();
+        let hashes: Vec<_> = queries.iter().map(|it| it.hashes).collect();
         let pages =
             self.read_pages(queries.into_iter().map(|it| PageRequest::first(it, 1)).collect());
-        let sole_match = |(page, mut hashes): (Result<_, LookupError>, Vec<u64>)| {
+        let sole_match = |(page, hashes): (Result<_, LookupError>, [u64; 2])| {
             let mut page = match page {
                 Ok(Attempt::Done(page)) if page.is_last => page,
                 _ => return SoleMatch::Unknown,
@@ -38,7 +38,9 @@ impl Finder {
                 it.lsn.0 == it.held.public_id().0 && it.held.hold.due_ms > history_until_ms
             };
             if !record.as_ref().is_some_and(is_later) {
-                hashes.extend(record.iter().map(|it| unique_key_hash(&it.held.hold.unique_key)));
+                let copies = record.iter().map(|it| unique_key_hash(&it.held.hold.unique_key));
+                let mut hashes = Vec::from_iter(copies.chain(hashes));
+                hashes.dedup();
                 if history.may_contain(&hashes).unwrap_or(true) {
                     return SoleMatch::Unknown;
                 }

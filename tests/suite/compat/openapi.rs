@@ -64,6 +64,7 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("put", "/api/v1/redirects", "?from=a&to=broker-a", ""),
     ("delete", "/api/v1/redirects", "?from=a", ""),
     ("post", "/api/v1/recall", "", r#"{"topic": "Orders", "key": "x"}"#),
+    ("post", "/api/v1/cancels", "", r#"{"steps": []}"#),
     ("post", "/api/v1/evacuate", "?to=127.0.0.1:1", ""),
     ("get", "/api/v1/observed", "", ""),
     ("get", "/api/v1/changes", "", ""),

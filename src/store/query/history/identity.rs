@@ -1,5 +1,7 @@
 //! What the history records about a message, taken from its record before it completes.
 
+use std::mem::take;
+
 use bytes::Bytes;
 
 use super::bloom;
@@ -89,6 +91,20 @@ impl Identity {
         let ending = Completed { id: self.id, at_ms, completion };
         let details = Some(HistoryDetails::clone(&self.details));
         (self.key, HistoryRecord { ending, keys: self.keys.clone(), details })
+    }
+
+    /// Like [`Self::completion`], but moves the keys and details.
+    pub(in crate::store) fn take_record(
+        &mut self,
+        completion: Completion,
+        at_ms: EpochMs,
+    ) -> HistoryRecord {
+        let ending = Completed { id: self.id, at_ms, completion };
+        HistoryRecord {
+            ending,
+            keys: take(&mut self.keys),
+            details: Some(take(&mut *self.details)),
+        }
     }
 
     pub(crate) fn set_ended_as(&mut self, ended_as: EndedAs) {
