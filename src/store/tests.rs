@@ -3,6 +3,7 @@
 mod backlog;
 mod cancel_records;
 mod capacity;
+mod change_routes;
 mod compaction;
 mod crash;
 mod crash_images;
@@ -21,6 +22,7 @@ mod pending_lookup;
 mod repeated_crashes;
 mod replaced;
 mod restored_copies;
+mod scripted_journal;
 mod segment_removal;
 mod slot_compaction;
 mod timeouts;

@@ -1,87 +1,13 @@
 //! A cancel that its journal has not confirmed is resumed by every start, until it is settled.
 
-use futures_util::future::BoxFuture;
-
 use super::cancel_records::{is_cancelled, roll_the_log};
 use super::far::{DAY, HOUR, MINUTE};
+use super::scripted_journal::ScriptedJournal;
 use super::withdraw::cancel;
 use super::*;
-use crate::store::{DueHistogram, PageCheck, UnreplicatedCancels};
-use crate::sync::Mutex;
 
-/// A journal that is not writable.
-#[derive(Default)]
-struct BlockedJournal(Mutex<Vec<(MessageKey, HistoryRecord, ReplicatedCallback)>>);
-
-impl Replicator for BlockedJournal {
-    fn on_stored(&self, _: &[StoredRecord<'_>]) {}
-
-    fn on_completion(
-        &self,
-        _: &LaneKey,
-        _: (MessageKey, HistoryRecord),
-        _: &[CancelRecord],
-        _: ReplicatedCallback,
-    ) {
-        unreachable!("the test only cancels");
-    }
-
-    fn on_cancel(
-        &self,
-        _: &LaneKey,
-        (key, record): (MessageKey, HistoryRecord),
-        _: &[CancelRecord],
-        fallback: CancelFallback,
-        then: ReplicatedCallback,
-    ) {
-        (fallback.on_delay)();
-        self.0.lock().push((key, record, then));
-    }
-
-    fn begin_change(&self, _: &Held) -> Result<ChangeConfirmation, String> {
-        Err("blocked".into())
-    }
-
-    fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<BoxFuture<'static, ()>> {
-        None
-    }
-
-    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
-        Vec::new()
-    }
-
-    fn find_unreachable(
-        &self,
-        _: &dyn Fn() -> LookupHashes,
-    ) -> Option<BoxFuture<'static, std::collections::HashSet<u64>>> {
-        None
-    }
-
-    fn is_superseded(&self, _: &str) -> bool {
-        false
-    }
-
-    fn load_matches(&self, _: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
-        None
-    }
-
-    fn load_page(&self, _: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {
-        None
-    }
-
-    fn load_all(&self) {}
-
-    fn has_unloaded(&self) -> bool {
-        false
-    }
-
-    fn unloaded_counts(&self) -> Option<DueHistogram> {
-        None
-    }
-}
-
-fn start(dir: &Path, now_ms: EpochMs) -> (StoreFixture, Arc<BlockedJournal>) {
-    let journal = Arc::<BlockedJournal>::default();
+fn start(dir: &Path, now_ms: EpochMs) -> (StoreFixture, Arc<ScriptedJournal>) {
+    let journal = Arc::<ScriptedJournal>::default();
     let replicator = Some(Arc::clone(&journal) as _);
     let fixture = StoreFixture::try_start_with(options(dir), ManualClock::new(now_ms), replicator);
     let fixture = fixture.unwrap();
@@ -123,7 +49,7 @@ fn a_start_resumes_a_cancel_until_it_is_settled_even_without_its_message() {
 
         let (fixture, journal) = start(dir.path(), NOW + downtime_ms);
         assert_eq!(["broker-b", "broker-a"].map(|it| resume(&fixture, it)), [0, 1]);
-        let (key, tombstone, then) = journal.0.lock().pop().unwrap();
+        let (key, tombstone, then) = journal.blocked.lock().pop().unwrap();
         assert_eq!(key, MessageKey::of(id, &message));
         assert_eq!(tombstone.completion(), Completion::Cancelled);
         assert_eq!(tombstone.unique_key_hash().is_some(), has_record);

@@ -1,0 +1,102 @@
+//! A journal whose state the test sets.
+
+use std::collections::HashSet;
+use std::future::ready;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, join_all};
+
+use super::*;
+use crate::sync::Mutex;
+
+/// It is not writable for the lanes of this broker.
+pub(super) const BLOCKED_BROKER: &str = "broker-a";
+
+#[derive(Default)]
+pub(super) struct ScriptedJournal {
+    pub(super) blocked: Mutex<Vec<(MessageKey, HistoryRecord, ReplicatedCallback)>>,
+    pub(super) unreplicated: Mutex<Vec<UnreplicatedCancels>>,
+    pub(super) unreachable: Mutex<HashSet<u64>>,
+    /// Each message with the future that stores it.
+    pub(super) unloaded: Mutex<Vec<(Hold, Shared<BoxFuture<'static, ()>>)>>,
+}
+
+impl ScriptedJournal {
+    fn load(&self, is_wanted: impl Fn(&Hold) -> bool) -> BoxFuture<'static, ()> {
+        let all = self.unloaded.lock();
+        join_all(all.iter().filter(|it| is_wanted(&it.0)).map(|it| it.1.clone())).map(drop).boxed()
+    }
+}
+
+impl Replicator for ScriptedJournal {
+    fn on_stored(&self, _: &[StoredRecord<'_>]) {}
+
+    fn on_completion(
+        &self,
+        _: &LaneKey,
+        _: (MessageKey, HistoryRecord),
+        _: &[CancelRecord],
+        _: ReplicatedCallback,
+    ) {
+        unreachable!("the test only cancels");
+    }
+
+    fn on_cancel(
+        &self,
+        lane: &LaneKey,
+        (key, record): (MessageKey, HistoryRecord),
+        _: &[CancelRecord],
+        fallback: CancelFallback,
+        then: ReplicatedCallback,
+    ) {
+        if lane.broker != BLOCKED_BROKER {
+            return then(Replicated::Done);
+        }
+        (fallback.on_delay)();
+        self.blocked.lock().push((key, record, then));
+    }
+
+    fn begin_change(&self, _: &Held) -> Result<ChangeConfirmation, String> {
+        Err("blocked".into())
+    }
+
+    fn record_changes(&self, _: &dyn Fn() -> Vec<KeyChange>) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
+    fn unreplicated_cancels(&self) -> Vec<UnreplicatedCancels> {
+        self.unreplicated.lock().clone()
+    }
+
+    fn find_unreachable(
+        &self,
+        _: &dyn Fn() -> LookupHashes,
+    ) -> Option<BoxFuture<'static, HashSet<u64>>> {
+        Some(ready(self.unreachable.lock().clone()).boxed())
+    }
+
+    fn is_superseded(&self, _: &str) -> bool {
+        false
+    }
+
+    fn load_matches(&self, wanted: &dyn Fn() -> LookupHashes) -> Option<BoxFuture<'static, ()>> {
+        Some(
+            self.load(|hold| LookupHashes::hashes_of(hold).any(|it| wanted().hashes.contains(&it))),
+        )
+    }
+
+    fn load_page(&self, filter: &Filter, _: usize) -> Option<BoxFuture<'static, PageCheck>> {
+        let load = self.load(|hold| filter.topic.as_ref() == Some(&hold.lane.topic));
+        Some(load.map(|()| Box::new(drop) as PageCheck).boxed())
+    }
+
+    fn load_all(&self) {}
+
+    fn has_unloaded(&self) -> bool {
+        false
+    }
+
+    fn unloaded_counts(&self) -> Option<DueHistogram> {
+        None
+    }
+}
