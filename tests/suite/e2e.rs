@@ -13,6 +13,7 @@ mod broker_settings;
 mod bursts;
 mod cancel_lists;
 mod cancel_outcomes;
+mod cancel_rounds;
 mod chained;
 pub(crate) mod cluster_binding;
 mod completed_messages;

@@ -18,7 +18,7 @@ const BY_KEY: &str = "/api/v1/timers?topic=Orders&key=order-7";
 /// A fixed address that no other test uses, so it can be in the peer list before the proxy starts.
 const FIXED_ADMIN_ADDRESS: &str = "127.31.7.2:9878";
 
-async fn proxy(namesrv: &ScriptedPeer, peers: Vec<String>) -> Proxy {
+pub(super) async fn proxy(namesrv: &ScriptedPeer, peers: Vec<String>) -> Proxy {
     let (dir, servers) = (Arc::new(tempfile::tempdir().unwrap()), vec![namesrv.address()]);
     let change = |settings: &mut Settings| {
         if peers.iter().any(|peer| peer == FIXED_ADMIN_ADDRESS) {
