@@ -181,10 +181,11 @@ async fn identify(Extract(peers): Extract<Arc<Peers>>, request: Request, next: N
     } else {
         next.run(request).await
     };
-    let scope = scope.map(ScopeSnapshot::finish);
+    let scope = scope.as_ref().map(ScopeSnapshot::finish);
     let scope = scope.and_then(|it| Some([(header::JOURNAL, serde_json::to_string(&it).ok()?)]));
     let identity = [(header::PROCESS, peers.process.clone()), (header::STORE, peers.store.clone())];
-    (identity, brokers, scope, [(header::EXACT_HEADERS, "1")], response).into_response()
+    let features = [(header::EXACT_HEADERS, "1"), (header::CANCEL_ROUNDS, "1")];
+    (identity, brokers, scope, features, response).into_response()
 }
 
 async fn live(Extract(state): Extract<State>) -> Response {

@@ -108,6 +108,8 @@ pub(crate) mod header {
     pub(crate) const PARTIAL: &str = "x-timer-proxy-partial";
     /// Marks a proxy whose import reads `headerBase64`.
     pub(crate) const EXACT_HEADERS: &str = "x-timer-proxy-exact-headers";
+    /// Marks a proxy that has [`super::path::CANCEL_STEPS`].
+    pub(crate) const CANCEL_ROUNDS: &str = "x-timer-proxy-cancel-rounds";
     /// The peers whose messages an export or a bulk cancel does not include.
     pub(crate) const EXCLUDES: &str = "x-timer-proxy-excludes";
 }

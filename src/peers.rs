@@ -62,6 +62,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(100);
 const PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(1_100);
 /// The ping timeout for a peer whose last request failed.
 const SUSPECT_PING_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(400);
+/// Longer than the interval between synchronizations.
+const OLDER_PEER_MEMORY: Duration = Duration::from_secs(10);
 
 /// The current token for requests that the proxy makes on its own.
 pub(crate) type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -86,6 +88,8 @@ pub(crate) struct Peers {
     /// The journal scopes of the peers in the last round.
     last_scopes: ArcSwap<Vec<JournalScope>>,
     handover: Handover,
+    /// When a peer of release 0.3.0 or earlier has last responded.
+    older_peer_at: Mutex<Option<Instant>>,
     /// What this proxy tells its peers.
     pub(crate) own_state: ArcSwap<PeerState>,
     states: ArcSwap<PeerStates>,
@@ -127,6 +131,7 @@ impl Peers {
             journal: OnceLock::new(),
             last_scopes: ArcSwap::default(),
             handover: Handover::default(),
+            older_peer_at: Mutex::default(),
             own_state: ArcSwap::default(),
             states: ArcSwap::default(),
             log: LogLimiter::default(),
@@ -153,7 +158,15 @@ impl Peers {
         let process = response.header(header::PROCESS)?;
         self.addresses.record(address, &process, sent_at);
         self.addresses.set_store(address, response.header(header::STORE));
+        if !response.0.headers().contains_key(header::CANCEL_ROUNDS) {
+            *self.older_peer_at.lock() = Some(Instant::now());
+        }
         Some(process)
+    }
+
+    /// An older peer would log each round as an operator's request.
+    pub(crate) fn have_cancel_rounds(&self) -> bool {
+        self.older_peer_at.lock().is_none_or(|at| at.elapsed() > OLDER_PEER_MEMORY)
     }
 
     fn has_one_responsive_peer(&self) -> bool {
@@ -184,7 +197,7 @@ impl Peers {
 
     /// `None` without a journal.
     pub(crate) fn journal_scope(&self) -> Option<JournalScope> {
-        self.scope_snapshot(Extent::AllMessages).map(ScopeSnapshot::finish)
+        self.scope_snapshot(Extent::AllMessages).as_ref().map(ScopeSnapshot::finish)
     }
 
     /// `None` without a journal.

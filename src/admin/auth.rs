@@ -166,7 +166,7 @@ pub(super) async fn authorize(
         text_file::decode(start).unwrap_or_else(|_| String::from_utf8_lossy(start)).into_owned();
     // In its own task, because a change that completes after its client disconnects must be logged.
     let run_and_log = tokio::spawn(async move {
-        let fence = parts.extensions.remove::<FenceToken>().filter(|_| route.is_fenced);
+        let fence = parts.extensions.get::<FenceToken>().filter(|_| route.is_fenced).cloned();
         let run = next.run(Request::from_parts(parts, Body::from(body)));
         let response = match fence {
             Some(fence) => fence.guard(run).await,

@@ -62,7 +62,6 @@ impl AppContext {
             cancels: CancelRounds::new(
                 Arc::clone(&self.services.timers),
                 Arc::clone(&self.services.peers),
-                self.journal.as_ref().map(|it| it.fence().clone()).unwrap_or_default(),
             ),
             peers: Arc::clone(&self.services.peers),
             broker_names: self.services.overrides.clone(),

@@ -126,7 +126,11 @@ impl NameService {
     }
 
     /// Why the name may have a message that no lookup finds.
-    fn explain_incomplete(&self, target: &Target, ignores_evacuated: bool) -> Option<String> {
+    pub(super) fn explain_incomplete(
+        &self,
+        target: &Target,
+        ignores_evacuated: bool,
+    ) -> Option<String> {
         if let Err(cause) = target.check() {
             return Some(cause.to_string());
         } else if ignores_evacuated {

@@ -16,7 +16,7 @@ use crate::api::names::{
 };
 use crate::clock::EpochMs;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
-use crate::timers::CHANGE_TIMEOUT;
+use crate::timers::{CHANGE_TIMEOUT, Target};
 
 /// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -74,7 +74,11 @@ impl NameService {
             self.announce_latest_half(floor.of, deadline).await;
         }
         let voided = || Results::without_id(ChangeOutcome::Cancelled, Some(VOIDED.to_owned()));
-        Ok(entries.iter().map(|it| self.open_halves.contains(&it.of).then(voided)).collect())
+        let is_complete = self.explain_incomplete(&Target::default(), false).is_none();
+        Ok(entries
+            .iter()
+            .map(|it| (is_complete && self.open_halves.contains(&it.of)).then(voided))
+            .collect())
     }
 
     /// Makes later requests get higher stamps. The name's entry sees their withdrawals, so a prompt

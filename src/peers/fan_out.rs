@@ -84,17 +84,15 @@ impl FanOut {
         request: impl Fn(&str) -> Request,
         local: impl Future<Output = Result<T, Problem>>,
     ) -> Responses<T> {
-        let own_scope = self.own_scope();
+        let snapshot = self.own_scope();
+        let own_scope = snapshot.as_ref();
         if !self.has_peers() {
             self.scopes.clear();
             let local = local.await;
             return self.combine(own_scope, Vec::new()).with_local(local);
         }
-        let (local, remote) = join(
-            local,
-            Box::pin(self.send_each(own_scope.as_ref(), |address, _| request(address))),
-        )
-        .await;
+        let (local, remote) =
+            join(local, Box::pin(self.send_each(own_scope, |address, _| request(address)))).await;
         self.combine(own_scope, remote).with_local(local)
     }
 
@@ -105,7 +103,7 @@ impl FanOut {
 
     fn combine<T: Merge>(
         &mut self,
-        own_scope: Option<ScopeSnapshot>,
+        own_scope: Option<&ScopeSnapshot>,
         remote: Vec<(String, Response)>,
     ) -> Responses<T> {
         self.scopes.extend(own_scope.map(ScopeSnapshot::finish));
@@ -197,12 +195,11 @@ impl FanOut {
     /// it may delegate. The result has no local response yet.
     pub(crate) async fn ask_after_search<T: Merge>(
         &mut self,
-        own_scope: Option<ScopeSnapshot>,
+        own_scope: Option<&ScopeSnapshot>,
         request: impl Fn(bool) -> Request,
     ) -> Responses<T> {
         let may_delegate = self.may_delegate();
-        let send =
-            self.send_each(own_scope.as_ref(), |_, peers| request(may_delegate && peers == 1));
+        let send = self.send_each(own_scope, |_, peers| request(may_delegate && peers == 1));
         let remote = Box::pin(send).await;
         self.combine(own_scope, remote)
     }

@@ -52,7 +52,11 @@ pub(crate) struct HandoverWait<'a> {
 impl Peers {
     /// Call it before the first attempt.
     pub(crate) fn handover_wait(&self) -> HandoverWait<'_> {
-        HandoverWait { handover: &self.handover, deadline: since_boot() + MAX_WAIT }
+        self.handover_wait_from(since_boot())
+    }
+
+    pub(crate) fn handover_wait_from(&self, started: Duration) -> HandoverWait<'_> {
+        HandoverWait { handover: &self.handover, deadline: started + MAX_WAIT }
     }
 }
 

@@ -30,13 +30,17 @@ pub(crate) struct ScopeSnapshot {
 
 impl ScopeSnapshot {
     /// Call it after the request.
-    pub(crate) fn finish(self) -> JournalScope {
-        let Self { mut scope, checks } = self;
-        for (journal, _) in checks.into_iter().filter(|(_, has_missed)| has_missed()) {
-            scope.owned.remove(&journal);
-            scope.shared.remove(&journal);
-            scope.changing.insert(journal);
+    pub(crate) fn finish(&self) -> JournalScope {
+        let mut scope = self.scope.clone();
+        for (journal, _) in self.checks.iter().filter(|(_, has_missed)| has_missed()) {
+            scope.owned.remove(journal);
+            scope.shared.remove(journal);
+            scope.changing.insert(journal.clone());
         }
         scope
+    }
+
+    pub(crate) fn has_missed(&self) -> bool {
+        self.checks.iter().any(|(_, has_missed)| has_missed())
     }
 }

@@ -10,6 +10,7 @@ use super::response_queue::Reservation;
 use crate::admission::Rejection;
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::Outcome;
+use crate::clock::since_boot;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
@@ -20,17 +21,15 @@ use crate::timers::RoundOutcome;
 impl RequestContext {
     pub(super) fn cancel(self: &Arc<Self>, request: Command, reservation: Reservation) {
         let (recall, requests) = match (target_of(&request), self.shared.requests.clone()) {
-            (Ok(recall), Some(requests)) if !self.fence.is_fenced() => (recall, requests),
-            (Ok(_), _) => return self.respond((None, None), reservation.permit),
+            (Ok(recall), Some(requests)) => (recall, requests),
+            (Ok(_), None) => return self.respond((None, None), reservation.permit),
             (Err(cause), _) => {
                 return self.respond_to_cancel(&request, Err(illegal(cause)), reservation);
             }
         };
         let (this, rounds) = (Arc::clone(self), Arc::clone(requests.cancels()));
-        // A graceful shutdown waits for this token.
-        let running = self.shared.tasks.token();
+        let started = since_boot();
         let reply = move |step: &CancelStep, outcome| {
-            let _running = running;
             let CancelStep::Recall(recall) = step else { unreachable!("it was submitted as one") };
             if let RoundOutcome::Done(results) = &outcome
                 && results.worst().is_some_and(|it| it.outcome == Outcome::Cancelled)
@@ -39,7 +38,8 @@ impl RequestContext {
             }
             let recall = recall.clone();
             Arc::clone(&this).spawn(async move {
-                match this.fence.guard(Box::pin(requests.recall(&recall, Some(outcome)))).await {
+                let alone = Box::pin(requests.recall(&recall, started, Some(outcome)));
+                match this.fence.guard(alone).await {
                     Some(done) => {
                         this.respond_to_cancel(&request, done.map(|()| &*recall.key), reservation)
                     }
@@ -47,7 +47,7 @@ impl RequestContext {
                 }
             });
         };
-        rounds.submit(CancelStep::Recall(recall), None, Box::new(reply));
+        rounds.submit(CancelStep::Recall(recall), None, self.fence.clone(), Box::new(reply));
     }
 
     /// A success has the message's unique key.

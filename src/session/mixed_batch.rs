@@ -15,6 +15,7 @@ use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::changes::Recall;
+use crate::clock::since_boot;
 use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::{FLUSH_DISK_TIMEOUT, SYSTEM_BUSY};
 use crate::remoting::command::Command;
@@ -138,7 +139,9 @@ impl RequestContext {
             // Without a history, a second cancel may no longer find the message.
             let mut applied = HashSet::new();
             for recall in cancels.into_iter().filter(|it| applied.insert(it.clone())) {
-                let Err(rejection) = requests.recall(&recall, None).await else { continue };
+                let Err(rejection) = requests.recall(&recall, since_boot(), None).await else {
+                    continue;
+                };
                 let cause = &rejection.remark;
                 if let Some(unlogged) =
                     this.shared.log.may_log("cancel", this.shared.clock.monotonic())

@@ -13,7 +13,7 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, LineResult};
-use crate::store::{Found, KeyQuery, LookupError, Mark};
+use crate::store::{Found, KeyQuery, LookupError, LookupHashes, Mark};
 
 const CONCURRENT_SEARCHES: usize = 128;
 
@@ -114,7 +114,11 @@ impl TimerService {
         let names: Option<Vec<_>> = keys.iter().map(as_name).collect();
         let ids: Vec<_> = targets.iter().map(|it| it.id).collect();
         let mut records = match &names {
-            Some(queries) => self.find_pending(queries).await?,
+            Some(queries) => {
+                // One load for all is faster than one for each.
+                self.store.load_matches(|| LookupHashes::new([], keys.iter().copied())).await;
+                self.find_pending(queries).await?
+            }
             None => self.store.find_all(*topic, keys, &ids, MAX_BULK_RECORDS).await?,
         };
         records.retain(|(_, record)| scope.has_record(record));

@@ -20,6 +20,8 @@ use crate::util::slowdown::RequestTimeout;
 
 /// Leaves a step enough time to run alone afterwards.
 const SELECT_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(200);
+/// A slower step must not delay the response to a peer. It continues, and the peer repeats it.
+const FORWARDED_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(100);
 /// A message that is due sooner may be in flight, and would delay the response to a peer.
 const MIN_DELAY_MS: i64 = 1_000;
 
@@ -38,7 +40,9 @@ impl TimerService {
             own.take_if(|it| it.timer.is_some() && !step.may_cancel);
         }
         self.store.expect_cancels(selected.iter().flatten().flat_map(|it| &it.timer).count());
-        let cancel = async |it: &mut Option<_>| self.cancel_step(it.as_mut()?, deadline).await;
+        let cancel = async |it: &mut Option<_>| {
+            timeout(FORWARDED_TIMEOUT.get(), self.cancel_step(it.as_mut()?, deadline)).await.ok()?
+        };
         StepResults(join_all(selected.iter_mut().map(cancel)).await)
     }
 

@@ -21,7 +21,7 @@ use crate::api::cancel_steps::{
 use crate::api::changes::Results;
 use crate::api::client::Request;
 use crate::api::path;
-use crate::net::fence::{Fence, FenceToken};
+use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, LOCAL, Peers, SHORT_TIMEOUT, ScopeSnapshot};
 use crate::util::rounds::Rounds;
 
@@ -51,6 +51,7 @@ struct QueuedStep {
     step: CancelStep,
     /// For the peers. `None`: the proxy's own token.
     token: Option<String>,
+    fence: FenceToken,
     reply: Option<Reply>,
 }
 
@@ -71,27 +72,34 @@ impl Drop for QueuedStep {
 pub(crate) struct CancelRounds {
     timers: Arc<TimerService>,
     peers: Arc<Peers>,
-    fence: Fence,
     /// Each step belongs to a running request, whose number is limited.
     rounds: Rounds<QueuedStep>,
 }
 
 impl CancelRounds {
-    pub(crate) fn new(timers: Arc<TimerService>, peers: Arc<Peers>, fence: Fence) -> Arc<Self> {
-        Arc::new(Self { timers, peers, fence, rounds: Rounds::new(Semaphore::MAX_PERMITS) })
+    pub(crate) fn new(timers: Arc<TimerService>, peers: Arc<Peers>) -> Arc<Self> {
+        Arc::new(Self { timers, peers, rounds: Rounds::new(Semaphore::MAX_PERMITS) })
     }
 
-    pub(crate) fn submit(self: &Arc<Self>, step: CancelStep, token: Option<String>, reply: Reply) {
-        let runner = || {
-            // The first step has the oldest token.
-            let (this, fence) = (Arc::clone(self), self.fence.token());
-            |steps| this.run(steps, fence).boxed()
-        };
-        let step = QueuedStep { step, token, reply: Some(reply) };
-        self.rounds.submit(step, |steps| steps.len() < MAX_CANCEL_STEPS, runner);
+    pub(crate) fn submit(
+        self: &Arc<Self>,
+        step: CancelStep,
+        token: Option<String>,
+        fence: FenceToken,
+        reply: Reply,
+    ) {
+        let (this, step) =
+            (Arc::clone(self), QueuedStep { step, token, fence, reply: Some(reply) });
+        let has_room = |steps: &[_]| steps.len() < MAX_CANCEL_STEPS;
+        if self.peers.have_cancel_rounds() {
+            self.rounds.submit(step, has_room, || |steps| this.run(steps).boxed());
+        }
     }
 
-    async fn run(self: Arc<Self>, steps: Vec<QueuedStep>, fence: FenceToken) {
+    async fn run(self: Arc<Self>, mut steps: Vec<QueuedStep>) {
+        steps.retain(|it| !it.fence.is_fenced());
+        // The remaining steps have equal fence tokens.
+        let Some(fence) = steps.first().map(|it| it.fence.clone()) else { return };
         let mut by_token: HashMap<_, Vec<_>> = HashMap::new();
         for mut step in steps {
             by_token.entry(step.token.take()).or_default().push(step);
@@ -114,7 +122,7 @@ impl CancelRounds {
         if steps.is_empty() {
             return;
         }
-        let remote = ask_peers(&mut peers, scope, &steps).await;
+        let remote = ask_peers(&mut peers, scope.as_ref(), &steps).await;
         let local =
             steps.iter().zip(&remote).filter(|((_, own), it)| own.timer.is_some() && it.is_some());
         self.timers.store.expect_cancels(local.count());
@@ -123,7 +131,8 @@ impl CancelRounds {
                 CancelStep::Recall(_) => started + RECALL_TIMEOUT.get(),
                 CancelStep::Key { .. } => Instant::now() + CHANGE_TIMEOUT.get(),
             };
-            step.reply(match self.add_local(own, remote, deadline).await {
+            let results = self.add_local(own, remote, deadline).await;
+            step.reply(match results.filter(|_| !scope.iter().any(ScopeSnapshot::has_missed)) {
                 Some(results) => RoundOutcome::Done(results),
                 None => RoundOutcome::Left { unanswered: peers.unanswered().clone() },
             });
@@ -150,7 +159,7 @@ impl CancelRounds {
 /// The peers' results for each step. Peers of earlier releases give none.
 async fn ask_peers(
     peers: &mut FanOut,
-    scope: Option<ScopeSnapshot>,
+    scope: Option<&ScopeSnapshot>,
     steps: &[(QueuedStep, SelectedStep)],
 ) -> Vec<Option<Results>> {
     let request = |may_delegate: bool| {

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
 use super::cancel_list::{self, ListedLine};
+use super::changes::has_no_message_id;
 use super::extract::{ApiCall, Caller};
 use super::messages::find_local;
 use super::{AdminServices, Api};
@@ -176,7 +177,7 @@ fn result_lines(names: &[&str], merged: &mut Merged<BulkResults>, call: &ApiCall
         }
         result.results.finish();
         // A proxy without a result may hold another match, or an imported copy.
-        let is_undecided = is_partial || has_unsearched && result.results.is_empty();
+        let is_undecided = is_partial || has_unsearched && has_no_message_id(&result.results);
         let word = if is_undecided && !result.many {
             Outcome::Undecided.as_str()
         } else {

@@ -216,7 +216,12 @@ async fn cancel_in_round(
     }
     let (sender, outcome) = oneshot::channel();
     let reply = Box::new(|_: &_, outcome| drop(sender.send(outcome)));
-    api.cancels.submit(CancelStep::Key { topic, key }, call.token.clone(), reply);
+    api.cancels.submit(
+        CancelStep::Key { topic, key },
+        call.token.clone(),
+        call.fence.clone()?,
+        reply,
+    );
     outcome.await.ok()?.into_results(&mut call.peers)
 }
 
@@ -241,7 +246,10 @@ async fn count_and_change(
     };
     let held = |found: &Messages| found.messages.iter().filter(|it| it.state.is_held()).count();
     let total = found.bodies.iter().map(|(_, it)| held(it)).sum();
-    check_count(total, expect)?;
+    if let Err(mismatch) = check_count(total, expect) {
+        let has_failed = expect.is_some() && found.errors.iter().any(|(_, it)| !it.is_not_found());
+        return Err(if has_failed { found.into_problem() } else { mismatch.into() });
+    }
     if expect.is_none() {
         return change(api, selector, operation, None, call).await;
     }
@@ -274,18 +282,21 @@ async fn change_at_one_proxy(
     let request = |may_delegate: bool| {
         call.request.clone().query(&query.expecting((is_pending || !may_delegate).then_some(0)))
     };
-    let remote = call.peers.ask_after_search(scope, request).await;
+    let remote = call.peers.ask_after_search(scope.as_ref(), request).await;
     if !remote.errors.iter().all(|(_, problem)| problem.is_not_found()) {
         return None;
     }
     let execute = async { Ok(api.timers.execute(selector, selection?, operation).await?) };
     let first = remote.with_local(execute.await);
+    if scope.is_some_and(|it| it.has_missed()) {
+        return None;
+    }
     let local = || async { Ok(api.timers.change(selector, operation, None).await?) };
     Some(call.peers.follow_transfers(first, &call.request, local).await)
 }
 
 /// Whether no result identifies a message. One without an id represents unconfirmed cancels.
-fn has_no_message_id(results: &Results) -> bool {
+pub(super) fn has_no_message_id(results: &Results) -> bool {
     results.transferred.is_empty() && results.messages.iter().all(|it| it.id.is_empty())
 }
 
@@ -367,6 +378,9 @@ fn finish(mut merged: Merged<Changed>, call: &ApiCall) -> Reply<Changed> {
         return Ok(Json(merged));
     }
     merged.body.more.take_if(|more| !*more);
+    if merged.body.by != MatchedBy::Filter && has_no_message_id(&merged.body.results) {
+        merged.problems.extend(call.peers.unsearched());
+    }
     let is_partial = merged.is_partial();
     let Changed { by, results, .. } = &mut merged.body;
     results.match_transfers();

@@ -20,6 +20,7 @@ use crate::api::problem::Problem;
 use crate::api::{Merge, header, path};
 use crate::clock::EpochMs;
 use crate::config::times::parse_time;
+use crate::net::fence::FenceToken;
 use crate::peers::{Extent, FanOut, Responses, SHORT_TIMEOUT};
 use crate::store::{Lsn, Place};
 use crate::timers::TopicScope;
@@ -42,6 +43,7 @@ pub(super) enum Caller {
 pub(crate) struct ApiCall {
     pub(super) caller: Caller,
     pub(super) token: Option<String>,
+    pub(super) fence: Option<FenceToken>,
     pub(super) scope: TopicScope,
     pub(super) peers: FanOut,
     /// The request to forward. Handlers add the body.
@@ -76,7 +78,8 @@ impl FromRequestParts<Arc<AdminServices>> for ApiCall {
             parts.method.clone(),
             parts.uri.path_and_query().map_or("/", |it| it.as_str()),
         );
-        Ok(Self { caller, token, scope, peers, request, uri: parts.uri.clone() })
+        let fence = parts.extensions.get().cloned();
+        Ok(Self { caller, token, fence, scope, peers, request, uri: parts.uri.clone() })
     }
 }
 

@@ -1,6 +1,8 @@
 //! Cancellation by clients: a recall with the handle from a send response, or a send with
 //! `TIMER_DEL_UNIQKEY`. It succeeds only if the message is certain never to be delivered.
 
+use std::time::Duration;
+
 use super::{LocalRequests, ext_bytes};
 use crate::admission::Rejection;
 use crate::api::Merged;
@@ -31,9 +33,10 @@ impl LocalRequests {
     pub(crate) async fn recall(
         &self,
         recall: &Recall,
+        started: Duration,
         mut round: Option<RoundOutcome>,
     ) -> Result<(), Rejection> {
-        let wait = self.parts.peers.handover_wait();
+        let wait = self.parts.peers.handover_wait_from(started);
         loop {
             match self.recall_once(recall, round.take()).await {
                 Err(it) if it.code == SYSTEM_BUSY && wait.should_repeat().await => {}

@@ -58,7 +58,8 @@ impl TimerService {
         let has_none = local.is_ok() && own.is_none();
         let choose =
             |may_delegate| if may_delegate && has_none { change.clone() } else { select.clone() };
-        let mut first = peers.ask_after_search(scope, choose).await.with_local(local).merge()?;
+        let mut first =
+            peers.ask_after_search(scope.as_ref(), choose).await.with_local(local).merge()?;
         if let Some(own) = own {
             let is_alone = !first.is_partial()
                 && first.body.selected.is_empty()
