@@ -6,12 +6,11 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::api::copies::SendIdentity;
 use crate::api::messages::Message;
 use crate::remoting::properties::name;
 use crate::remoting::send::Send;
-use crate::remoting::{message_id, stored};
-use crate::store::{Hold, LookupError, TimerId};
+use crate::remoting::stored;
+use crate::store::{Hold, LookupError};
 use crate::timers::TimerService;
 use crate::timers::describe::text;
 use crate::timers::timer::Timer;
@@ -31,13 +30,6 @@ impl TimerService {
             try_join_all(reads).await?;
         }
         Ok(())
-    }
-
-    /// `None` unless this proxy has a record of the message.
-    pub(super) async fn content_hash_of(&self, send: &SendIdentity) -> Option<u64> {
-        let mut timer = self.find_id(TimerId(message_id::decode(&send.id)?)).await.ok()?;
-        self.read_content_hash(&mut timer).await.ok()?;
-        timer.content_hash.filter(|_| timer.accepted_ms == send.accepted_ms)
     }
 
     async fn read_content_hash(&self, timer: &mut Timer) -> Result<(), LookupError> {

@@ -47,8 +47,7 @@ impl TimerService {
         let mut sends = Vec::new();
         let mut results = Vec::new();
         for (_, result) in originals {
-            if let Some(mut send) = result.send.take().filter(|it| it.key_hash.is_some()) {
-                round.add_content_hash(&mut send).await;
+            if let Some(send) = result.send.take().filter(|it| it.key_hash.is_some()) {
                 known.insert((result.id.clone(), result.accepted_ms), result.clone());
                 sends.push(*send);
                 results.push(result);
@@ -82,18 +81,6 @@ impl<'a> CopyRound<'a> {
     fn new(timers: &'a TimerService, peers: &'a mut FanOut, operation: Operation) -> Self {
         let missing = Merged::complete(());
         Self { timers, peers, operation, deadline: Instant::now() + BULK_TIMEOUT.get(), missing }
-    }
-
-    /// Looks up the content hash if the owner did not report it in the first round.
-    async fn add_content_hash(&mut self, send: &mut SendIdentity) {
-        let has_record = send.unique_key.is_some();
-        if send.content_hash.is_some() || !has_record || Instant::now() >= self.deadline {
-            return;
-        }
-        send.content_hash = match Box::pin(self.timers.content_hash_of(send)).await {
-            None => Box::pin(self.content_hash_at_peers(send)).await,
-            here => here,
-        };
     }
 
     /// The results for the copies of each of `sends`.

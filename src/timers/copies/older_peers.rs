@@ -41,13 +41,6 @@ impl CopyRound<'_> {
         }
     }
 
-    /// The content hash of a message whose owner has not reported it.
-    pub(super) async fn content_hash_at_peers(&mut self, send: &SendIdentity) -> Option<u64> {
-        let found = self.find_at_peers(&send.id).await?.messages;
-        let same = found.iter().filter_map(identity).filter(|it| it.is_same_message(send));
-        same.filter_map(|it| it.content_hash).next()
-    }
-
     async fn find_at_peers(&mut self, id: &str) -> Option<Messages> {
         let request = Request::get(&path::of_message(id)).query(&IdQuery { body: Some(true) });
         Some(self.peers.gather(&request, not_here::<Messages>()).await.merge().ok()?.body)
