@@ -8,12 +8,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::context::RequestContext;
 use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
+use crate::api::cancel_steps::{CancelStep, MAX_CANCEL_STEPS};
 use crate::api::changes::Recall;
 use crate::clock::since_boot;
 use crate::intercept::hold::PendingResponse;
@@ -138,10 +140,16 @@ impl RequestContext {
             let mut failed = Vec::new();
             // Without a history, a second cancel may no longer find the message.
             let mut applied = HashSet::new();
-            for recall in cancels.into_iter().filter(|it| applied.insert(it.clone())) {
-                let Err(rejection) = requests.recall(&recall, since_boot(), None).await else {
-                    continue;
-                };
+            let distinct: Vec<_> =
+                cancels.into_iter().filter(|it| applied.insert(it.clone())).collect();
+            let cancel = async |recall: Recall| {
+                let (started, step) = (since_boot(), CancelStep::Recall(recall.clone()));
+                let round = requests.cancels().join(step, None, this.fence.clone()).await;
+                (requests.recall(&recall, started, round).await, recall)
+            };
+            let mut results = stream::iter(distinct).map(cancel).buffered(MAX_CANCEL_STEPS);
+            while let Some((result, recall)) = results.next().await {
+                let Err(rejection) = result else { continue };
                 let cause = &rejection.remark;
                 if let Some(unlogged) =
                     this.shared.log.may_log("cancel", this.shared.clock.monotonic())

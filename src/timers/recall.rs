@@ -10,7 +10,6 @@ mod selection;
 use tokio::time::Instant;
 
 use self::decision::{Decision, decide, shortlist};
-use self::selection::Selection;
 pub(super) use self::selection::query_of;
 use super::resolve::{Operation, with_deadline};
 use super::timer::Timer;
@@ -35,16 +34,7 @@ impl TimerService {
         recall: &Recall,
         step: Option<&RecallStep>,
     ) -> Result<Recalled, TimerError> {
-        let selection = self.select_for(recall).await?;
-        Ok(self.recall_among(recall, step, selection).await?)
-    }
-
-    async fn recall_among(
-        &self,
-        recall: &Recall,
-        step: Option<&RecallStep>,
-        mut selection: Selection,
-    ) -> Result<Recalled, LookupError> {
+        let mut selection = self.select_for(recall).await?;
         if selection.timers.is_empty() {
             return Ok(Recalled::default());
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use hyper::Method;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::TimerService;
@@ -79,6 +79,18 @@ pub(crate) struct CancelRounds {
 impl CancelRounds {
     pub(crate) fn new(timers: Arc<TimerService>, peers: Arc<Peers>) -> Arc<Self> {
         Arc::new(Self { timers, peers, rounds: Rounds::new(Semaphore::MAX_PERMITS) })
+    }
+
+    /// Like [`Self::submit`], for a caller that has a task.
+    pub(crate) async fn join(
+        self: &Arc<Self>,
+        step: CancelStep,
+        token: Option<String>,
+        fence: FenceToken,
+    ) -> Option<RoundOutcome> {
+        let (sender, outcome) = oneshot::channel();
+        self.submit(step, token, fence, Box::new(|_, outcome| drop(sender.send(outcome))));
+        outcome.await.ok()
     }
 
     pub(crate) fn submit(

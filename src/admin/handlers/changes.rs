@@ -4,7 +4,6 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use tokio::sync::oneshot;
 
 use super::extract::{ApiCall, Caller, bounded, parse_body, time_range};
 use super::messages::{by_id, by_key, by_schedule_name, find_local};
@@ -214,15 +213,9 @@ async fn cancel_in_round(
     if operation != Operation::Cancel || call.is_forwarded() {
         return None;
     }
-    let (sender, outcome) = oneshot::channel();
-    let reply = Box::new(|_: &_, outcome| drop(sender.send(outcome)));
-    api.cancels.submit(
-        CancelStep::Key { topic, key },
-        call.token.clone(),
-        call.fence.clone()?,
-        reply,
-    );
-    outcome.await.ok()?.into_results(&mut call.peers)
+    let step = CancelStep::Key { topic, key };
+    let outcome = api.cancels.join(step, call.token.clone(), call.fence.clone()?).await?;
+    outcome.into_results(&mut call.peers)
 }
 
 /// The limit applies to the total, so all proxies count first.
