@@ -21,7 +21,7 @@ use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
 use crate::store::{Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::timers::export_format;
 
 const MAX_PREVIEW_SAMPLES: usize = 10;
@@ -50,18 +50,6 @@ impl PreviewedSet {
     }
 }
 
-impl Previews {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<PreviewedSet>> {
-        self.0.lock()
-    }
-
-    fn add(&self, set: PreviewedSet) {
-        let mut sets = self.lock();
-        sets.push_front(set);
-        sets.truncate(MAX_PREVIEWS);
-    }
-}
-
 impl TimerService {
     /// `filter` is the query's range as of now.
     pub(crate) async fn cancel_range(
@@ -70,7 +58,8 @@ impl TimerService {
         filter: &Filter,
     ) -> Result<Changed, TimerError> {
         let mut targets = [Target::due_times(query.topic.as_bytes(), filter.due_ms.clone())];
-        let previewed = self.previews.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
+        let previewed =
+            self.previews.0.lock().iter().find(|set| set.is_confirmed_by(query)).cloned();
         if let Some(set) = previewed {
             let mut timers = self.by_local_ids(&set.ids).await?;
             self.replace_reassigned(&mut timers).await;
@@ -105,7 +94,9 @@ impl TimerService {
         }
         let count = timers.len();
         let confirm = set.token.clone();
-        self.previews.add(set);
+        let mut previews = self.previews.0.lock();
+        previews.push_front(set);
+        previews.truncate(MAX_PREVIEWS);
         let samples =
             timers.iter().take(MAX_PREVIEW_SAMPLES).map(|it| it.describe(self.now_ms())).collect();
         Err(TimerError::Unconfirmed(Preview { count, samples, confirm, more }))

@@ -71,27 +71,11 @@ impl TimerService {
 
     async fn resolve_unknown(&self, mut timers: Vec<&mut Timer>) -> Result<(), LookupError> {
         self.resolve_cancelled(timers.iter_mut().map(|it| &mut **it).collect()).await?;
-        let mut probes = Vec::new();
-        for timer in timers {
-            if is_unexplained(timer)
-                && let Some(record) = &timer.record
-            {
-                probes.push((self.store.is_pending(record), timer));
-            }
-        }
-        let mut ended = Vec::new();
-        for (probe, timer) in probes {
-            match probe.await {
-                Ok(true) => timer.state = TimerState::Held,
-                Ok(false) => timer.state = self.blocked_state(timer).unwrap_or(TimerState::Ended),
-                // The records of a failed store stay visible, with the cause.
-                Err(err) => timer.state = rejected(err),
-            }
-            if timer.state == TimerState::Ended {
-                ended.push(timer);
-            }
-        }
-        if ended.is_empty() { Ok(()) } else { self.resolve_ended(&mut ended).await }
+        timers.retain(|it| is_unexplained(it));
+        // The records of a failed store stay visible, with the cause.
+        self.attempt(&mut timers, Operation::Inspect, Instant::now() + BULK_TIMEOUT.get()).await;
+        timers.retain(|it| it.state == TimerState::Ended);
+        if timers.is_empty() { Ok(()) } else { self.resolve_ended(&mut timers).await }
     }
 
     /// Applies the operation to every timer that may be held, and sets its state.
@@ -106,7 +90,13 @@ impl TimerService {
         self.follow_reassignments(&mut open, &mut selected, deadline).await;
         open.retain(|it| it.state.may_be_held());
         while !open.is_empty() {
-            self.attempt(&mut open, operation, deadline).await;
+            let probe_time = PROBE_TIMEOUT.get() + Duration::from_millis(open.len() as u64);
+            let until = if operation == Operation::Inspect {
+                Instant::now() + probe_time
+            } else {
+                deadline
+            };
+            self.attempt(&mut open, operation, until).await;
             let mut ended: Vec<_> = open
                 .iter_mut()
                 .filter(|it| it.state == TimerState::Ended)
@@ -153,16 +143,7 @@ impl TimerService {
     }
 
     /// Runs the operation once. Sets [`TimerState::Ended`] if the record was not pending.
-    async fn attempt(
-        &self,
-        timers: &mut [&mut Timer],
-        operation: Operation,
-        mut deadline: Instant,
-    ) {
-        if operation == Operation::Inspect {
-            deadline =
-                Instant::now() + PROBE_TIMEOUT.get() + Duration::from_millis(timers.len() as u64);
-        }
+    async fn attempt(&self, timers: &mut [&mut Timer], operation: Operation, deadline: Instant) {
         let mut started = Vec::with_capacity(timers.len());
         for timer in timers {
             if let Some(state) = self.blocked_state(timer) {

@@ -125,9 +125,6 @@ async fn cancel_unmatched_by_name(
         })
         .map(|(line, result)| (Mark::Name(line).to_string(), result))
         .unzip();
-    if marks.is_empty() {
-        return Ok(call);
-    }
     let marks: Vec<_> = marks.iter().map(String::as_str).collect();
     let (mut by_name, call) = cancel_lines(api, topic, &marks, call).await?;
     for (result, of_name) in unmatched.into_iter().zip(by_name.body.0.drain(..)) {
