@@ -9,7 +9,7 @@ use super::NameService;
 use super::floors::Floor;
 use super::table::{NameGuard, hash_of};
 use crate::api::names::{
-    NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Stamp, Survivor,
+    NameAction, NameResult, NameResults, NameSearch, NameStep, NameWithdrawal, Survivor,
     TopicAndName,
 };
 use crate::clock::since_boot;

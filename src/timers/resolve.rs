@@ -79,7 +79,7 @@ impl TimerService {
     }
 
     /// Applies the operation to every timer that may be held, and sets its state.
-    pub(super) async fn apply(
+    pub(crate) async fn apply(
         &self,
         timers: &mut [Timer],
         operation: Operation,

@@ -74,7 +74,7 @@ fn pages_have_each_record_once_on_every_level() {
         let mut found = Vec::new();
         let mut from = Some(Lsn(0));
         while let Some(start) = from {
-            let request = || PageRequest { from: start, ..PageRequest::first(&query(), size) };
+            let request = || PageRequest { from: start, ..PageRequest::first(query(), size) };
             let finder = &fixture.store.shared.finder;
             let page = retry_until_ready(|| block_on(finder.read_page_of(request())));
             assert!(page.found.len() <= size);
@@ -101,7 +101,7 @@ fn read_and_skipped(delay_ms: i64, now_ms: EpochMs, leaves_log: bool) -> (usize,
         cancel(&mut fixture, &mut Vec::new(), *id);
     }
     let count = |fixture: &StoreFixture| {
-        let request = || PageRequest { skips_completed: true, ..PageRequest::first(&query(), 99) };
+        let request = || PageRequest { skips_completed: true, ..PageRequest::first(query(), 99) };
         let finder = &fixture.store.shared.finder;
         let page = retry_until_ready(|| block_on(finder.read_page_of(request())));
         (page.found.len(), page.skipped)
@@ -190,7 +190,7 @@ fn a_withdrawn_message_is_not_taken_for_completed() {
     let withdraw = key.fixture.store.withdraw_for_transfer(lsn, held, false);
     let withdrawn = block_on(withdraw).unwrap().unwrap();
     assert_eq!(key.open(), expected);
-    let request = PageRequest { skips_completed: true, ..PageRequest::first(&query(), 999) };
+    let request = PageRequest { skips_completed: true, ..PageRequest::first(query(), 999) };
     let page = block_on(key.fixture.store.shared.finder.read_page_of(request)).unwrap();
     assert!(page.skipped > 0 && page.found.iter().any(|it| it.lsn == lsn));
     withdrawn.put_back();

@@ -135,7 +135,7 @@ fn look_up(world: &mut World, index: u64) -> bool {
         let unique_key = hold(index).unique_key;
         let load = app.journal.queues.load_matches(&|| LookupHashes::new([], [&unique_key[..]]));
         let load = load.expect("the load is running");
-        tokio::spawn(load.map(|()| snapshot.finish().owned.contains("a")))
+        tokio::spawn(load.map(move |()| snapshot.finish().owned.contains("a")))
     });
     while !lookup.is_finished() {
         world.tick();
