@@ -23,6 +23,8 @@ use crate::dispatch::attempt_bound::AttemptBound;
 use crate::dispatch::override_store::OverrideStore;
 use crate::names::NameService;
 use crate::peers::{PeerNetwork, Peers};
+use crate::remoting::command::Command;
+use crate::remoting::stored;
 use crate::timers::{Operation, Selector, TimerError, TimerService, TimerSettings, TopicScope};
 
 const DUE: EpochMs = NOW + 3 * HOUR;
@@ -65,6 +67,7 @@ impl Cell {
         (message.lane.broker, message.lane.topic) = (broker.into(), self.label("topic").into());
         (message.unique_key, message.keys) =
             (self.label("unique").into(), self.label("key").into());
+        message.header = stored::encode(&Command::request(310, &[("b", "T")], Bytes::new()).header);
         message.set_name(&self.label("name"), Stamp { time: 1, store: 1 });
         message
     }
