@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::context::RequestContext;
 use super::local_requests::recall::{illegal, target_of};
 use super::local_requests::reply_with_ext;
-use super::response_queue::Reservation;
+use super::response_queue::{Reservation, ResponseContent};
 use crate::admission::Rejection;
 use crate::api::cancel_steps::CancelStep;
 use crate::api::changes::Outcome;
@@ -15,8 +15,11 @@ use crate::intercept::hold::PendingResponse;
 use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
 use crate::remoting::send::is_send;
-use crate::store::TimerId;
+use crate::store::{self, TimerId};
 use crate::timers::RoundOutcome;
+
+/// Enough for a successful response.
+const RESPONSE_BYTES: usize = 384;
 
 impl RequestContext {
     pub(super) fn cancel(self: &Arc<Self>, request: Command, reservation: Reservation) {
@@ -61,7 +64,12 @@ impl RequestContext {
             is_send(request).then(|| PendingResponse::of(request, self.host, self.port.port));
         let response = match (result, send) {
             // Clients expect a message id, although nothing is stored.
-            (Ok(_), Some(send)) => send.answer(Ok(TimerId(0))),
+            (Ok(_), Some(send)) => {
+                let mut frame = Vec::with_capacity(RESPONSE_BYTES);
+                send.write_answer(&[store::Outcome::Held(TimerId(0))], &mut frame);
+                let content = ResponseContent::Frame { frame: frame.into(), _lookup: None };
+                return self.responses.push(content, reservation.permit);
+            }
             (Ok(key), None) => Some(reply_with_ext(request, SUCCESS, &[("msgId", key)])),
             (Err(err), Some(send)) => send.error_response(err.code, &err.remark),
             (Err(err), None) => Some(request.reply(err.code, Some(&err.remark))),

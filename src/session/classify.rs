@@ -21,7 +21,7 @@ use crate::remoting::command::Command;
 use crate::remoting::scan::may_have_schedule;
 use crate::remoting::send::Send;
 use crate::session::local_requests::may_find_held;
-use crate::session::local_requests::recall::cancel_target;
+use crate::session::local_requests::recall::cancel_key;
 
 /// What the proxy does with a request if it is admitted.
 pub(super) enum Intent {
@@ -70,7 +70,7 @@ impl RequestContext {
             let is_cancel = match &send {
                 Some(send) => {
                     always_relay_reason(send, broker.id == 0).is_none()
-                        && cancel_target(request).is_some()
+                        && cancel_key(send).is_some()
                 }
                 None => request.header.code == RECALL_MESSAGE,
             };

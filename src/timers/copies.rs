@@ -57,8 +57,8 @@ impl Timer {
 
     /// See [`SendIdentity::copy_due_times`]. A first record need not be decoded for this.
     pub(super) fn copy_due_times(&self) -> Range<EpochMs> {
-        match self.record.as_ref().filter(|it| it.lsn.0 == self.id.0 && self.history.is_none()) {
-            Some(first) => SendIdentity::due_at(first.held.hold.due_ms).copy_due_times(),
+        match self.first_record().filter(|_| self.history.is_none()) {
+            Some(first) => SendIdentity::due_at(first.due_ms).copy_due_times(),
             None => self.send_identity().copy_due_times(),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::undecided::Undecided;
 use crate::clock::EpochMs;
-use crate::store::{Completion, Found, HistoryRecord, TimerId};
+use crate::store::{Completion, Found, HistoryRecord, Hold, TimerId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TimerState {
@@ -134,6 +134,11 @@ impl Timer {
             self.state = TimerState::of(&history);
             self.history = Some(Box::new(history));
         }
+    }
+
+    /// The record that the send has made, with the original due time.
+    pub(super) fn first_record(&self) -> Option<&Hold> {
+        self.record.as_ref().filter(|it| it.lsn.0 == self.id.0).map(|it| &it.held.hold)
     }
 
     pub(super) fn has_id(&self, id: Option<TimerId>) -> bool {

@@ -6,17 +6,18 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use rocketmq_timer_proxy::app::App;
 use rocketmq_timer_proxy::clock::ManualClock;
 use rocketmq_timer_proxy::config::{BrokerPorts, Settings};
 use rocketmq_timer_proxy::remoting::command::Command;
 use rocketmq_timer_proxy::remoting::route::broker_addresses;
-use test_support::bytes;
 use test_support::client::{RawClient, send_v2};
 use test_support::peer::ScriptedPeer;
+use test_support::{bytes, with_timeout};
 
-const ROUNDS: u64 = 100;
+const ROUNDS: u64 = 50;
 const IN_FLIGHT: i32 = 32;
 
 static ALLOCATIONS: AtomicUsize = AtomicUsize::new(0);
@@ -47,9 +48,9 @@ unsafe impl GlobalAlloc for CountingAllocator {
 }
 
 /// The lowest count of many rounds, because background work can only add to it.
-async fn allocations_per_send(client: &mut RawClient, property: &str) -> usize {
+async fn allocations_per_send(client: &mut RawClient, property: &str, rounds: u64) -> usize {
     let mut lowest = usize::MAX;
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let frames = (0..IN_FLIGHT).flat_map(|opaque| {
             let key = format!("{round}-{opaque}");
             let property = property.replace("{key}", &key);
@@ -92,9 +93,14 @@ async fn requests_stay_within_their_allocations() {
     settings.config.data_dir = dir.path().join("data");
     settings.config.min_free = 0;
     let runtime = tokio::runtime::Runtime::new().unwrap();
+    // Small segments, so that the messages soon are only in a slot file, as most are in production.
+    let format = r#"{"format":2,"store":"000000000000002a","segment_bytes":131072}"#;
+    std::fs::create_dir(&settings.config.data_dir).unwrap();
+    std::fs::write(settings.config.data_dir.join("FORMAT"), format).unwrap();
+    let clock = ManualClock::new(1_800_000_000_000);
+    let app_clock = Arc::new(clock.clone());
     let start = runtime.spawn(async {
-        let mut app =
-            App::start(settings, Arc::new(ManualClock::new(1_800_000_000_000))).await.unwrap();
+        let mut app = App::start(settings, app_clock).await.unwrap();
         app.ready().await.unwrap();
         app
     });
@@ -104,11 +110,18 @@ async fn requests_stay_within_their_allocations() {
     let (_, address) = broker_addresses(&cluster.body).unwrap().pop_first().unwrap();
     let mut client = RawClient::connect(address).await;
 
-    let relayed = allocations_per_send(&mut client, "").await;
-    let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}3600").await;
+    let relayed = allocations_per_send(&mut client, "", ROUNDS).await;
+    let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}86400", 2 * ROUNDS).await;
+    with_timeout("the removal of the segments", async {
+        while app.metrics.store_segments.get() > 2 {
+            clock.advance(Duration::from_millis(100));
+            allocations_per_send(&mut client, "", 1).await;
+        }
+    })
+    .await;
     let syncs = syncs_of(&app);
-    let cancel = "TIMER_DEL_UNIQKEY\u{1}{key}\u{2}TIMER_DELIVER_MS\u{1}1800003600000";
-    let cancelled = allocations_per_send(&mut client, cancel).await;
+    let cancel = "TIMER_DEL_UNIQKEY\u{1}{key}\u{2}TIMER_DELIVER_MS\u{1}1800086400000";
+    let cancelled = allocations_per_send(&mut client, cancel, ROUNDS).await;
     let syncs = syncs_of(&app) - syncs;
     drop(client);
     runtime.spawn(app.stop()).await.unwrap();

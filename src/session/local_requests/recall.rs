@@ -111,15 +111,15 @@ pub(crate) fn target_of(request: &Command) -> Result<Recall, String> {
     })
 }
 
-/// The target of a send with `TIMER_DEL_UNIQKEY`. Such a send is not delivered itself.
+/// The `TIMER_DEL_UNIQKEY` of a send, which is then not delivered itself. With a name, it is rejected.
+pub(crate) fn cancel_key<'a>(send: &Send<'a>) -> Option<&'a [u8]> {
+    let key = send.properties().get(name::TIMER_DEL_UNIQKEY)?;
+    (!send.is_batch() && send.properties().get(name::SCHEDULE_NAME).is_none()).then_some(key)
+}
+
 pub(crate) fn cancel_target(send: &Command) -> Option<Recall> {
-    let view = Send::of(&send.header).filter(|view| !view.is_batch())?;
-    let properties = view.properties();
-    let target = properties.get(name::TIMER_DEL_UNIQKEY)?;
-    if properties.get(name::SCHEDULE_NAME).is_some() {
-        // Such a send is rejected.
-        return None;
-    }
+    let view = Send::of(&send.header)?;
+    let (target, properties) = (cancel_key(&view)?, view.properties());
     let topic = view.topic();
     // Since 5.3.2, the key is prefixed with `topic+`.
     let with_topic = target.strip_prefix(topic).and_then(|rest| rest.strip_prefix(b"+"));

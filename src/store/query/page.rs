@@ -222,7 +222,8 @@ impl Finder {
         PageSearch { request, in_log }: &PageSearch,
         mut in_slots: Vec<SlotLocation>,
     ) -> Result<Page, LookupError> {
-        let mut unread: BTreeSet<_> = in_log.records.iter().map(|it| it.lsn).collect();
+        let mut unread = BTreeSet::new();
+        unread.extend(in_log.records.iter().map(|it| it.lsn));
         unread.extend(in_slots.iter().map(|it| it.lsn));
         let cut = unread.range(request.from..).nth(request.limit).copied();
         unread.retain(|lsn| cut.is_none_or(|cut| *lsn < cut));
@@ -233,7 +234,7 @@ impl Finder {
         }
         let skipped = candidates - unread.len();
         let convert = |held: Held, lsn| request.query.matches(&held).then(|| Found::new(held, lsn));
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(unread.len());
         for record in &in_log.records {
             if unread.contains(&record.lsn)
                 && let Some(held) = self.read_in_log(record, OnCorrupt::Fail)?

@@ -59,7 +59,14 @@ impl TimerService {
 
     /// Whether the message has what the recall says about its target.
     pub(in crate::timers) fn is_target(&self, recall: &Recall, timer: &Timer) -> bool {
-        recall.due_ms.is_none() || self.recall_candidate(recall, timer).fit >= Fit::CurrentDue
+        // The usual case needs no decoding.
+        let is_as_sent = timer.first_record().is_some_and(|hold| {
+            Some(hold.due_ms) == recall.due_ms
+                && recall.broker.iter().all(|it| hold.has_had_broker(it))
+        });
+        is_as_sent
+            || recall.due_ms.is_none()
+            || self.recall_candidate(recall, timer).fit >= Fit::CurrentDue
     }
 
     pub(super) fn recall_candidates(
