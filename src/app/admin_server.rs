@@ -35,17 +35,7 @@ impl App {
     ) -> Result<AdminServices, LoadError> {
         let (settings, shared) = (&context.settings, &context.services);
         let (timers, peers) = (Arc::clone(&shared.timers), Arc::clone(&shared.peers));
-        let renames = RenameDetector::new(
-            self.store.disk(),
-            RenameParts {
-                cluster: context.cluster.clone(),
-                nameservers: context.nameservers.clone(),
-                pool: context.broker_pool.clone(),
-                overrides: Arc::clone(&shared.overrides),
-                new_topics: context.brokers.new_topics.clone(),
-                data_dir: settings.config.data_dir.clone(),
-            },
-        )?;
+        let renames = self.rename_detector(context)?;
         let missing_brokers = renames.missing_brokers();
         self.tasks.spawn(renames.run().map(Ok));
         let status = Arc::new(StatusService {
@@ -108,6 +98,18 @@ impl App {
             peers,
             audit,
         })
+    }
+
+    fn rename_detector(&self, context: &AppContext) -> Result<RenameDetector, LoadError> {
+        let parts = RenameParts {
+            cluster: context.cluster.clone(),
+            nameservers: context.nameservers.clone(),
+            pool: context.broker_pool.clone(),
+            overrides: Arc::clone(&context.services.overrides),
+            new_topics: context.brokers.new_topics.clone(),
+            data_dir: context.settings.config.data_dir.clone(),
+        };
+        RenameDetector::new(self.store.disk(), parts)
     }
 
     fn spawn_peer_synchronization(&mut self, context: &AppContext, guard: StartupGuard) {
