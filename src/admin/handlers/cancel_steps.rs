@@ -15,6 +15,8 @@ use crate::api::changes::Results;
 use crate::api::path;
 use crate::api::problem::Problem;
 
+const AUDITED_BYTES: usize = 1_000;
+
 pub(crate) async fn run_steps(
     State(api): Api,
     call: ApiCall,
@@ -39,14 +41,19 @@ fn audit_entry(step: &CancelStep, results: &Results) -> (AuditKind, AuditEntry) 
     match step {
         CancelStep::Recall(recall) => {
             let request = format!("POST {}", path::RECALL);
-            let body = serde_json::to_string(recall).unwrap_or_default();
+            let body = start_of(&serde_json::to_string(recall).unwrap_or_default());
             (AuditKind::Applications, AuditEntry { request, body, status: 200, ..<_>::default() })
         }
         CancelStep::Key { topic, key } => {
             let query = serde_urlencoded::to_string([("topic", topic), ("key", key)]);
-            let request = format!("DELETE {}?{}", path::TIMERS, query.unwrap_or_default());
+            let request =
+                format!("DELETE {}?{}", path::TIMERS, start_of(&query.unwrap_or_default()));
             let status = if results.is_empty() { 404 } else { 200 };
             (AuditKind::Operators, AuditEntry { request, status, ..<_>::default() })
         }
     }
+}
+
+fn start_of(text: &str) -> String {
+    text[..text.floor_char_boundary(AUDITED_BYTES)].to_owned()
 }

@@ -158,6 +158,10 @@ async fn the_headers_of_a_peer_grant_nothing() {
     let node = Node::start(&cluster, SHOP, &[]);
     node.hold(&cluster, "Rides", "A").await;
     let copies = r#"{"of": [{"id": "1", "topic": "Rides", "acceptedMs": 0, "dueMs": 0}]}"#;
+    let steps = [("key", "Rides"), ("recall", "Orders"), ("key", "Orders")].map(|(kind, topic)| {
+        let step = json!({kind: {"topic": topic, "key": "A"}});
+        json!({"steps": [{"step": step, "mayCancel": true}]}).to_string()
+    });
     for (suffix, method, path, body, status) in [
         ("", "DELETE", "timers/A", "", 403),
         (" topics=Orders,Rides", "DELETE", "timers/A", "", 403),
@@ -165,6 +169,9 @@ async fn the_headers_of_a_peer_grant_nothing() {
         (" topics=Orders", "GET", "timers/A?body=true", "", 403),
         (" topics=Orders", "POST", "copies", copies, 403),
         (" topics=Orders", "POST", "copies", r#"{"dueMs": -1, "of": []}"#, 403),
+        (" topics=Orders", "POST", "cancels", steps[0].as_str(), 403),
+        (" topics=Orders", "POST", "cancels", steps[1].as_str(), 403),
+        (" topics=Orders", "POST", "cancels", steps[2].as_str(), 200),
         (" topics=Orders", "POST", "recall", r#"{"topic": "Rides", "key": "A"}"#, 403),
     ] {
         let token = format!("Bearer token-of-the-shop{suffix}");
