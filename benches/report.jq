@@ -23,7 +23,8 @@ def table($heading; $figure):
           | "| \($case) | \(join(" | ")) |"),
       "";
 
-def significant: if . == 0 then . else places(1 - (log10 | floor)) end;
+def significant: if . == 0 then . else places(1 - (log10 | floor)) end
+    | tostring | if test("^[1-9]$") then . + ".0" elif test("^0\\.0*[1-9]$") then . + "0" else . end;
 def interval: if . then "\(.[0] | significant) to \(.[1] | significant)" else "–" end;
 
 def ratios:
@@ -110,6 +111,7 @@ def journal:
   "- Subjects take turns, and each round reverses their order. A turn lasts 250 ms, or one burst. The next one begins when the subject is idle, or after 2 s. So rates are peak rates, and periodic work can fall into another subject's turn.",
   "- A ratio is the median of the rounds' ratios, and its interval comes from the sign test. A pair is discarded if its steal times differ by over five points, unless fewer than six would remain.",
   "- The control compares two consecutive turns of one subject. Thirty pairs grow to at most 45 until its interval includes 1 and is within 10% of it.",
+  "- An interval covers the noise within one run. A ratio can also shift with the host's load between runs.",
   "- A goal is met or missed only if the whole interval is on one side of it.",
   "- A burst takes seconds, so it gets only seven pairs.",
   "- Bursts without a ratio, pending messages, names and takeovers are measured once. Bodies have 1 KiB unless stated.",

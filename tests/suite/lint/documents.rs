@@ -14,11 +14,14 @@ fn readme_figures_match_the_benchmarks() {
         let (section, _) = section.split_once("\n## ").unwrap();
         let numbers = section.split(|c: char| !c.is_ascii_digit() && !".,".contains(c));
         let numbers = numbers.map(|word| word.trim_matches(['.', ',']));
-        let is_figure = |word: &&str| !word.is_empty() && word.matches('.').count() < 2;
+        let is_figure = |word: &&str| word.matches('.').count() == 1;
         let figures: Vec<_> = numbers.filter(is_figure).collect();
-        assert_eq!(figures.len(), 11, "{readme}: {figures:?}");
+        assert_eq!(figures.len(), 5, "{readme}: {figures:?}");
         for figure in figures {
-            assert!(benchmarks.contains(&format!("| {figure}")), "{readme}: {figure} is outdated");
+            assert!(
+                benchmarks.contains(&format!("| {figure} |")),
+                "{readme}: {figure} is outdated"
+            );
         }
     }
 }
