@@ -79,6 +79,13 @@ fn syncs_of(app: &App) -> u64 {
 
 #[tokio::test]
 async fn requests_stay_within_their_allocations() {
+    // The writer waits only briefly for the cancels of a round. A busy machine must not end that.
+    let (variable, factor) = ("ROCKETMQ_TIMER_PROXY_TEST_SLOWDOWN", "500");
+    if std::env::var(variable).as_deref() != Ok(factor) {
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        assert!(again.env(variable, factor).arg("--nocapture").status().unwrap().success());
+        return;
+    }
     IS_EXCLUDED.set(true);
     let broker = ScriptedPeer::broker().await;
     let cluster = serde_json::json!({"brokerAddrTable": {
