@@ -26,10 +26,7 @@ struct Checker {
 impl Checker {
     /// A request that is safe to repeat until background work has caught up.
     async fn read(&mut self, step: &str, admin: &Admin, request: &str) -> Response {
-        let recorded = self.recorded.get(step);
-        let matches = |response: &Response| {
-            recorded.is_none_or(|facts| facts.is_subset(&shape::of_response(response)))
-        };
+        let matches = |it: &Response| self.lost(step, &shape::of_response(it)).is_empty();
         let response = admin.poll(request, matches).await;
         self.check(step, request, &response);
         response
@@ -45,15 +42,22 @@ impl Checker {
         Ok(())
     }
 
+    fn lost(&self, step: &str, facts: &Facts) -> Vec<String> {
+        let is_racy = |fact: &str| match step {
+            // The worker may begin a forced takeover before the response is built.
+            "take over" => fact.contains(".unrecovered "),
+            // A silent peer has no detail. The recorded one is that of a passing condition.
+            "peer down, status" => fact.starts_with("$.conditions[].detail "),
+            _ => false,
+        };
+        let lost = self.recorded.get(step).into_iter().flat_map(|it| it.difference(facts));
+        lost.filter(|it| !is_racy(it)).cloned().collect()
+    }
+
     fn check(&mut self, step: &str, request: &str, response: &Response) {
         let facts = shape::of_response(response);
-        if let Some(recorded) = self.recorded.get(step) {
-            // The worker may begin a forced takeover before the response is built.
-            let is_racy = |fact: &&String| step == "take over" && fact.contains(".unrecovered ");
-            let lost: Vec<_> = recorded.difference(&facts).filter(|it| !is_racy(it)).collect();
-            let Response { status, body, .. } = response;
-            assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
-        }
+        let (lost, Response { status, body, .. }) = (self.lost(step, &facts), response);
+        assert!(lost.is_empty(), "{step} ({request}) lost {lost:#?}\nnow: {status} {body}");
         assert!(self.observed.insert(step.to_owned(), facts).is_none(), "duplicate step {step}");
     }
 }
