@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::resolve::{Operation, with_deadline};
 use super::target::Target;
 use super::timer::{Timer, TimerState};
+use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_MESSAGES, TimerError, TimerService};
 use crate::acl::ProxyAccount;
 use crate::api::changes::{CancelRangeQuery, Changed};
@@ -76,6 +77,10 @@ impl TimerService {
         let timers = Timer::join(records, Vec::new());
         if timers.is_empty() {
             self.check_after_lookup(&mut targets).await;
+            // An unreplicated cancel can be of any topic, and must not fail a peer's preview.
+            if !matches!(targets[0].cause, Some(Undecided::Unreplicated(_))) {
+                targets[0].check()?;
+            }
             let results = self.results_of(Operation::Cancel, &targets[0], []);
             return Ok(Changed::new(MatchedBy::Filter, results));
         }
