@@ -32,6 +32,7 @@ const ACTIONS = {
       : "reschedule the messages with key {key} in topic {topic} to {due}",
   "POST timers/cancel": "cancel a list of messages that starts with {first}",
   "POST recall": "recall message {key} of topic {topic}",
+  "POST cancels": "run another proxy's round of cancels",
   "POST copies": "change the copies from retried sends",
   "PUT pauses": ({ until }) => (until ? "pause topic {topic} until {until}" : "pause topic {topic}"),
   "DELETE pauses": "resume topic {topic}",

@@ -318,6 +318,7 @@ export const zh = {
     "将主题 {topic} 中名称为 {messageName} 的消息的投递时间改为 {due}",
   "cancel a list of messages that starts with {first}": "批量取消消息，第一条为 {first}",
   "recall message {key} of topic {topic}": "撤回主题 {topic} 的消息 {key}",
+  "run another proxy's round of cancels": "执行另一个代理转发的一批取消",
   "change the copies from retried sends": "修改因重试发送而产生的副本",
   "pause topic {topic}": "暂停主题 {topic}",
   "pause topic {topic} until {until}": "暂停主题 {topic} 至 {until}",
