@@ -50,15 +50,16 @@ pub(super) fn batchable_send(
     let queue = queue.filter(|queue| Send::of(&header).is_none_or(|it| it.queue_id() != *queue));
     let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
     let Hold { due_ms, accepted_ms, .. } = held.hold;
-    let [level, seconds, millis, start, deliver] = properties(&send.header).find([
+    let [level, seconds, millis, start, deliver, stamp] = properties(&send.header).find([
         name::DELAY,
         name::TIMER_DELAY_SEC,
         name::TIMER_DELAY_MS,
         name::START_DELIVER_TIME,
         name::TIMER_DELIVER_MS,
+        name::DUE_TIMESTAMP,
     ]);
-    let [start, deliver] =
-        [start, deliver].map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
+    let [start, deliver, stamp] = [start, deliver, stamp]
+        .map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
     let has = |capability| version.is_some_and(|it| BrokerKind::of_version(it).has(capability));
     let ignores_timers = has(Capability::IgnoresTimers);
     let timer = deliver.filter(|_| version.is_some() && !ignores_timers);
@@ -87,7 +88,8 @@ pub(super) fn batchable_send(
         removed.extend(time.filter(|time| *time > due_ms).map(|_| name));
     }
     // A message that was due on arrival already says when it was due, if it ever had a delay.
-    let was_delayed = due_ms != accepted_ms;
+    // A later time is wrong, as after a reschedule to the time of its arrival.
+    let was_delayed = due_ms != accepted_ms || stamp > Some(due_ms);
     removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
     let has_other_time = start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
     remove(&mut send.header, &removed, due_ms, was_delayed && has_other_time);
@@ -288,6 +290,13 @@ mod tests {
                 pairs(&[("i", expected), (signed, "s")])
             );
         }
+    }
+
+    #[test]
+    fn a_message_that_is_rescheduled_to_its_arrival_reports_that_time() {
+        let mut held = held(310, &[("i", "DUE_TIMESTAMP\u{1}99\u{2}")]);
+        held.hold.accepted_ms = 77;
+        assert_eq!(ext(&command(&held, None).unwrap())[0].1, "DUE_TIMESTAMP\u{1}77\u{2}");
     }
 
     #[test]
