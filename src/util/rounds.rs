@@ -1,20 +1,23 @@
 //! Collects concurrent jobs into rounds, which share costs such as a wakeup, a request or a sync.
 //!
-//! A round begins as soon as the previous one has ended or has proved slow. No job joins a round
-//! that has begun.
+//! A round begins once it is large, or the previous one has ended or has proved slow. A burst is
+//! split into two rounds, so that one can compute while the other waits. No job joins a round that
+//! has begun.
 
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::slowdown::RequestTimeout;
 use crate::sync::Mutex;
 
 /// A round that takes longer is probably waiting for the disk or a peer.
 const SLOW_ROUND: RequestTimeout = RequestTimeout::from_millis(2);
+/// With this many jobs, the shared costs are small enough.
+const LARGE_ROUND: usize = 16;
 
 /// Its callers must limit the number of queued jobs.
 pub(crate) struct Rounds<J> {
@@ -25,6 +28,9 @@ pub(crate) struct Rounds<J> {
 
 struct Round<J> {
     jobs: Mutex<Vec<J>>,
+    /// The previous round had ended when this one was created.
+    is_first: bool,
+    became_large: Notify,
     /// Has no permits, and is closed when the round has ended.
     end: Semaphore,
 }
@@ -44,19 +50,31 @@ impl<J: Send + 'static> Rounds<J> {
     ) {
         let mut latest = self.latest.lock();
         let previous = latest.upgrade();
-        if let Some(mut jobs) = previous.as_ref().map(|it| it.jobs.lock())
-            && !jobs.is_empty()
-            && has_room(&jobs)
-        {
-            return jobs.push(job);
+        let (is_first, mut may_overlap) = (previous.is_none(), false);
+        if let Some(round) = &previous {
+            let mut jobs = round.jobs.lock();
+            let is_split = round.is_first && jobs.len() >= LARGE_ROUND;
+            // If a burst began with a small round, an early second one would leave a third.
+            may_overlap = is_split || !round.is_first;
+            if !is_split && !jobs.is_empty() && has_room(&jobs) {
+                if jobs.len() + 1 == LARGE_ROUND {
+                    round.became_large.notify_one();
+                }
+                return jobs.push(job);
+            }
         }
-        let round = Arc::new(Round { jobs: Mutex::new(vec![job]), end: Semaphore::new(0) });
+        let (jobs, end) = (Mutex::new(vec![job]), Semaphore::new(0));
+        let round = Arc::new(Round { jobs, is_first, became_large: Notify::new(), end });
         *latest = Arc::downgrade(&round);
         drop(latest);
         let (run, running) = (runner(), Arc::clone(&self.running));
         tokio::spawn(async move {
             if let Some(previous) = previous {
-                drop(timeout(SLOW_ROUND.get(), previous.end.acquire()).await);
+                tokio::select! {
+                    _ = previous.end.acquire() => {}
+                    () = round.became_large.notified(), if may_overlap => {}
+                    () = sleep(SLOW_ROUND.get()) => {}
+                }
             }
             // Lets the other tasks that are ready add their jobs first.
             yield_now().await;
@@ -75,8 +93,31 @@ mod tests {
 
     use futures_util::FutureExt;
     use tokio::sync::mpsc::unbounded_channel;
+    use tokio::time::{Instant, timeout};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_small_round_waits_for_the_previous_one() {
+        let (rounds, started) = (Rounds::new(8), Instant::now());
+        let (sender, mut begun) = unbounded_channel();
+        let submit = |job: u8| {
+            let sender = sender.clone();
+            let never_ending = move |jobs: Vec<_>| {
+                sender.send((jobs.len(), started.elapsed().is_zero())).unwrap();
+                pending().boxed()
+            };
+            rounds.submit(job, |_| true, || never_ending);
+        };
+        (0..36).for_each(submit);
+        let mut halves = [begun.recv().await.unwrap(), begun.recv().await.unwrap()];
+        halves.sort_unstable();
+        assert_eq!(halves, [(16, true), (20, true)]);
+        (0..40).for_each(submit);
+        assert_eq!(begun.recv().await.unwrap(), (40, true));
+        (0..15).for_each(submit);
+        assert_eq!(begun.recv().await.unwrap(), (15, false));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn jobs_share_a_round_until_it_is_full_or_has_begun() {

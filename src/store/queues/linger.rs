@@ -16,8 +16,28 @@ pub(crate) struct Linger {
     pub(crate) timeout: Duration,
 }
 
-impl Linger {
-    pub(super) fn for_announced(requests: usize) -> Option<Self> {
-        (requests > 0).then(|| Self { requests, timeout: ANNOUNCED_TIMEOUT.get() })
+/// The numbers of cancels that the last two rounds are about to queue.
+#[derive(Debug, Default)]
+pub(super) struct AnnouncedCancels {
+    earlier: usize,
+    latest: usize,
+}
+
+impl AnnouncedCancels {
+    pub(super) fn add(&mut self, count: usize) {
+        *self = Self { earlier: self.latest, latest: count };
+    }
+
+    /// Subtracts the cancels that the writer has taken. If it has stopped waiting, none remain.
+    pub(super) fn remove(&mut self, taken: usize) {
+        if taken > 0 {
+            let rest = taken.checked_sub(self.latest).and_then(|it| self.earlier.checked_sub(it));
+            *self = Self { earlier: 0, latest: rest.unwrap_or(0) };
+        }
+    }
+
+    pub(super) fn linger(&self) -> Option<Linger> {
+        (self.latest > 0)
+            .then(|| Linger { requests: self.latest, timeout: ANNOUNCED_TIMEOUT.get() })
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::holds::{HoldQueue, HoldWaiter, PendingCallbacks, QueuedHold, SubmittedHold};
-use super::linger::Linger;
+use super::linger::{AnnouncedCancels, Linger};
 use crate::clock::Clock;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::counts::PendingCounts;
@@ -112,8 +112,8 @@ struct State {
     /// The queued work. `take_all` fills in its `holds` and `closed` fields.
     work: WriterWork,
     first_completion_at: Duration,
-    /// Replaces the usual linger until the next cancel is taken, unless holds are waiting.
-    announced: Option<Linger>,
+    /// Replaces the usual linger unless holds are waiting.
+    announced: AnnouncedCancels,
     /// Set while the writer sleeps. Waking it costs a system call, so it is notified only when its
     /// wake condition is met.
     writer_sleeps: Option<WakeCondition>,
@@ -169,7 +169,7 @@ impl CommitQueue {
             holds: HoldQueue::new(counts),
             work: WriterWork::default(),
             first_completion_at: Duration::ZERO,
-            announced: None,
+            announced: AnnouncedCancels::default(),
             writer_sleeps: None,
             last_take_at: Duration::ZERO,
             watchdog_idle: false,
@@ -240,7 +240,7 @@ impl CommitQueue {
     }
 
     pub(crate) fn expect_cancels(&self, count: usize) {
-        self.lock().announced = Linger::for_announced(count);
+        self.lock().announced.add(count);
     }
 
     /// Writes cancel records and their completions, and calls `on_durable` after the sync.
@@ -395,7 +395,8 @@ impl CommitQueue {
                 let waited = self.clock.monotonic().saturating_sub(state.first_completion_at);
                 MAX_COMPLETION_DELAY.saturating_sub(waited)
             });
-            let linger = state.announced.filter(|_| state.holds.len() == 0).unwrap_or(linger);
+            let linger =
+                state.announced.linger().filter(|_| state.holds.len() == 0).unwrap_or(linger);
             let enough = lingered || state.requests() >= linger.requests;
             let waiting = state.requests() > 0;
             let is_urgent = !state.work.commands.is_empty() || !state.work.rescheduled.is_empty();
@@ -490,7 +491,7 @@ impl CommitQueue {
 }
 
 fn take_all(state: &mut State, closed: bool) -> WriterWork {
-    state.announced.take_if(|_| !state.work.on_durable.is_empty());
+    state.announced.remove(state.work.on_durable.len());
     WriterWork { holds: state.holds.len(), closed, ..std::mem::take(&mut state.work) }
 }
 
