@@ -62,7 +62,12 @@ impl<'a> Outbound<'a> {
                         Err(reason) => return reason,
                     }
                 }
-                () = self.session.responses.notified() => {}
+                () = self.session.responses.notified() => {
+                    // Other tasks that are ready may add their responses to the same write.
+                    if self.session.responses.expects_more() {
+                        tokio::task::yield_now().await;
+                    }
+                }
                 () = sleep_or_pending(wait_limit) => {}
             }
             if self.session.responses.has_queued()

@@ -127,6 +127,14 @@ impl ResponseQueue {
         (0..count).map(callback).collect()
     }
 
+    /// Whether a task has responded, and most other requests have no response yet. The store's
+    /// writer queues its responses together.
+    pub(super) fn expects_more(&self) -> bool {
+        let queued = self.responses.lock();
+        queued.first().is_some_and(|it| matches!(it.content, ResponseContent::Frame { .. }))
+            && MAX_PENDING_RESPONSES - self.permits.available_permits() > 2 * queued.len()
+    }
+
     /// Removes and returns all queued responses.
     pub(super) fn take(&self) -> Vec<QueuedResponse> {
         self.has_queued.store(false, Ordering::Release);

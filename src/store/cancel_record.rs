@@ -144,8 +144,9 @@ impl CancelRecord {
         broker: &str,
         cause: CancelCause,
     ) -> impl Iterator<Item = Self> + use<> {
-        let origins: Vec<_> = Mark::all(message.keys).filter_map(Mark::into_origin).collect();
-        let due_times = Mark::all(message.keys).filter_map(Mark::into_latest_due);
+        let origins: Vec<_> =
+            Mark::of_kind(b'm', message.keys).filter_map(Mark::into_origin).collect();
+        let due_times = Mark::of_kind(b'd', message.keys).filter_map(Mark::into_latest_due);
         let unique_key = Some(message.unique_key).filter(|key| !key.is_empty());
         let record = Self {
             key: message.key(),
@@ -214,7 +215,7 @@ impl CancelRecord {
             Mark::Transaction(text) => !text.contains(['.', '@']),
             _ => false,
         };
-        let mark = Mark::all(message.keys).filter(is_plain).last()?;
+        let mark = Mark::of_kind(b't', message.keys).filter(is_plain).last()?;
         let key = Self::transaction_key(message.topic, &mark.to_string());
         let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
         let record = Self::without_key(now_ms.saturating_add(longest_ms), CancelCause::Transaction);

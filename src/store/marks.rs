@@ -125,17 +125,23 @@ impl<'a> Mark<'a> {
         words(keys).filter_map(Self::parse)
     }
 
+    /// Like [`Self::all`], but parses only the marks with this letter.
+    pub(super) fn of_kind(kind: u8, keys: &'a [u8]) -> impl Iterator<Item = Self> {
+        let start = [Self::PREFIX as u8, kind];
+        words(keys).filter(move |word| word.starts_with(&start)).filter_map(Self::parse)
+    }
+
     /// Whether lookups can find a message by this word of its keys.
     pub(super) fn is_indexed(word: &[u8]) -> bool {
         !matches!(word, [1, b'j' | b'd' | b'b' | b'e' | b'o' | b'x', ..])
     }
 
-    pub(super) fn into_original_id(self) -> Option<TimerId> {
-        if let Self::OriginalId(id) = self { Some(id) } else { None }
-    }
-
-    pub(super) fn into_journal_id(self) -> Option<TimerId> {
-        if let Self::JournalId(id) = self { Some(id) } else { None }
+    /// The original id or the journal id among a record's keys.
+    pub(super) fn id_of_kind(kind: u8, keys: &'a [u8]) -> Option<TimerId> {
+        match Self::of_kind(kind, keys).next()? {
+            Self::OriginalId(id) | Self::JournalId(id) => Some(id),
+            _ => None,
+        }
     }
 
     pub(super) fn into_latest_due(self) -> Option<EpochMs> {
@@ -240,7 +246,7 @@ impl Held {
 
 impl Hold {
     pub(crate) fn original_id(&self) -> Option<TimerId> {
-        Mark::all(&self.keys).find_map(Mark::into_original_id)
+        Mark::id_of_kind(b'i', &self.keys)
     }
 
     /// Drops an id that is not unique, because it could identify another message in this store.
@@ -253,7 +259,7 @@ impl Hold {
 
     /// Set if the message was loaded from a journal.
     pub(crate) fn journal_id(&self) -> Option<TimerId> {
-        Mark::all(&self.keys).find_map(Mark::into_journal_id)
+        Mark::id_of_kind(b'j', &self.keys)
     }
 
     pub(crate) fn set_journal_id(&mut self, id: Option<TimerId>) {
@@ -265,7 +271,7 @@ impl Hold {
 
     /// How often the message has been [reassigned](Held::reassigned_to).
     pub(crate) fn reassignments(&self) -> usize {
-        Mark::all(&self.keys).filter(|mark| matches!(mark, Mark::FormerBroker(_))).count()
+        Mark::of_kind(b'b', &self.keys).count()
     }
 
     /// Holds an imported message for another broker. Its recall handle stays valid.
@@ -282,7 +288,7 @@ impl Hold {
     }
 
     pub(crate) fn is_maybe_sent(&self) -> bool {
-        Mark::all(&self.keys).any(|mark| mark == Mark::MaybeSent)
+        self.mark_of_kind(b's').is_some()
     }
 
     pub(crate) fn set_maybe_sent(&mut self) {
@@ -293,7 +299,7 @@ impl Hold {
 
     /// Whether the message was imported from a backup. If so, an earlier cancel must not drop it.
     pub(crate) fn is_restored(&self) -> bool {
-        Mark::all(&self.keys).any(|mark| mark == Mark::Restored)
+        self.mark_of_kind(b'r').is_some()
     }
 
     /// Whether the message was restored from a backup after a cancel. `origins` is the number of
@@ -320,12 +326,14 @@ impl Hold {
 
     /// Whether the message was imported, or loaded from a journal.
     pub(crate) fn has_origin(&self) -> bool {
-        Mark::all(&self.keys).any(|mark| matches!(mark, Mark::Origin(_)))
+        self.mark_of_kind(b'm').is_some()
     }
 
     /// The latest due time that the message has had, including its current one.
     pub(crate) fn latest_due_ms(&self) -> EpochMs {
-        Mark::all(&self.keys).filter_map(Mark::into_latest_due).fold(self.due_ms, EpochMs::max)
+        Mark::of_kind(b'd', &self.keys)
+            .filter_map(Mark::into_latest_due)
+            .fold(self.due_ms, EpochMs::max)
     }
 
     /// Changes the due time, and remembers the latest one.
@@ -336,6 +344,10 @@ impl Hold {
         if latest_ms > due_ms {
             self.add_mark(&Mark::LatestDue(latest_ms));
         }
+    }
+
+    fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {
+        Mark::of_kind(kind, &self.keys).next()
     }
 
     fn add_mark(&mut self, mark: &Mark<'_>) {

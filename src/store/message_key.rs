@@ -37,8 +37,8 @@ impl<'a> KeyFields<'a> {
     }
 
     pub(super) fn key(&self) -> MessageKey {
-        let journal_id = Mark::all(self.keys).find_map(Mark::into_journal_id);
-        let id = journal_id.or_else(|| Mark::all(self.keys).find_map(Mark::into_original_id));
+        let journal_id = Mark::id_of_kind(b'j', self.keys);
+        let id = journal_id.or_else(|| Mark::id_of_kind(b'i', self.keys));
         let seed = xxh3_64_with_seed(self.topic, self.accepted_ms.cast_unsigned());
         MessageKey {
             id: id.unwrap_or(self.local_id),

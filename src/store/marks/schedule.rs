@@ -1,6 +1,6 @@
 //! The marks of named and expiring messages.
 
-use super::{Mark, words};
+use super::Mark;
 use crate::api::names::Stamp;
 use crate::clock::EpochMs;
 use crate::store::message::Hold;
@@ -19,12 +19,6 @@ impl<'a> Mark<'a> {
 }
 
 impl Hold {
-    /// Parses only marks of this kind, because it runs for every delivery and replace.
-    fn mark_of_kind(&self, kind: u8) -> Option<Mark<'_>> {
-        let is_of_kind = |word: &&[u8]| word.starts_with(&[Mark::PREFIX as u8, kind]);
-        words(&self.keys).filter(is_of_kind).find_map(Mark::parse)
-    }
-
     pub(crate) fn name(&self) -> Option<&str> {
         match self.mark_of_kind(b'n') {
             Some(Mark::Name(name)) => Some(name),
