@@ -57,9 +57,9 @@ def names:
 # The tables of the cancel scenario.
 def cancel:
     "Requests per second with 32 in flight and 64-byte bodies, and in parentheses the CPU time of each in µs. Cancelled messages are picked at random, and are due in an hour to a year, or to two days on the stock broker. \"Recent\" ones were sent within the last seconds. With a peer, each proxy has half of the messages, and one gets all requests. The stock broker has `timerRocksDBEnable=true` and `timerStopEnqueue=true`; it neither syncs a cancel nor reports its outcome, and indexes after it responds.", "",
-    "| Subject | Pending | Holds | Cancels by key, HTTP | The same, recent | Cancels from a client |", "|---|---|---|---|---|---|",
+    "| Subject | Pending | Holds | Cancels by key, HTTP | The same, recent | Cancels from a client | Replaces of 1,000 names |", "|---|---|---|---|---|---|---|",
     (.[] | select(.case | endswith(" in flight"))
-        | [.figures | [.accepted_per_s, .cpu_us_per_hold], [.http_cancels_per_s, .cpu_us_per_http_cancel], [.recent_cancels_per_s, .cpu_us_per_recent_cancel], [.client_cancels_per_s, .cpu_us_per_client_cancel]
+        | [.figures | [.accepted_per_s, .cpu_us_per_hold], [.http_cancels_per_s, .cpu_us_per_http_cancel], [.recent_cancels_per_s, .cpu_us_per_recent_cancel], [.client_cancels_per_s, .cpu_us_per_client_cancel], [.replaces_per_s, .cpu_us_per_replace]
             | if .[0] then "\(.[0].median | short) (\(.[1].median | short))" else "–" end] as $cells
         | "| \(.subject) | \(.case | split(" ")[1]) | \($cells | join(" | ")) |"),
     "",

@@ -21,6 +21,8 @@ const SHAPE: Shape = Shape { connections: 1, window: 32 };
 const FILL_SHAPE: Shape = Shape { connections: 4, window: 256 };
 /// Messages sent before waiting for the slot files to catch up.
 const FILL_ROUND: usize = 1_000_000;
+/// The number of names whose messages are replaced.
+const NAMES: usize = 1_000;
 const HOUR_MS: EpochMs = 3_600_000;
 /// Stock brokers accept delays of up to three days.
 const TARGET_SPREAD_MS: EpochMs = 48 * HOUR_MS;
@@ -38,6 +40,8 @@ pub(super) struct Deployment<'a> {
     /// Messages sent, which is also the number of the next one.
     sent: usize,
     cancelled: usize,
+    /// Whether each name has a pending message.
+    has_names: bool,
     /// Sends that a target has rejected since the last slice.
     rejected: usize,
     /// The messages of the last fill, and how many of them have been cancelled.
@@ -58,6 +62,7 @@ const CLIENT: Figures =
 /// Cancels over HTTP of messages that were sent within the last seconds.
 const RECENT: Figures =
     Figures { per_s: "recent_cancels_per_s", cpu_us: "cpu_us_per_recent_cancel" };
+const REPLACES: Figures = Figures { per_s: "replaces_per_s", cpu_us: "cpu_us_per_replace" };
 
 impl<'a> Deployment<'a> {
     pub(super) fn start(
@@ -102,6 +107,7 @@ impl<'a> Deployment<'a> {
             start_ms: SystemClock::new().wall_ms(),
             sent: 0,
             cancelled: 0,
+            has_names: false,
             rejected: 0,
             selection: Selection { first: 0, count: 0 },
             selected: 0,
@@ -119,7 +125,8 @@ impl<'a> Deployment<'a> {
         for broker in self.brokers.clone() {
             for done in (0..share).step_by(FILL_ROUND) {
                 self.proxies.iter().try_for_each(|proxy| proxy.await_slot_files(FILL_ROUND))?;
-                self.hold(broker, FILL_SHAPE, FILL_ROUND.min(share - done), Duration::MAX)?;
+                let count = FILL_ROUND.min(share - done);
+                self.hold(broker, Traffic::Keyed, FILL_SHAPE, count, Duration::MAX)?;
             }
         }
         self.selection = Selection { first, count: self.sent - first };
@@ -144,10 +151,10 @@ impl<'a> Deployment<'a> {
         let share = self.selection.count / options.pairs() / 3;
         let broker = self.brokers[0];
         let first_new = self.sent;
-        let hold = |it: &mut Self| {
-            it.hold(broker, SHAPE, options.max_slice_messages(), options.short_slice())
+        let hold = |it: &mut Self, traffic| {
+            it.hold(broker, traffic, SHAPE, options.max_slice_messages(), options.short_slice())
         };
-        let mut sample = self.timed(Sample::default(), &HOLDS, hold)?;
+        let mut sample = self.timed(Sample::default(), &HOLDS, |it| hold(it, Traffic::Keyed))?;
         let recent = Selection { first: first_new, count: self.sent - first_new };
         if let Some(admin) = admin {
             let numbers = (0..recent.count).map(|position| recent.get(position));
@@ -161,6 +168,15 @@ impl<'a> Deployment<'a> {
         self.selected += share;
         if admin.is_none() {
             return Ok(sample.counted("refused", std::mem::take(&mut self.rejected)));
+        }
+        // Another build may not have names.
+        if self.proxies[0].metric("names_replaced_total").is_ok() {
+            let named = Traffic::Named { names: NAMES };
+            if !std::mem::replace(&mut self.has_names, true) {
+                self.hold(broker, named, SHAPE, NAMES, Duration::MAX)?;
+            }
+            let replace = |it: &mut Self| hold(it, named).inspect(|count| it.cancelled += count);
+            sample = self.timed(sample, &REPLACES, replace)?;
         }
         let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
         let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
@@ -207,6 +223,7 @@ impl<'a> Deployment<'a> {
     fn hold(
         &mut self,
         broker: SocketAddr,
+        traffic: Traffic,
         shape: Shape,
         most: usize,
         time: Duration,
@@ -214,7 +231,7 @@ impl<'a> Deployment<'a> {
         let ledger = TimingLedger::new(most);
         let clock = SystemClock::new();
         let first_number = self.sent;
-        Workload { traffic: Traffic::Keyed, first_number, ..self.workload(broker, &ledger) }
+        Workload { traffic, first_number, ..self.workload(broker, &ledger) }
             .run_closed_loop(shape, |id| {
                 (clock.monotonic() < time).then(|| self.due_ms(first_number + id))
             })?;
