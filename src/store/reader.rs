@@ -1,7 +1,6 @@
 //! Reads held messages in file order on dedicated threads. Uses `pread` instead of `mmap`, so that
 //! a bad sector causes an error and not SIGBUS.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
@@ -25,7 +24,6 @@ use super::message::{Due, Held};
 use super::near::relocated::Relocations;
 use super::thread::spawn;
 use crate::disk::{access, prefetch};
-use crate::sync::{Condvar, Mutex};
 
 /// Up to this many cached records are read on the calling thread, which is cheaper than waking a
 /// reader. Larger requests are offloaded, because the caller is busy then.
@@ -50,49 +48,8 @@ struct ReadJob {
 /// The handle to the reader threads, which exit when it is dropped.
 pub(super) struct Reader {
     source: RecordFiles,
-    jobs: Arc<ReadQueue>,
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        self.jobs.state.lock().closed = true;
-        self.jobs.available.notify_all();
-    }
-}
-
-/// Queued reads. This wakes one thread per job; a shared channel receiver would wake two, one for
-/// the job and one for the receiver's lock.
-#[derive(Default)]
-struct ReadQueue {
-    state: Mutex<QueueState>,
-    available: Condvar,
-}
-
-#[derive(Default)]
-struct QueueState {
-    jobs: VecDeque<ReadJob>,
-    closed: bool,
-}
-
-impl ReadQueue {
-    fn push(&self, job: ReadJob) {
-        self.state.lock().jobs.push_back(job);
-        self.available.notify_one();
-    }
-
-    /// Waits for the next job. Returns `None` once the queue is closed and empty.
-    fn pop(&self) -> Option<ReadJob> {
-        let mut state = self.state.lock();
-        loop {
-            if let Some(job) = state.jobs.pop_front() {
-                return Some(job);
-            }
-            if state.closed {
-                return None;
-            }
-            self.available.wait(&mut state);
-        }
-    }
+    /// Each job has a waiting caller.
+    jobs: flume::Sender<ReadJob>,
 }
 
 /// Locates and reads records in segments and slot files.
@@ -109,10 +66,10 @@ pub(super) struct RecordFiles {
 
 impl Reader {
     pub(super) fn start(source: &RecordFiles) -> io::Result<Self> {
-        let jobs = Arc::new(ReadQueue::default());
+        let (jobs, queue) = flume::unbounded();
         for _ in 0..READER_THREADS {
-            let (source, jobs) = (source.clone(), Arc::clone(&jobs));
-            spawn("store-reader", move || source.run(&jobs))?;
+            let (source, queue) = (source.clone(), queue.clone());
+            spawn("store-reader", move || source.run(&queue))?;
         }
         Ok(Self { source: source.clone(), jobs })
     }
@@ -123,17 +80,17 @@ impl Reader {
             return Some(cached);
         }
         let (reply, outcome) = oneshot::channel();
-        self.jobs.push(ReadJob { dues, reply });
+        self.jobs.send(ReadJob { dues, reply }).ok()?;
         outcome.await.ok()
     }
 }
 
 impl RecordFiles {
-    fn run(&self, jobs: &Arc<ReadQueue>) {
+    fn run(&self, jobs: &flume::Receiver<ReadJob>) {
         // Wait for descriptors, because a failed read would park the message.
-        let queue = Arc::clone(jobs);
-        let _wait = access::wait_during_shortages(move || queue.state.lock().closed);
-        while let Some(job) = jobs.pop() {
+        let queue = jobs.clone();
+        let _wait = access::wait_during_shortages(move || queue.is_disconnected());
+        for job in jobs {
             // The caller may have stopped waiting.
             drop(job.reply.send(self.read(job.dues)));
         }
