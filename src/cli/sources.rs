@@ -23,10 +23,9 @@ const RUNTIME_VARIABLES: [&str; 8] =
 
 /// Adds the flags that are not part of a command's own options.
 pub(super) fn add_flags(command: Command) -> Command {
-    let flag = |name| Arg::new(name).long(name).hide_env_values(true);
+    let flag = |name: &'static str| as_setting(Arg::new(name).long(name));
     let settings = flag("settings")
         .value_name("FILE")
-        .env("ROCKETMQ_TIMER_PROXY_SETTINGS")
         .value_parser(value_parser!(PathBuf))
         .help_heading(None::<&str>)
         .help(
@@ -36,7 +35,6 @@ pub(super) fn add_flags(command: Command) -> Command {
         );
     let group = flag("group")
         .value_name("NAME=HOST,NAME=HOST")
-        .env("ROCKETMQ_TIMER_PROXY_GROUP")
         .help_heading("High availability")
         .help(
             "All 1 to 16 proxies that stand by for each other; HOST:PORT gives another admin port. \
@@ -44,7 +42,6 @@ pub(super) fn add_flags(command: Command) -> Command {
              --advertise, --admin, --lame-duck 40s and --on-store-failure exit, unless they are given",
         );
     let local_time = flag("local-time")
-        .env("ROCKETMQ_TIMER_PROXY_LOCAL_TIME")
         .action(ArgAction::Set)
         .value_name("BOOL")
         .value_parser(value_parser!(bool))
@@ -57,6 +54,16 @@ pub(super) fn add_flags(command: Command) -> Command {
         "serve" | "check" => command.arg(settings).arg(group),
         _ => command.arg(settings).arg(local_time),
     }
+}
+
+/// Gives a flag its variable. A switch also accepts `=false`, which overrides the variable.
+pub(super) fn as_setting(flag: Arg) -> Arg {
+    let variable = variable_of(flag.get_long().unwrap_or_default());
+    let flag = flag.env(variable).hide_env_values(true);
+    if !matches!(flag.get_action(), ArgAction::SetTrue) {
+        return flag;
+    }
+    flag.num_args(0..=1).require_equals(true).default_value("false").default_missing_value("true")
 }
 
 #[derive(Debug, Default)]

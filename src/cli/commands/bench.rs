@@ -167,11 +167,12 @@ fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> Result<usize, Invali
 pub(crate) enum BenchChild {
     /// Run the proxy under test.
     Proxy {
+        // First, because it gives every earlier flag a variable.
+        #[command(flatten)]
+        serve: Box<ServeArgs>,
         /// How far to set the proxy's clock ahead of the system clock.
         #[arg(long, value_parser = duration_within(("0s", "366d")))]
         clock_ahead: Duration,
-        #[command(flatten)]
-        serve: Box<ServeArgs>,
     },
     /// Run a relay that only copies bytes.
     Copy {

@@ -15,6 +15,7 @@ use super::serve::acl_flags::AclArgs;
 use super::serve::journal_flags::JournalArgs;
 use super::serve::rollout_flags::RolloutArgs;
 use super::serve::tls_flags::TlsArgs;
+use crate::cli::sources::as_setting;
 use crate::cli::value_parsers::{address, duration_within, one_of, size_within};
 use crate::config::broker_map::BrokerMap;
 use crate::config::failover::{FailoverAfter, TopicDurations};
@@ -37,7 +38,9 @@ const MAX_DELAY_RANGE: (&str, &str) = ("1s", "3660d");
 ///
 /// Exit codes: 0 graceful shutdown, 1 failed, 64 usage error.
 #[derive(Debug, Args)]
-#[command(after_help = "\
+#[command(
+    mut_args(as_setting),
+    after_help = "\
 Example, for clients on the same machine:
   rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876' \\
       --data-dir /var/lib/rocketmq-timer-proxy
@@ -45,15 +48,14 @@ For clients on other machines:
   rocketmq-timer-proxy serve --namesrv '10.0.0.1:9876;10.0.0.2:9876' \\
       --data-dir /var/lib/rocketmq-timer-proxy --listen 0.0.0.0:9877 --advertise 10.0.0.7
 Then set the clients' name server address to 127.0.0.1:9877 or 10.0.0.7:9877. Never list a real
-name server as well: a client that uses it bypasses the proxy, and its messages arrive early.")]
+name server as well: a client that uses it bypasses the proxy, and its messages arrive early."
+)]
 pub(crate) struct ServeArgs {
     /// Addresses of the real name servers, separated by semicolons (quote them for the shell), or
     /// the URL of an address server that lists them, such as `http://HOST:8080/rocketmq/nsaddr`.
     #[arg(
         long,
         value_name = "HOST:PORT[;HOST:PORT]",
-        env = "ROCKETMQ_TIMER_PROXY_NAMESRV",
-        hide_env_values = true,
         value_parser = |text: &str| config::address_server::parse_namesrv(text).map(NameServerList)
     )]
     namesrv: NameServerList,
@@ -63,8 +65,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "IP:PORT",
-        env = "ROCKETMQ_TIMER_PROXY_LISTEN",
-        hide_env_values = true,
         default_value = config::DEFAULT_LISTEN,
         value_parser = address
     )]
@@ -73,24 +73,12 @@ pub(crate) struct ServeArgs {
     /// Host name or IP address, without a port, that clients get in routes. Required if --listen is
     /// a wildcard such as 0.0.0.0. Java clients before 4.6.0 cannot parse IPv6 addresses [default:
     /// the IP of --listen].
-    #[arg(
-        long,
-        value_name = "HOST",
-        env = "ROCKETMQ_TIMER_PROXY_ADVERTISE",
-        hide_env_values = true,
-        value_parser = config::parse_advertise
-    )]
+    #[arg(long, value_name = "HOST", value_parser = config::parse_advertise)]
     advertise: Option<String>,
 
     /// Local port range for proxied broker connections. Each master and slave uses two ports, P and
     /// P-2 (VIP channel), and keeps them across restarts. 0 selects any free ports.
-    #[arg(
-        long,
-        value_name = "FIRST-LAST",
-        env = "ROCKETMQ_TIMER_PROXY_BROKER_PORTS",
-        hide_env_values = true,
-        default_value = config::DEFAULT_BROKER_PORTS
-    )]
+    #[arg(long, value_name = "FIRST-LAST", default_value = config::DEFAULT_BROKER_PORTS)]
     broker_ports: BrokerPorts,
 
     /// Fixed local ports for specific brokers, for firewalls and port mappings. ID 0 is the master.
@@ -98,8 +86,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "NAME:ID=PORT[,NAME:ID=PORT]",
-        env = "ROCKETMQ_TIMER_PROXY_BROKER_MAP",
-        hide_env_values = true,
         hide_default_value = true,
         default_value = ""
     )]
@@ -107,13 +93,7 @@ pub(crate) struct ServeArgs {
 
     /// Directory that stores held messages, created if missing. It must be on persistent storage,
     /// and only one process can use it at a time.
-    #[arg(
-        long,
-        value_name = "DIR",
-        env = "ROCKETMQ_TIMER_PROXY_DATA_DIR",
-        hide_env_values = true,
-        default_value = config::DEFAULT_DATA_DIR
-    )]
+    #[arg(long, value_name = "DIR", default_value = config::DEFAULT_DATA_DIR)]
     data_dir: PathBuf,
 
     /// Delay of each level (message property DELAY), level 1 first, in the syntax of the brokers'
@@ -122,8 +102,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "LIST",
-        env = "ROCKETMQ_TIMER_PROXY_DELAY_LEVELS",
-        hide_env_values = true,
         default_value = config::DEFAULT_DELAY_LEVELS,
         value_parser = |text: &str| config::parse_delay_levels(text).map(DelayLevelList)
     )]
@@ -134,8 +112,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_MAX_DELAY",
-        hide_env_values = true,
         default_value = config::DEFAULT_MAX_DELAY,
         value_parser = duration_within(MAX_DELAY_RANGE)
     )]
@@ -146,8 +122,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_FLUSH",
-        hide_env_values = true,
         default_value = config::DEFAULT_FLUSH,
         value_parser = one_of([("sync", Flush::Sync), ("async", Flush::Async)])
     )]
@@ -158,8 +132,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_BAD_DELAY",
-        hide_env_values = true,
         default_value = config::DEFAULT_BAD_DELAY,
         value_parser = one_of([("refuse", BadDelay::Refuse), ("relay", BadDelay::Relay)])
     )]
@@ -169,14 +141,7 @@ pub(crate) struct ServeArgs {
     /// message at a time, and a rejected message blocks its queue until it is delivered or parked.
     /// Other queues also deliver in order, but skip past rejected messages. Topics with an order
     /// configuration and messages with a sharding key are always strictly ordered [default: none].
-    #[arg(
-        long,
-        value_name = "PATTERN[,PATTERN]",
-        env = "ROCKETMQ_TIMER_PROXY_ORDERED_TOPICS",
-        hide_env_values = true,
-        hide_default_value = true,
-        default_value = ""
-    )]
+    #[arg(long, value_name = "PATTERN[,PATTERN]", hide_default_value = true, default_value = "")]
     ordered_topics: TopicPatterns,
 
     /// Deliver a queue's due messages to another broker of the topic after their own broker has
@@ -186,8 +151,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION|off|PATTERN=DURATION,...",
-        env = "ROCKETMQ_TIMER_PROXY_FAILOVER_AFTER",
-        hide_env_values = true,
         default_value = config::DEFAULT_FAILOVER_AFTER
     )]
     failover_after: FailoverAfter,
@@ -195,13 +158,7 @@ pub(crate) struct ServeArgs {
     /// Save a held message in expired/ instead of delivering it more than this long after its due
     /// time, 1s to 30d. Can be set per topic, like --failover-after. A message's own
     /// SCHEDULE_EXPIRE_MS takes precedence.
-    #[arg(
-        long,
-        value_name = "DURATION|off|PATTERN=DURATION,...",
-        env = "ROCKETMQ_TIMER_PROXY_EXPIRE_AFTER",
-        hide_env_values = true,
-        default_value = "off"
-    )]
+    #[arg(long, value_name = "DURATION|off|PATTERN=DURATION,...", default_value = "off")]
     expire_after: TopicDurations,
 
     /// How long to retry a due message that the broker rejects before parking it, 1s to 30d. Parked
@@ -209,8 +166,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_PARK_AFTER",
-        hide_env_values = true,
         default_value = config::DEFAULT_PARK_AFTER,
         value_parser = duration_within(("1s", "30d"))
     )]
@@ -223,8 +178,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_STORM_BATCHES",
-        hide_env_values = true,
         default_value = config::DEFAULT_STORM_BATCHES,
         action = ArgAction::Set,
         value_parser = one_of([("on", true), ("off", false)])
@@ -237,8 +190,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_LAME_DUCK",
-        hide_env_values = true,
         default_value = config::DEFAULT_LAME_DUCK,
         value_parser = duration_within(("0s", "1h"))
     )]
@@ -249,8 +200,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_GRACE",
-        hide_env_values = true,
         default_value = config::DEFAULT_GRACE,
         value_parser = duration_within(("0s", "1h"))
     )]
@@ -262,8 +211,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "SIZE",
-        env = "ROCKETMQ_TIMER_PROXY_NEAR_MEMORY",
-        hide_env_values = true,
         default_value = config::DEFAULT_NEAR_MEMORY,
         value_parser = size_within(("64KiB", "1TiB"))
     )]
@@ -274,8 +221,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "SIZE",
-        env = "ROCKETMQ_TIMER_PROXY_MIN_FREE",
-        hide_env_values = true,
         default_value = config::DEFAULT_MIN_FREE,
         value_parser = size_within(("0B", "1TiB"))
     )]
@@ -287,8 +232,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_HISTORY",
-        hide_env_values = true,
         default_value = config::DEFAULT_HISTORY,
         value_parser = duration_within(("0s", "3660d"))
     )]
@@ -299,8 +242,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "SIZE",
-        env = "ROCKETMQ_TIMER_PROXY_SCRUB_RATE",
-        hide_env_values = true,
         default_value = config::DEFAULT_SCRUB_RATE,
         value_parser = size_within(("0B", "1GiB"))
     )]
@@ -311,8 +252,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_ON_STORE_FAILURE",
-        hide_env_values = true,
         default_value = config::DEFAULT_ON_STORE_FAILURE,
         value_parser = one_of([("serve", OnStoreFailure::Serve), ("exit", OnStoreFailure::Exit)])
     )]
@@ -321,28 +260,14 @@ pub(crate) struct ServeArgs {
     /// Bind a --data-dir that has another cluster's messages to the cluster of --namesrv, and
     /// deliver them to its brokers of the same names. Without this flag, the proxy neither holds
     /// nor delivers messages with such a directory. Use it for one start only.
-    #[arg(
-        long,
-        env = "ROCKETMQ_TIMER_PROXY_ADOPT_STORE",
-        hide_env_values = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_value = "false",
-        default_missing_value = "true"
-    )]
+    #[arg(long, value_name = "BOOL")]
     adopt_store: bool,
 
     /// Token file for admin API authentication, reloaded when it changes. Each line is `NAME read
     /// TOKEN` or `NAME full TOKEN`, with a token of at least 16 characters. Without it, held
     /// messages are accessible to all local users if --admin is a loopback address, and to nobody
     /// otherwise.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     admin_token_file: Option<PathBuf>,
 
     /// Admin addresses of the cluster's other proxies, or one DNS name that resolves to all of
@@ -350,24 +275,13 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "HOST:PORT[,HOST:PORT]",
-        env = "ROCKETMQ_TIMER_PROXY_PEERS",
-        hide_env_values = true,
         value_parser = |text: &str| config::parse_name_servers(&text.replace(',', ";")).map(PeerAddresses)
     )]
     peers: Option<PeerAddresses>,
 
     /// Name a ready peer in the routes instead of this proxy. A client then keeps sending when the
     /// machine of its name server dies. All clients must reach every proxy's --advertise.
-    #[arg(
-        long,
-        env = "ROCKETMQ_TIMER_PROXY_ROUTE_TO_PEER",
-        hide_env_values = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_value = "false",
-        default_missing_value = "true"
-    )]
+    #[arg(long, value_name = "BOOL")]
     route_to_peer: bool,
 
     /// Maximum size of a frame from a client or broker, 16MiB to 128MiB. Raise it if they set a
@@ -375,8 +289,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "SIZE",
-        env = "ROCKETMQ_TIMER_PROXY_MAX_FRAME",
-        hide_env_values = true,
         default_value = config::DEFAULT_MAX_FRAME,
         value_parser = size_within(("16MiB", "128MiB"))
     )]
@@ -387,8 +299,6 @@ pub(crate) struct ServeArgs {
     #[arg(
         long,
         value_name = "IP:PORT",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN",
-        hide_env_values = true,
         default_value = config::DEFAULT_ADMIN,
         value_parser = address
     )]

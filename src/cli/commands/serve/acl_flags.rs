@@ -27,8 +27,6 @@ pub(crate) struct AclArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_ACL",
-        hide_env_values = true,
         default_value = "none",
         value_parser = one_of([("none", AclMode::None), ("probe", AclMode::Probe), ("file", AclMode::File)])
     )]
@@ -36,29 +34,17 @@ pub(crate) struct AclArgs {
 
     /// A broker's conf directory or an up-to-date copy, with plain_acl.yml and the YAML files in
     /// acl/. Required by --acl file. Reloaded when the files change.
-    #[arg(long, value_name = "DIR", env = "ROCKETMQ_TIMER_PROXY_ACL_DIR", hide_env_values = true)]
+    #[arg(long, value_name = "DIR")]
     acl_dir: Option<PathBuf>,
 
     /// Access key of the proxy's own account, which needs PUB permission on the delayed topics.
     /// With --acl file, it signs the messages of authorized senders on delivery. Under ACL, this is
     /// required for delay levels, batches, delayed transactions, and relative delays on 5.x.
-    #[arg(
-        long,
-        value_name = "KEY",
-        env = "ROCKETMQ_TIMER_PROXY_ACCESS_KEY",
-        hide_env_values = true,
-        requires = "secret_key_file"
-    )]
+    #[arg(long, value_name = "KEY", requires = "secret_key_file")]
     access_key: Option<String>,
 
     /// File that contains only the secret key for --access-key. Reloaded when it changes.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_SECRET_KEY_FILE",
-        hide_env_values = true,
-        requires = "access_key"
-    )]
+    #[arg(long, value_name = "FILE", requires = "access_key")]
     secret_key_file: Option<PathBuf>,
 }
 

@@ -18,27 +18,12 @@ pub(crate) struct JournalArgs {
     /// Also write held messages to the topic RTP_JOURNAL_<name> on their broker, so that they
     /// survive the loss of this machine. Delivery then needs a lease from that broker. To turn it
     /// off again, run `journal --retire` first.
-    #[arg(
-        long,
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL",
-        hide_env_values = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_value = "false",
-        default_missing_value = "true"
-    )]
+    #[arg(long, value_name = "BOOL")]
     journal: bool,
 
     /// This proxy's name in the journal: up to 64 letters, digits, - or _. It must be unique in the
     /// cluster. A proxy that starts with an empty --data-dir recovers the messages of its name.
-    #[arg(
-        long,
-        value_name = "NAME",
-        env = "ROCKETMQ_TIMER_PROXY_NAME",
-        hide_env_values = true,
-        value_parser = parse_name
-    )]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     name: Option<String>,
 
     /// Names of up to 16 proxies whose messages this proxy copies, and delivers while they are
@@ -46,8 +31,6 @@ pub(crate) struct JournalArgs {
     #[arg(
         long,
         value_name = "NAME[,NAME]",
-        env = "ROCKETMQ_TIMER_PROXY_STANDBY_FOR",
-        hide_env_values = true,
         value_parser = |text: &str| parse_names(text).map(NameList)
     )]
     standby_for: Option<NameList>,
@@ -55,16 +38,7 @@ pub(crate) struct JournalArgs {
     /// On a new --data-dir, do not take a stopped peer for one that has never run: it may have the
     /// only copy of its messages. Set it where readiness drives a rolling update on empty disks. The
     /// proxies of a first installation must then be started together.
-    #[arg(
-        long,
-        env = "ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS",
-        hide_env_values = true,
-        value_name = "BOOL",
-        num_args = 0..=1,
-        require_equals = true,
-        default_value = "false",
-        default_missing_value = "true"
-    )]
+    #[arg(long, value_name = "BOOL")]
     wait_for_peers: bool,
 
     /// How long a delayed send waits for the journal, 10ms to 2500ms. It then gets code 11: the
@@ -72,8 +46,6 @@ pub(crate) struct JournalArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_WAIT",
-        hide_env_values = true,
         default_value = DEFAULT_WAIT,
         value_parser = duration_within(("10ms", "2500ms"))
     )]
@@ -84,8 +56,6 @@ pub(crate) struct JournalArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_LEASE",
-        hide_env_values = true,
         default_value = DEFAULT_LEASE,
         value_parser = duration_within(("1s", "1m"))
     )]
@@ -96,8 +66,6 @@ pub(crate) struct JournalArgs {
     #[arg(
         long,
         value_name = "SIZE",
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_RATE",
-        hide_env_values = true,
         default_value = DEFAULT_RATE,
         value_parser = size_within(("1MiB", "1GiB"))
     )]
@@ -108,8 +76,6 @@ pub(crate) struct JournalArgs {
     #[arg(
         long,
         value_name = "PERCENT",
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_MAX_DISK",
-        hide_env_values = true,
         default_value_t = DEFAULT_MAX_DISK_PERCENT,
         value_parser = value_parser!(u8).range(1..=100)
     )]
@@ -117,13 +83,7 @@ pub(crate) struct JournalArgs {
 
     /// File with further secret keys that journal entries may be encrypted with, one per line.
     /// Needed while --secret-key-file is rotated. Reloaded when it changes.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_JOURNAL_OLD_SECRETS",
-        hide_env_values = true,
-        requires = "access_key"
-    )]
+    #[arg(long, value_name = "FILE", requires = "access_key")]
     journal_old_secrets: Option<PathBuf>,
 }
 

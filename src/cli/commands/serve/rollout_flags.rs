@@ -16,8 +16,6 @@ pub(crate) struct RolloutArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_MODE",
-        hide_env_values = true,
         default_value = DEFAULT_MODE,
         value_parser = one_of([(DEFAULT_MODE, Mode::Hold), ("observe", Mode::Observe)])
     )]
@@ -25,24 +23,11 @@ pub(crate) struct RolloutArgs {
 
     /// Topics whose delayed messages are held (* matches any text, ? one character). Other topics
     /// are relayed unchanged, so a 4.x broker ignores their delays, except for delay levels.
-    #[arg(
-        long,
-        value_name = "PATTERN,...",
-        env = "ROCKETMQ_TIMER_PROXY_HOLD_TOPICS",
-        hide_env_values = true,
-        default_value = DEFAULT_HOLD_TOPICS
-    )]
+    #[arg(long, value_name = "PATTERN,...", default_value = DEFAULT_HOLD_TOPICS)]
     hold_topics: TopicPatterns,
 
     /// Topic patterns to relay unchanged even if they match --hold-topics [default: none].
-    #[arg(
-        long,
-        value_name = "PATTERN,...",
-        env = "ROCKETMQ_TIMER_PROXY_SKIP_TOPICS",
-        hide_env_values = true,
-        hide_default_value = true,
-        default_value = ""
-    )]
+    #[arg(long, value_name = "PATTERN,...", hide_default_value = true, default_value = "")]
     skip_topics: TopicPatterns,
 }
 

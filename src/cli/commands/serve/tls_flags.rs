@@ -21,44 +21,20 @@ pub(crate) struct TlsArgs {
     /// TLS for client connections to the name server port and the broker ports. "off" accepts only
     /// plaintext, "permissive" accepts both like a stock broker, and "required" accepts only TLS.
     /// TLS needs --tls-cert and --tls-key.
-    #[arg(
-        long,
-        value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_TLS",
-        hide_env_values = true,
-        default_value = "off",
-        value_parser = one_of(MODES)
-    )]
+    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(MODES))]
     tls: ClientTls,
 
     /// Server certificate chain (PEM), leaf first. Used by --tls and --admin-tls.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_TLS_CERT",
-        hide_env_values = true,
-        requires = "tls_key"
-    )]
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
 
     /// Private key (PEM, no password) for --tls-cert.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_TLS_KEY",
-        hide_env_values = true,
-        requires = "tls_cert"
-    )]
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 
     /// CA certificates (PEM) for mutual TLS: clients must present a certificate issued by one of
     /// them. Needs --tls required.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_TLS_CLIENT_CA",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     tls_client_ca: Option<PathBuf>,
 
     /// TLS for connections to brokers and name servers. "off" uses plaintext. "on" verifies their
@@ -67,8 +43,6 @@ pub(crate) struct TlsArgs {
     #[arg(
         long,
         value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_UPSTREAM_TLS",
-        hide_env_values = true,
         default_value = "off",
         value_parser = one_of([
             ("off", BrokerTls::Off),
@@ -79,63 +53,29 @@ pub(crate) struct TlsArgs {
     upstream_tls: BrokerTls,
 
     /// CA certificates (PEM) for verifying brokers and name servers. Required by --upstream-tls on.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_UPSTREAM_TLS_CA",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     upstream_tls_ca: Option<PathBuf>,
 
     /// Name (subjectAltName) to expect in all broker and name server certificates, with
     /// --upstream-tls on [default: the host in each server's address].
-    #[arg(
-        long,
-        value_name = "NAME",
-        env = "ROCKETMQ_TIMER_PROXY_UPSTREAM_TLS_NAME",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "NAME")]
     upstream_tls_name: Option<String>,
 
     /// Client certificate chain (PEM) for brokers and name servers that require mutual TLS.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_UPSTREAM_TLS_CERT",
-        hide_env_values = true,
-        requires = "upstream_tls_key"
-    )]
+    #[arg(long, value_name = "FILE", requires = "upstream_tls_key")]
     upstream_tls_cert: Option<PathBuf>,
 
     /// Private key (PEM, no password) for --upstream-tls-cert.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_UPSTREAM_TLS_KEY",
-        hide_env_values = true,
-        requires = "upstream_tls_cert"
-    )]
+    #[arg(long, value_name = "FILE", requires = "upstream_tls_cert")]
     upstream_tls_key: Option<PathBuf>,
 
     /// TLS for the --admin address, using --tls-cert. "off" accepts only HTTP, "permissive" accepts
     /// HTTP and HTTPS, and "required" accepts only HTTPS.
-    #[arg(
-        long,
-        value_name = "MODE",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN_TLS",
-        hide_env_values = true,
-        default_value = "off",
-        value_parser = one_of(MODES)
-    )]
+    #[arg(long, value_name = "MODE", default_value = "off", value_parser = one_of(MODES))]
     admin_tls: ClientTls,
 
     /// CA certificates (PEM) for verifying other proxies. Enables HTTPS for requests to --peers.
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "ROCKETMQ_TIMER_PROXY_ADMIN_CA",
-        hide_env_values = true
-    )]
+    #[arg(long, value_name = "FILE")]
     admin_ca: Option<PathBuf>,
 }
 
