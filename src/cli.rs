@@ -26,14 +26,13 @@ use clap_complete::Shell;
 use crate::bench::{Options, Scenario};
 
 use crate::cli::commands::admin::{AdminCommand, AdminOptions};
-use crate::cli::commands::audit::AuditOptions;
-use crate::cli::commands::send::SendOptions;
+use crate::cli::commands::audit::AuditArgs;
+use crate::cli::commands::send::SendArgs;
 use crate::cli::commands::transfer::TransferCommand;
 use crate::config::tls::Identity;
 use crate::config::{Invalid, Settings};
 
-use self::commands::admin::flags::{AdminSubcommand, SendArgs};
-use self::commands::audit::flags::AuditArgs;
+use self::commands::admin::flags::AdminSubcommand;
 use self::commands::bench::{BenchArgs, BenchChild};
 use self::commands::serve::ServeArgs;
 use self::commands::transfer::flags::TransferSubcommand;
@@ -64,11 +63,11 @@ pub(crate) enum Action {
     /// Export, import or evacuate held messages.
     Transfer(AdminOptions, TransferCommand),
     /// Send messages through a running proxy.
-    Send(SendOptions),
+    Send(SendArgs),
     /// Check the configuration and the environment.
     Check(Box<Settings>),
     /// Find clients that bypass the proxy.
-    Audit(AuditOptions),
+    Audit(AuditArgs),
     /// Benchmark the proxy on this machine.
     Bench(Box<Options>, Vec<Scenario>),
     /// Print a completion script.
@@ -133,8 +132,8 @@ fn into_action(
             let (proxy, request) = transfer.into_command();
             Ok(Action::Transfer(proxy.with_host_settings(sources)?, request))
         }
-        Command::Send(send) => Ok(Action::Send(send.into_options())),
-        Command::Audit(audit) => Ok(Action::Audit(audit.into_options())),
+        Command::Send(send) => Ok(Action::Send(send)),
+        Command::Audit(audit) => Ok(Action::Audit(audit)),
         Command::Check(serve) => settings_of(*serve).map(Action::Check),
         Command::Bench(bench) => Ok(bench.into_action()),
         Command::Completions { shell } => Ok(Action::Completions(shell)),

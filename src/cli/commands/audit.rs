@@ -3,8 +3,6 @@
 //!
 //! It pulls messages without joining a consumer group, so nothing on the cluster changes.
 
-pub(crate) mod flags;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -15,9 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::{Buf, Bytes};
+use clap::Args;
 
 use crate::acl::{Grant, ProxyAccount};
 use crate::cli::text::Text;
+use crate::cli::value_parsers::duration_within;
 use crate::clock::{Clock, EpochMs, SystemClock};
 use crate::config::Policy;
 use crate::config::address_server::parse_namesrv;
@@ -43,15 +43,39 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CLOCK_SKEW_MS: i64 = 1_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AuditOptions {
-    /// The real name servers.
-    pub(crate) namesrv: String,
-    pub(crate) topic: String,
-    /// How far back to scan.
-    pub(crate) since: Duration,
-    /// The access key and the path of the secret key file.
-    pub(crate) account: Option<(String, PathBuf)>,
+/// Find clients whose delayed messages bypass the proxy.
+///
+/// Scans a topic's recent messages for any that reached the broker before their due time, or that
+/// still have a SCHEDULE_NAME, such as a cancel that consumers received as a message. It needs no
+/// running proxy, joins no consumer group and changes nothing.
+///
+/// Exit codes: 0 no such messages, 1 failed, 3 such messages found.
+#[derive(Debug, Args)]
+pub(crate) struct AuditArgs {
+    /// Topic to scan.
+    topic: String,
+
+    /// Addresses of the real name servers, separated by semicolons (quote them for the shell), or
+    /// the URL of an address server that lists them, such as `http://HOST:8080/rocketmq/nsaddr`.
+    #[arg(
+        long,
+        value_name = "HOST:PORT[;HOST:PORT]",
+        env = "ROCKETMQ_TIMER_PROXY_NAMESRV",
+        hide_env_values = true
+    )]
+    namesrv: String,
+
+    /// How far back to scan, 1s to 3660d. The broker may have to read older messages from disk.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration_within(("1s", "3660d")))]
+    since: Duration,
+
+    /// Access key with SUB permission on the topic, if the brokers have ACL enabled.
+    #[arg(long, value_name = "KEY", requires = "secret_key_file")]
+    access_key: Option<String>,
+
+    /// File that contains only the secret key for --access-key.
+    #[arg(long, value_name = "FILE", requires = "access_key")]
+    secret_key_file: Option<PathBuf>,
 }
 
 /// The most recent of a client's messages.
@@ -145,9 +169,10 @@ impl AuditFindings {
 }
 
 /// Scans the topic and prints the findings.
-pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
+pub(crate) async fn audit(options: &AuditArgs) -> anyhow::Result<ExitCode> {
     let (clock, metrics) = (SystemClock::new(), Metrics::new());
-    let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
+    let account = options.access_key.as_ref().zip(options.secret_key_file.as_ref());
+    let account = account.map(|(key, file)| ProxyAccount::read(key, file));
     let connect_options = ConnectOptions { tls: None, account: account.transpose()?.map(Arc::new) };
     let servers = address_server::resolve(&parse_namesrv(&options.namesrv)?).await?;
     let settings = NameServerSettings::default();
@@ -182,7 +207,7 @@ pub(crate) async fn audit(options: &AuditOptions) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints one line per client and returns the exit code.
-fn print_report(findings: &AuditFindings, options: &AuditOptions) -> ExitCode {
+fn print_report(findings: &AuditFindings, options: &AuditArgs) -> ExitCode {
     let (read, delayed) = (plural(findings.read, "message"), findings.delayed);
     note!(
         "read {read} of topic {} from the last {}, {delayed} with a delay",

@@ -9,47 +9,85 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use clap::Args;
 
 use self::producer::Producer;
 use crate::cli::text::escaped;
+use crate::cli::value_parsers::{delay, duration_within, schedule_name};
 use crate::clock::{Clock, EpochMs, SystemClock};
+use crate::config::DEFAULT_LISTEN;
 use crate::config::times::parse_time;
 use crate::intercept::schedule::NameMode;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::SendField;
 use crate::timers::export_format::ExportRecord;
 
-/// What to send, and where.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SendOptions {
-    /// The `--listen` of the proxy, or the URL of an address server.
-    pub(crate) namesrv: String,
-    /// Whether to connect with TLS.
-    pub(crate) tls: bool,
-    /// The access key and the path of the secret key file.
-    pub(crate) account: Option<(String, PathBuf)>,
-    pub(crate) input: SendInput,
-}
+const DEFAULT_BODY: &str = "test message";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum SendInput {
-    Single(SingleMessage),
-    /// A bulk-cancel backup or an export.
-    File(PathBuf),
-}
+/// The flags of `send`.
+#[derive(Debug, Args)]
+pub(crate) struct SendArgs {
+    /// Name server address of the proxy (its --listen), or the URL of an address server that lists
+    /// proxies.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        env = "ROCKETMQ_TIMER_PROXY_LISTEN",
+        hide_env_values = true,
+        default_value = DEFAULT_LISTEN
+    )]
+    namesrv: String,
 
-/// A message given on the command line.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SingleMessage {
-    pub(crate) topic: String,
-    /// The unparsed due time; `None` for no delay.
-    pub(crate) due: Option<String>,
-    pub(crate) keys: Option<String>,
-    pub(crate) tag: Option<String>,
-    pub(crate) name: Option<String>,
-    pub(crate) mode: Option<NameMode>,
-    pub(crate) expire: Option<Duration>,
-    pub(crate) body: String,
+    /// Topic to send to. Required unless --from is given.
+    #[arg(long, required_unless_present = "from")]
+    topic: Option<String>,
+
+    /// Delivery time: a duration from now (30s), a date (2026-12-20T03:30:00+08:00), or Unix
+    /// milliseconds [default: no delay].
+    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = delay)]
+    delay: Option<String>,
+
+    /// Message keys, separated by spaces.
+    #[arg(long, conflicts_with = "from")]
+    keys: Option<String>,
+
+    /// Message tag.
+    #[arg(long, conflicts_with = "from")]
+    tag: Option<String>,
+
+    /// SCHEDULE_NAME of the message, which replaces the topic's pending message of that name.
+    #[arg(long, conflicts_with = "from", value_parser = schedule_name)]
+    name: Option<String>,
+
+    /// What to do with the pending message of --name [default: replace].
+    #[arg(long, requires = "name")]
+    mode: Option<NameMode>,
+
+    /// Save the message to a file instead of delivering it later than this after its due time.
+    #[arg(long, value_name = "DURATION", conflicts_with = "from", value_parser = duration_within(("1ms", "3660d")))]
+    expire: Option<Duration>,
+
+    /// Message body. If empty, a placeholder is sent: stock consumers cannot read an empty body.
+    #[arg(long, default_value = "", conflicts_with = "from")]
+    body: String,
+
+    /// Send all messages in this cancel backup or export file, even if they are still held. The
+    /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
+    /// It also sends a file of expired messages. A named message never replaces a pending one.
+    #[arg(long, value_name = "FILE", conflicts_with = "topic")]
+    from: Option<PathBuf>,
+
+    /// Connect with TLS. Does not verify the proxy's certificate or present a client certificate.
+    #[arg(long)]
+    tls: bool,
+
+    /// Access key for signing requests, if the brokers have ACL enabled.
+    #[arg(long, value_name = "KEY", requires = "secret_key_file")]
+    access_key: Option<String>,
+
+    /// File that contains only the secret key for --access-key.
+    #[arg(long, value_name = "FILE", requires = "access_key")]
+    secret_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +102,7 @@ enum SendOutcome {
 }
 
 /// Sends the messages and prints the outcome of each.
-pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
+pub(crate) async fn send(options: &SendArgs) -> anyhow::Result<ExitCode> {
     let clock = SystemClock::new();
     let mut producer = Producer::new(options).await?;
     let mut send = async |record, location: &str| match producer.send(record, clock.wall_ms()).await
@@ -78,11 +116,9 @@ pub(crate) async fn send(options: &SendOptions) -> anyhow::Result<ExitCode> {
             SendOutcome::Failed
         }
     };
-    let succeeded = match &options.input {
-        SendInput::Single(message) => {
-            send(message.record(clock.wall_ms())?, "").await == SendOutcome::Sent
-        }
-        SendInput::File(path) => {
+    let succeeded = match &options.from {
+        None => send(options.record(clock.wall_ms())?, "").await == SendOutcome::Sent,
+        Some(path) => {
             let send = async |record, number| {
                 send(for_restore(record, clock.wall_ms()), &format!("line {number}: ")).await
             };
@@ -108,10 +144,13 @@ fn for_restore(mut record: ExportRecord, now_ms: EpochMs) -> ExportRecord {
     record
 }
 
-impl SingleMessage {
+impl SendArgs {
+    /// The message that the flags describe. Clap requires `--topic` unless `--from` is given.
     fn record(&self, now_ms: EpochMs) -> anyhow::Result<ExportRecord> {
-        let mut record = ExportRecord::new(&self.topic, self.body.clone().into(), now_ms);
-        if let Some(due) = &self.due {
+        let topic = self.topic.as_deref().unwrap_or_default();
+        let body = if self.body.is_empty() { DEFAULT_BODY } else { &self.body };
+        let mut record = ExportRecord::new(topic, body.to_owned().into(), now_ms);
+        if let Some(due) = &self.delay {
             // As for any producer, a past date means no delay and a negative delay is an error.
             ensure!(
                 !due.trim().starts_with('-'),

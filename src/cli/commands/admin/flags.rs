@@ -1,23 +1,16 @@
-//! The flags of the admin commands and of `send`.
+//! The flags of the admin commands.
 
 mod requests;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
 use crate::api::messages::StateFilter;
 use crate::api::transfer::Owner;
 use crate::cli::commands::admin::AdminOptions;
-use crate::cli::commands::send::{SendInput, SendOptions, SingleMessage};
-use crate::cli::value_parsers::{
-    Rate, delay, duration_within, host_port, rate, schedule_name, time,
-};
+use crate::cli::value_parsers::{Rate, host_port, rate, schedule_name, time};
 use crate::config;
-use crate::intercept::schedule::NameMode;
-
-const DEFAULT_BODY: &str = "test message";
 
 /// How to connect to the admin API.
 #[derive(Debug, Args)]
@@ -346,93 +339,4 @@ pub(crate) enum AdminSubcommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-}
-
-/// The flags of `send`.
-#[derive(Debug, Args)]
-pub(crate) struct SendArgs {
-    /// Name server address of the proxy (its --listen), or the URL of an address server that lists
-    /// proxies.
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "ROCKETMQ_TIMER_PROXY_LISTEN",
-        hide_env_values = true,
-        default_value = config::DEFAULT_LISTEN
-    )]
-    namesrv: String,
-
-    /// Topic to send to. Required unless --from is given.
-    #[arg(long, required_unless_present = "from")]
-    topic: Option<String>,
-
-    /// Delivery time: a duration from now (30s), a date (2026-12-20T03:30:00+08:00), or Unix
-    /// milliseconds [default: no delay].
-    #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = delay)]
-    delay: Option<String>,
-
-    /// Message keys, separated by spaces.
-    #[arg(long, conflicts_with = "from")]
-    keys: Option<String>,
-
-    /// Message tag.
-    #[arg(long, conflicts_with = "from")]
-    tag: Option<String>,
-
-    /// SCHEDULE_NAME of the message, which replaces the topic's pending message of that name.
-    #[arg(long, conflicts_with = "from", value_parser = schedule_name)]
-    name: Option<String>,
-
-    /// What to do with the pending message of --name [default: replace].
-    #[arg(long, requires = "name")]
-    mode: Option<NameMode>,
-
-    /// Save the message to a file instead of delivering it later than this after its due time.
-    #[arg(long, value_name = "DURATION", conflicts_with = "from", value_parser = duration_within(("1ms", "3660d")))]
-    expire: Option<Duration>,
-
-    /// Message body. If empty, a placeholder is sent: stock consumers cannot read an empty body.
-    #[arg(long, default_value = "", conflicts_with = "from")]
-    body: String,
-
-    /// Send all messages in this cancel backup or export file, even if they are still held. The
-    /// file is validated first, then renamed to FILE.sent. Unsent lines are written to FILE.rest.
-    /// It also sends a file of expired messages. A named message never replaces a pending one.
-    #[arg(long, value_name = "FILE", conflicts_with = "topic")]
-    from: Option<PathBuf>,
-
-    /// Connect with TLS. Does not verify the proxy's certificate or present a client certificate.
-    #[arg(long)]
-    tls: bool,
-
-    /// Access key for signing requests, if the brokers have ACL enabled.
-    #[arg(long, value_name = "KEY", requires = "secret_key_file")]
-    access_key: Option<String>,
-
-    /// File that contains only the secret key for --access-key.
-    #[arg(long, value_name = "FILE", requires = "access_key")]
-    secret_key_file: Option<PathBuf>,
-}
-
-impl SendArgs {
-    pub(crate) fn into_options(self) -> SendOptions {
-        let Self { namesrv, topic, delay: due, keys, tag, body, from, tls, .. } = self;
-        let account = self.access_key.zip(self.secret_key_file);
-        let body = if body.is_empty() { DEFAULT_BODY.to_owned() } else { body };
-        let input = match from {
-            Some(file) => SendInput::File(file),
-            // Clap requires --topic unless --from is given.
-            None => SendInput::Single(SingleMessage {
-                topic: topic.unwrap_or_default(),
-                due,
-                keys,
-                tag,
-                name: self.name,
-                mode: self.mode,
-                expire: self.expire,
-                body,
-            }),
-        };
-        SendOptions { namesrv, tls, account, input }
-    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 
-use super::{SendOptions, SendOutcome};
+use super::{SendArgs, SendOutcome};
 use crate::acl::signature::remove_credentials;
 use crate::acl::{Grant, ProxyAccount, Signer};
 use crate::cli::text::Text;
@@ -77,11 +77,12 @@ impl SendDestination {
 }
 
 impl Producer {
-    pub(super) async fn new(options: &SendOptions) -> anyhow::Result<Self> {
+    pub(super) async fn new(options: &SendArgs) -> anyhow::Result<Self> {
         let metrics = Metrics::new();
         let settings = NameServerSettings::default();
         let tls = options.tls.then(UpstreamConnector::unverified).transpose()?.map(Arc::new);
-        let account = options.account.as_ref().map(|(key, file)| ProxyAccount::read(key, file));
+        let account = options.access_key.as_ref().zip(options.secret_key_file.as_ref());
+        let account = account.map(|(key, file)| ProxyAccount::read(key, file));
         let connect_options = ConnectOptions { tls, account: account.transpose()?.map(Arc::new) };
         let namesrv = address_server::resolve(std::slice::from_ref(&options.namesrv)).await?;
         let nameservers =
