@@ -37,7 +37,6 @@ mod send_attempt;
 mod send_round;
 pub mod source;
 pub(crate) mod startup_gate;
-mod unconfirmed_sends;
 
 // Keeps the released module path working.
 pub use self::classify as answer;

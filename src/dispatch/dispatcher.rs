@@ -46,12 +46,11 @@ use super::overrides::{DeliveryGates, Gate};
 use super::parked_lanes::ParkedLanes;
 use super::poison_suspects::PoisonSuspects;
 use super::source::Source;
-use super::unconfirmed_sends::UnconfirmedSends;
 use crate::clock::Clock;
 use crate::config::failover::FailoverAfter;
 use crate::metrics::Metrics;
 use crate::shutdown::{Stage, Stopping};
-use crate::store::{Due, LaneId, Notice, OrderGate};
+use crate::store::{Due, LaneId, Lsn, Notice, OrderGate};
 use crate::upstream::broker_metadata::{BrokerRegistry, BrokersWithoutAcl};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::nameservers::NameServers;
@@ -133,7 +132,9 @@ pub struct Dispatcher<S> {
     /// `None`: no message expires.
     expirer: Option<Arc<dyn Expirer>>,
     suspects: PoisonSuspects,
-    unconfirmed: UnconfirmedSends,
+    /// The messages that a broker may have stored without confirming them. They are never spilled,
+    /// so `--near-memory` limits their number.
+    unconfirmed: HashSet<Lsn>,
     in_flight: InFlight,
     routes: RouteCache,
     /// Brokers to dispatch to because their lanes changed without a worker event.
@@ -177,7 +178,7 @@ impl<S: Source> Dispatcher<S> {
             parked_lanes: None,
             expirer: None,
             suspects: PoisonSuspects::default(),
-            unconfirmed: UnconfirmedSends::default(),
+            unconfirmed: HashSet::new(),
             in_flight: InFlight::default(),
             changed_brokers: BTreeSet::new(),
             unresponsive: BTreeSet::new(),

@@ -5,9 +5,10 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use futures_util::future::poll_immediate;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, ReadHalf, WriteHalf, split};
 use tokio::net::{TcpStream, tcp};
 use tokio_rustls::TlsStream;
@@ -106,13 +107,7 @@ impl MaybeTlsStream {
         &mut self,
         buffer: &mut bytes::BytesMut,
     ) -> Option<io::Result<usize>> {
-        let (mut side, _) = self.split();
-        let mut read = pin!(side.read_buf(buffer));
-        poll_fn(|cx| match read.as_mut().poll(cx) {
-            Poll::Ready(read) => Poll::Ready(Some(read)),
-            Poll::Pending => Poll::Ready(None),
-        })
-        .await
+        poll_immediate(self.split().0.read_buf(buffer)).await
     }
 
     /// Writes and flushes all bytes.

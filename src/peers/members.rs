@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::disk::Disk;
 use crate::disk::state_file::{Policy, StateFile};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 const MAX_MEMBERS: usize = 1_000;
 
@@ -66,33 +66,33 @@ impl PeerMembers {
     }
 
     pub(crate) fn all(&self) -> BTreeMap<String, Member> {
-        self.lock().peers.clone()
+        self.state.lock().peers.clone()
     }
 
     /// The name of the member that an entry of `unanswered` stands for.
     pub(super) fn journal_of(&self, peer: &str) -> Option<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         let (_, member) = state.peers.iter().find(|(store, it)| it.matches_peer(store, peer))?;
         member.journal.clone()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.lock().peers.len()
+        self.state.lock().peers.len()
     }
 
     /// Whether any peer is known, or has left or was removed.
     pub(super) fn has_ever_had_peers(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.peers.is_empty() || !state.removed_stores.is_empty()
     }
 
     pub(super) fn has_left(&self, store: &str) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         !state.peers.contains_key(store) && state.removed_stores.iter().any(|it| it == store)
     }
 
     pub(super) fn insert(&self, store: &str, process: &String, member: Member) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let known = state.peers.get(store);
         let fits = known.is_some() || state.peers.len() < MAX_MEMBERS;
         if known != Some(&member) && fits && !state.stopped_processes.contains(process) {
@@ -103,7 +103,7 @@ impl PeerMembers {
 
     /// Removes the peers with this address, store id or name, and returns them.
     pub(crate) fn remove(&self, name: &str, leaving_process: Option<String>) -> Vec<Member> {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         let is_named = |store: &String, it: &mut Member| {
             store == name || it.address.to_string() == name || it.journal.as_deref() == Some(name)
         };
@@ -123,15 +123,11 @@ impl PeerMembers {
     /// Writes the file if anything has changed.
     pub(crate) async fn save(&self) -> io::Result<()> {
         let _permit = self.writer.acquire().await;
-        let snapshot = Some(self.lock().clone()).filter(|state| state.is_unsaved);
+        let snapshot = Some(self.state.lock().clone()).filter(|state| state.is_unsaved);
         let Some(snapshot) = snapshot else { return Ok(()) };
         self.file.save(snapshot.clone()).await?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_unsaved = state.peers != snapshot.peers;
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }

@@ -4,13 +4,11 @@
 //! Idle sessions own no buffer, and a busy worker thread reuses one that is in its CPU cache.
 
 use std::cell::RefCell;
-use std::future::poll_fn;
 use std::io;
 use std::ops::{Deref, DerefMut};
-use std::pin::Pin;
-use std::task::Poll;
 
-use tokio::io::{AsyncRead, ReadBuf};
+use futures_util::future::poll_immediate;
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 /// Unused buffers kept per thread.
@@ -66,10 +64,5 @@ pub(super) async fn read_now<R: AsyncRead + Unpin>(
     from: &mut R,
     into: &mut [u8],
 ) -> Option<io::Result<usize>> {
-    let mut buf = ReadBuf::new(into);
-    poll_fn(|cx| match Pin::new(&mut *from).poll_read(cx, &mut buf) {
-        Poll::Ready(read) => Poll::Ready(Some(read.map(|()| buf.filled().len()))),
-        Poll::Pending => Poll::Ready(None),
-    })
-    .await
+    poll_immediate(from.read(into)).await
 }

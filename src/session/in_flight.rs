@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use crate::remoting::code::request;
 use crate::remoting::header_peek::HeaderPeek;
 use crate::session::local_requests::relayed_half_cache::KeyHash;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// The longest default client timeout: Java and Go wait 3 s, the ONS SDK 5 s.
 const CLIENT_TIMEOUT_MS: u64 = 5_000;
@@ -34,7 +34,7 @@ impl InFlightRequests {
         if !peek.expects_response() || request::LONG_POLLS.contains(&peek.code) {
             return;
         }
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         remove_expired(&mut requests, now_ms);
         if requests.len() == MAX_TRACKED_REQUESTS {
             requests.pop_front();
@@ -47,7 +47,7 @@ impl InFlightRequests {
         if !peek.is_response() {
             return None;
         }
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         // Usually the first, since brokers respond to sends in order.
         let at = requests.iter().position(|request| request.opaque == peek.opaque);
         let completed = at.and_then(|at| requests.remove(at));
@@ -59,17 +59,13 @@ impl InFlightRequests {
 
     /// When the newest request times out; `None` if none is in flight.
     pub(super) fn last_deadline(&self, now_ms: u64) -> Option<u64> {
-        let mut requests = self.lock();
+        let mut requests = self.0.lock();
         remove_expired(&mut requests, now_ms);
         requests.back().map(|request| request.relayed_ms + CLIENT_TIMEOUT_MS)
     }
 
     pub(super) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<InFlightRequest>> {
-        self.0.lock()
+        self.0.lock().clear();
     }
 }
 

@@ -6,13 +6,12 @@
 
 mod delay_candidate;
 
-use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::poll_immediate;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
@@ -283,7 +282,7 @@ impl<'a> Inbound<'a> {
         relayed: &mut usize,
     ) -> Result<Reservation, CloseReason> {
         let mut reservation = pin!(reserve(self.session, len));
-        if let Some(ready) = poll_once(reservation.as_mut()).await {
+        if let Some(ready) = poll_immediate(reservation.as_mut()).await {
             return Ok(ready);
         }
         self.flush(chunk, relayed).await?;
@@ -463,15 +462,6 @@ async fn reserve(session: &Session, len: usize) -> Reservation {
     let permit = session.responses.permit().await;
     let budget = session.shared.budget.take(len).await;
     Reservation { budget, permit }
-}
-
-/// Returns the future's output if it is ready now.
-async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
-    poll_fn(|cx| match future.as_mut().poll(cx) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => Poll::Ready(None),
-    })
-    .await
 }
 
 /// The close reason for a possibly delayed send that can be neither decoded nor responded to.

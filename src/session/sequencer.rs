@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// For each topic, a channel that closes when its last waiting request is done.
 #[derive(Default)]
@@ -22,12 +22,12 @@ pub(super) struct Position {
 
 impl Sequencer {
     pub(super) fn is_idle(&self, topic: &Bytes) -> bool {
-        !self.lock().contains_key(topic)
+        !self.0.lock().contains_key(topic)
     }
 
     pub(super) fn enqueue(&self, topic: &[u8]) -> Position {
         let (topic, (done, receiver)) = (Bytes::copy_from_slice(topic), oneshot::channel());
-        Position { previous: self.lock().insert(topic.clone(), receiver), topic, done }
+        Position { previous: self.0.lock().insert(topic.clone(), receiver), topic, done }
     }
 
     /// Runs `action` after the actions of all earlier requests for the topic.
@@ -38,15 +38,11 @@ impl Sequencer {
         }
         let result = action();
         drop(done);
-        let mut topics = self.lock();
+        let mut topics = self.0.lock();
         if topics.get_mut(&topic).is_some_and(|last| last.try_recv() == Err(TryRecvError::Closed)) {
             topics.remove(&topic);
         }
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, Receiver<()>>> {
-        self.0.lock()
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::clock::EpochMs;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// Bucket widths. The next larger one is used when there are too many buckets.
 const BUCKET_WIDTHS_MS: [i64; 5] = [10_000, 60_000, 600_000, 3_600_000, 86_400_000];
@@ -144,31 +144,27 @@ struct State {
 // === impl TopicCounter ===
 
 impl TopicCounter {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Adds `count` at each due time: positive for holds, negative for completions.
     pub(crate) fn add(&self, topic: &Bytes, dues: impl Iterator<Item = EpochMs>, count: i64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         dues.for_each(|due_ms| state.histogram.add(topic, due_ms, count));
     }
 
     /// Clears the counts. Called when the baseline snapshot is taken.
     pub(crate) fn reset(&self) {
-        *self.lock() = State::default();
+        *self.state.lock() = State::default();
     }
 
     /// Adds the messages that were pending at [`TopicCounter::reset`].
     pub(crate) fn add_baseline(&self, histogram: &DueHistogram) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.histogram.merge(histogram);
         state.has_baseline = true;
     }
 
     /// Returns `None` until the baseline has been added.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&DueHistogram) -> T) -> Option<T> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.has_baseline.then(|| read(&state.histogram))
     }
 }

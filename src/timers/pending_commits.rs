@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// No broker checks back earlier by default.
 const EARLIEST_CHECK_BACK: Duration = Duration::from_secs(3);
@@ -85,7 +85,7 @@ impl PendingCommits {
         born_ms: Option<EpochMs>,
     ) {
         let keys = key_hashes(unique_key, keys);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.key_count += keys.len();
         let skip_search_until = Some(Instant::now() + self.no_search_period);
         let half = HalfMessage { keys, born_ms, skip_search_until };
@@ -101,7 +101,7 @@ impl PendingCommits {
 
     pub(crate) fn begin(self: &Arc<Self>, unique_key: &[u8]) -> PendingCommit {
         let hash = xxh3_64(unique_key);
-        let keys = self.lock().half_messages.peek(&hash).map(|half| Arc::clone(&half.keys));
+        let keys = self.state.lock().half_messages.peek(&hash).map(|half| Arc::clone(&half.keys));
         self.register(keys.unwrap_or_else(|| [hash].into()))
     }
 
@@ -121,14 +121,14 @@ impl PendingCommits {
 
     /// Notes that a check-back has reached this proxy or a peer.
     pub(crate) fn record_check_back(&self, key_hash: u64) {
-        if let Some(half) = self.lock().half_messages.peek_mut(&key_hash) {
+        if let Some(half) = self.state.lock().half_messages.peek_mut(&key_hash) {
             half.skip_search_until = None;
         }
     }
 
     /// Whether this proxy has just relayed the half message, and no check-back has come.
     pub(crate) fn is_before_check_back(&self, key_hash: u64, born_ms: EpochMs) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let half = state.half_messages.peek(&key_hash).filter(|it| it.born_ms == Some(born_ms));
         let until = half.and_then(|half| half.skip_search_until);
         until.is_some_and(|until| Instant::now() < until)
@@ -140,7 +140,7 @@ impl PendingCommits {
     }
 
     pub(crate) fn is_being_held(&self, marks: &[String]) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         marks.iter().any(|mark| state.has_pending_before(xxh3_64(mark.as_bytes()), u64::MAX))
     }
 
@@ -150,7 +150,7 @@ impl PendingCommits {
     }
 
     fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let number = state.next_number;
         state.next_number += 1;
         state.pending.extend(keys.iter().map(|key| (*key, number)));
@@ -160,23 +160,19 @@ impl PendingCommits {
     /// Waits for commits with these key hashes, and returns the hashes still pending.
     /// Ignores commits that begin after the call, which could block a busy key indefinitely.
     pub(crate) async fn wait(&self, hashes: &[u64], max_wait: Duration) -> Vec<u64> {
-        if self.lock().pending.is_empty() {
+        if self.state.lock().pending.is_empty() {
             return Vec::new();
         }
-        let end = self.lock().next_number;
+        let end = self.state.lock().next_number;
         let deadline = Instant::now() + max_wait;
         let mut open = hashes.to_vec();
         loop {
-            open.retain(|hash| self.lock().has_pending_before(*hash, end));
+            open.retain(|hash| self.state.lock().has_pending_before(*hash, end));
             if open.is_empty() || Instant::now() >= deadline {
                 return open;
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
@@ -193,7 +189,7 @@ impl PendingCommit {
 
 impl Drop for PendingCommit {
     fn drop(&mut self) {
-        let pending = &mut self.all.lock().pending;
+        let pending = &mut self.all.state.lock().pending;
         for key in self.keys.iter() {
             pending.remove(&(*key, self.number));
         }

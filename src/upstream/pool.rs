@@ -234,7 +234,7 @@ impl Pool {
 
     /// Drops the connections to all other addresses. They are reopened only on demand.
     pub fn keep(&self, addresses: &BTreeSet<&str>) {
-        self.lock().retain(|address, _| addresses.contains(address.as_str()));
+        self.shared.entries.lock().retain(|address, _| addresses.contains(address.as_str()));
     }
 
     /// Forgets addresses as they leave `cluster` or lose the master role, and fails the requests
@@ -257,7 +257,7 @@ impl Pool {
     }
 
     fn retire_all_but(&self, addresses: &BTreeSet<&str>) {
-        self.lock().retain(|address, entry| {
+        self.shared.entries.lock().retain(|address, entry| {
             let keep = addresses.contains(address.as_str());
             if !keep && let Some(client) = entry.state.borrow().open_client() {
                 client.retire();
@@ -267,7 +267,7 @@ impl Pool {
     }
 
     fn entry(&self, address: &str) -> (watch::Receiver<ConnectState>, Arc<Notify>) {
-        let mut entries = self.lock();
+        let mut entries = self.shared.entries.lock();
         if let Some(entry) = entries.get(address) {
             return (entry.state.clone(), Arc::clone(&entry.connect_now));
         }
@@ -289,10 +289,6 @@ impl Pool {
         };
         entries.insert(address.to_owned(), entry);
         (state, connect_now)
-    }
-
-    fn lock(&self) -> crate::sync::MutexGuard<'_, HashMap<String, PoolEntry>> {
-        self.shared.entries.lock()
     }
 }
 

@@ -21,7 +21,7 @@ impl<S: Source> Dispatcher<S> {
         let due = attempt.due;
         self.suspects.clear(due.lsn);
         self.parts.metrics.dispatch_overdue.dec();
-        let maybe_sent = self.unconfirmed.remove(due.lsn);
+        let maybe_sent = self.unconfirmed.remove(&due.lsn);
         if let Some(expirer) = &self.expirer {
             expirer.complete(due, held, maybe_sent);
         }

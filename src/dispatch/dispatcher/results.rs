@@ -194,7 +194,7 @@ impl<S: Source> Dispatcher<S> {
         if self.lanes.get(&due.lane).is_some_and(|state| state.routing.home != broker) {
             metrics.dispatch_failed_over.inc();
         }
-        if self.unconfirmed.remove(due.lsn) {
+        if self.unconfirmed.remove(&due.lsn) {
             metrics.dispatch_possible_duplicates.inc();
         }
         if let Some(identity) = &mut identity {

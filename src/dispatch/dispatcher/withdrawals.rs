@@ -8,7 +8,7 @@ impl<S: Source> Dispatcher<S> {
     /// Under memory pressure, returns each lane's excess messages to the store.
     pub(super) fn shed(&mut self, shed: SpillRequest) {
         // Do not spill a message with an unconfirmed attempt: slot files do not record attempts.
-        let can_spill = |due: &Due| shed.takes(due) && !self.unconfirmed.contains(due.lsn);
+        let can_spill = |due: &Due| shed.takes(due) && !self.unconfirmed.contains(&due.lsn);
         let mut spilled = Vec::new();
         for state in self.lanes.values_mut() {
             let excess = state.lane.shed(shed.keep, &can_spill);
@@ -29,7 +29,7 @@ impl<S: Source> Dispatcher<S> {
         if withdrawal.is_probe() {
             let is_pending = self.in_flight.contains(lsn)
                 || self.lanes.values().any(|state| state.lane.contains(withdrawal.place));
-            let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(lsn);
+            let may_be_sent = self.in_flight.contains(lsn) || self.unconfirmed.contains(&lsn);
             let is_parked = || self.lanes.values().any(|state| state.lane.is_parked(lsn));
             let is_excluded = withdrawal.requires_unsent && (may_be_sent || is_parked());
             return withdrawal.reply_to_probe(is_pending && !is_excluded);
@@ -46,7 +46,7 @@ impl<S: Source> Dispatcher<S> {
             self.parts.metrics.dispatch_parked.dec();
         }
         self.suspects.clear(lsn);
-        let maybe_sent = self.unconfirmed.remove(lsn);
+        let maybe_sent = self.unconfirmed.remove(&lsn);
         withdrawal.answer(Withdrawn::Here { due, maybe_sent });
         // The withdrawn message may have blocked others.
         self.mark_ready(id);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::store::message::{Due, Home, Lsn};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// New record locations by LSN. Bounded by the number of overdue messages in memory.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Relocations {
 impl Relocations {
     pub(crate) fn add(&self, locations: Vec<(Lsn, Home)>) {
         let last = locations.iter().map(|(lsn, _)| lsn.0).max();
-        self.lock().extend(locations);
+        self.homes.lock().extend(locations);
         self.before.fetch_max(last.map_or(0, |last| last + 1), Ordering::AcqRel);
     }
 
@@ -40,7 +40,7 @@ impl Relocations {
     /// Removes the entries that point into these slot files.
     pub(crate) fn remove_files(&self, files: &[u32]) {
         if self.before.load(Ordering::Acquire) > 0 && !files.is_empty() {
-            self.lock().retain(|_, home| !files.contains(&home.file));
+            self.homes.lock().retain(|_, home| !files.contains(&home.file));
         }
     }
 
@@ -52,10 +52,6 @@ impl Relocations {
         if !due.home.is_log() || due.lsn.0 >= self.before.load(Ordering::Acquire) {
             return due;
         }
-        Due { home: home(&mut self.lock()).unwrap_or(due.home), ..due }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Lsn, Home>> {
-        self.homes.lock()
+        Due { home: home(&mut self.homes.lock()).unwrap_or(due.home), ..due }
     }
 }

@@ -49,7 +49,7 @@ use crate::store::completion::Completion;
 use crate::store::encoding::u64_at;
 use crate::store::key_hash::{key_hash, unique_key_hash};
 use crate::store::message::{Held, TimerId};
-use crate::sync::{Condvar, Mutex, MutexGuard};
+use crate::sync::{Condvar, Mutex};
 
 /// The directories of the main history and [`History::replaced`], relative to the data directory.
 pub(crate) const DIRS: [&str; 2] = ["history", "history/replaced"];
@@ -270,17 +270,13 @@ impl History {
         Self { replaced: Some(replaced.into()), ..main }
     }
 
-    fn lock(&self) -> MutexGuard<'_, WriteBuffer> {
-        self.buffer.lock()
-    }
-
     pub(crate) fn start(&self) {
-        self.lock().running = true;
+        self.buffer.lock().running = true;
     }
 
     /// Makes the writer thread write the buffered records and exit.
     pub(crate) fn stop(&self) {
-        self.lock().running = false;
+        self.buffer.lock().running = false;
         self.wakeup.notify_one();
         self.replaced.iter().for_each(|it| it.stop());
     }
@@ -329,7 +325,7 @@ impl History {
     }
 
     fn add(&self, ending: Completed, details: &HistoryDetails, keys: &[u64]) {
-        let mut buffer = self.lock();
+        let mut buffer = self.buffer.lock();
         let before = buffer.batch.block.len();
         if !buffer.running || before >= MAX_BUFFERED_BYTES {
             return self.record_drop(ending.at_ms);
@@ -350,7 +346,7 @@ impl History {
 
     /// Blocks until all buffered records are written, for at most one second.
     pub(crate) fn flush(&self) {
-        let mut buffer = self.lock();
+        let mut buffer = self.buffer.lock();
         buffer.batch.is_awaited = !buffer.batch.block.is_empty();
         self.wakeup.notify_one();
         let is_unwritten =
@@ -361,7 +357,7 @@ impl History {
     /// Waits until a batch is large or old enough to write. Returns an empty one while idle, and
     /// `None` after shutdown.
     fn next_batch(&self) -> Option<Arc<HistoryBatch>> {
-        let mut buffer = self.lock();
+        let mut buffer = self.buffer.lock();
         buffer.in_flight = Arc::default();
         self.written.notify_all();
         let is_idle = |buffer: &mut WriteBuffer| buffer.running && buffer.batch.block.is_empty();
@@ -382,7 +378,7 @@ impl History {
     pub(super) fn may_contain(&self, hashes: &[u64]) -> io::Result<bool> {
         let has = |batch: &HistoryBatch| hashes.iter().any(|hash| batch.hashes.contains(hash));
         // Search memory first: a batch is only dropped from memory once it is in a file.
-        let buffer = self.lock();
+        let buffer = self.buffer.lock();
         if has(&buffer.batch) || has(&buffer.in_flight) {
             return Ok(true);
         }
@@ -397,7 +393,7 @@ impl History {
     pub(crate) fn find(&self, query: &HistoryQuery, limit: usize) -> io::Result<HistoryMatches> {
         let has = |id, keys: &[u8]| query.matches(id, keys);
         // Search memory first: a batch is only dropped from memory once it is in a file.
-        let buffer = self.lock();
+        let buffer = self.buffer.lock();
         let in_memory = [&buffer.batch, &*buffer.in_flight].map(|batch| {
             let block = (!batch.block.is_empty()).then(|| batch.block.bytes());
             (batch.base_ms, block.unwrap_or_default())

@@ -32,7 +32,7 @@ use crate::disk::run_parallel;
 use crate::store::cancel_record::CancelSearch;
 use crate::store::far::{CancelBlocks, Checkpoint};
 use crate::store::message::{Lsn, TimerId};
-use crate::sync::{Condvar, Mutex, MutexGuard, RwLock};
+use crate::sync::{Condvar, Mutex, RwLock};
 use crate::util::slowdown::RequestTimeout;
 
 /// A bulk lookup is split across threads only if it has enough keys.
@@ -106,14 +106,14 @@ impl KeyIndex {
     /// Publishes a checkpoint. Must be called before its messages are removed from the timerlog.
     pub(crate) fn publish(&self, checkpoint: &Checkpoint) {
         self.open_files.set_current(checkpoint.files.iter().map(|state| state.number).collect());
-        self.lock().latest = Some(Arc::new(checkpoint.clone()));
+        self.state.lock().latest = Some(Arc::new(checkpoint.clone()));
         self.changed.notify_all();
     }
 
     /// Stops the indexer and waits until the database is closed. RocksDB aborts if the process
     /// exits during background work.
     pub(crate) fn stop(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.stopped = true;
         self.changed.notify_all();
         while state.is_open {
@@ -126,16 +126,16 @@ impl KeyIndex {
     /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
         let idle = |state: &mut State| !state.requested && !state.stopped;
-        self.changed.wait_while_for(&mut self.lock(), idle, OPEN_DELAY);
+        self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
         let first = self.next_checkpoint(0, 0).ok()??;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_open = !state.stopped;
         state.is_open.then_some(first)
     }
 
     /// Signals that the database is closed.
     fn mark_closed(&self) {
-        self.lock().is_open = false;
+        self.state.lock().is_open = false;
         self.changed.notify_all();
     }
 
@@ -146,7 +146,7 @@ impl KeyIndex {
             let latest = state.latest.as_ref().map_or(0, |it| it.generation);
             !state.stopped && state.error.is_none() && latest <= generation
         };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, is_unchanged, limit);
         !is_unchanged(&mut state)
     }
@@ -168,7 +168,7 @@ impl KeyIndex {
                 generation == 0 || state.requested_generation > self.progress.borrow().generation;
             !is_done(state) && !is_awaited && latest(state).1 < messages + BATCH_MESSAGES
         };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         self.changed.wait_while(&mut state, is_unchanged);
         self.changed.wait_while_for(&mut state, should_linger, LINGER);
         match state.error.take() {
@@ -180,20 +180,20 @@ impl KeyIndex {
     /// Waits out a backoff and returns the checkpoint to rebuild from; `None` once stopped. The
     /// failed database must have been unpublished, so that no lookup reports its errors any more.
     fn wait_to_rebuild(&self, backoff: Duration) -> Option<Arc<Checkpoint>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         self.changed.wait_while_for(&mut state, |state| !state.stopped, backoff);
         state.error = None;
         state.latest.clone().filter(|_| !state.stopped)
     }
 
     fn is_stopped(&self) -> bool {
-        self.lock().stopped
+        self.state.lock().stopped
     }
 
     /// Makes the database available to lookups, indexed up to checkpoint `generation`.
     fn mark_ready(&self, generation: u64, database: &Arc<KeyDatabase>) {
         *self.database.write() = Some(Arc::clone(database));
-        let state = self.lock();
+        let state = self.state.lock();
         self.progress.send_replace(Progress { generation, failed: state.error.is_some() });
     }
 
@@ -207,7 +207,7 @@ impl KeyIndex {
 
     /// Returns the latest checkpoint. Fails until the far levels have started.
     pub(crate) fn latest(&self) -> Result<Arc<Checkpoint>, NotReady> {
-        self.lock().latest.clone().ok_or(NotReady)
+        self.state.lock().latest.clone().ok_or(NotReady)
     }
 
     /// Waits until every message removed from the timerlog is indexed. The previous checkpoint is
@@ -239,7 +239,7 @@ impl KeyIndex {
     }
 
     fn request_generation(&self, generation: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.requested || state.requested_generation < generation {
             (state.requested, state.requested_generation) =
                 (true, state.requested_generation.max(generation));
@@ -301,16 +301,12 @@ impl KeyIndex {
             if Failure::of(&err) == Failure::Shortage {
                 return NotReady;
             }
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.error = Some(err);
             self.progress.send_modify(|progress| progress.failed = true);
             self.changed.notify_all();
             NotReady
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -181,10 +181,6 @@ impl CommitQueue {
         Self { state, work, watchdog, failed, stall, clock, exports }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Wakes the writer if it sleeps. Unlocks first, because the writer needs the lock right away.
     fn wake_writer(&self, mut state: MutexGuard<'_, State>) {
         let sleeps = state.writer_sleeps.take().is_some();
@@ -198,7 +194,7 @@ impl CommitQueue {
 
     /// Queues a group of holds.
     pub(crate) fn push(&self, group: impl ExactSizeIterator<Item = SubmittedHold>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let rejection = match (state.phase, &state.poisoned) {
             (_, Some(why)) => HoldError::Poisoned(why.clone()),
             (QueuePhase::Closing, None) => HoldError::Closed,
@@ -220,11 +216,11 @@ impl CommitQueue {
 
     /// See [`HoldQueue::find_names`].
     pub(crate) fn find_names(&self, sorted_names: &[u64]) -> HashSet<u64> {
-        self.lock().holds.find_names(sorted_names)
+        self.state.lock().holds.find_names(sorted_names)
     }
 
     pub(crate) fn complete(&self, due: Due) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.work.completions.push(due);
         if state.work.completions.len() == 1 {
             state.first_completion_at = self.clock.monotonic();
@@ -236,11 +232,11 @@ impl CommitQueue {
 
     /// Writes the record with the next completion or sync.
     pub(crate) fn add_cancel_record(&self, record: CancelRecord) {
-        self.lock().work.cancels.push(QueuedCancel { due: None, record });
+        self.state.lock().work.cancels.push(QueuedCancel { due: None, record });
     }
 
     pub(crate) fn expect_cancels(&self, count: usize) {
-        self.lock().announced.add(count);
+        self.state.lock().announced.add(count);
     }
 
     /// Writes cancel records and their completions, and calls `on_durable` after the sync.
@@ -249,7 +245,7 @@ impl CommitQueue {
         cancels: impl IntoIterator<Item = QueuedCancel>,
         on_durable: DurableCallback,
     ) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.work.cancels.extend(cancels);
         state.work.on_durable.push(on_durable);
         if state.should_wake_writer() {
@@ -263,7 +259,7 @@ impl CommitQueue {
     }
 
     pub(crate) fn reschedule(&self, request: QueuedReschedule) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.work.rescheduled.push(request);
         self.wake_writer(state);
     }
@@ -277,7 +273,7 @@ impl CommitQueue {
         if let Some(why) = self.poisoned() {
             return Err(HoldError::Poisoned(why));
         }
-        if self.lock().phase == QueuePhase::Recovering {
+        if self.state.lock().phase == QueuePhase::Recovering {
             return Err(HoldError::Recovering);
         }
         Ok(())
@@ -332,7 +328,7 @@ impl CommitQueue {
     }
 
     fn send_command(&self, command: WriterCommand) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.phase != QueuePhase::Closing {
             state.work.commands.push(command);
             self.wake_writer(state);
@@ -341,7 +337,7 @@ impl CommitQueue {
 
     /// Ends the recovery phase, so that queued holds can be written.
     pub(crate) fn open(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.phase != QueuePhase::Recovering {
             return;
         }
@@ -353,7 +349,7 @@ impl CommitQueue {
 
     /// Rejects new holds; the writer drains the queue and exits. In recovery, rejects queued ones.
     pub(crate) fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let callbacks = match state.phase {
             QueuePhase::Recovering => state.holds.reject(usize::MAX, &HoldError::Closed),
             QueuePhase::Open | QueuePhase::Closing => PendingCallbacks::default(),
@@ -366,11 +362,11 @@ impl CommitQueue {
 
     /// Returns the write or sync failure that made the store stop accepting holds, if any.
     pub(crate) fn poisoned(&self) -> Option<String> {
-        self.lock().poisoned.clone()
+        self.state.lock().poisoned.clone()
     }
 
     pub(crate) fn is_closing(&self) -> bool {
-        self.lock().phase == QueuePhase::Closing
+        self.state.lock().phase == QueuePhase::Closing
     }
 
     /// Becomes true when the disk fails.
@@ -384,7 +380,7 @@ impl CommitQueue {
     /// 5 ms. Returns after `idle_limit` even if there is no work.
     pub(crate) fn take(&self, idle_limit: Option<Duration>, linger: Linger) -> WriterWork {
         let now = self.clock.monotonic();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // Under load, sleep only briefly, so that completions never have to wake the writer.
         let mut short_sleep = now.saturating_sub(state.last_take_at) < MAX_COMPLETION_DELAY;
         state.last_take_at = now;
@@ -433,31 +429,31 @@ impl CommitQueue {
     /// Dequeues holds, which the writer must add to its batch immediately: a timeout can no longer
     /// reject them. See [`HoldQueue::take`].
     pub(crate) fn take_holds(&self, max_holds: usize, max_bytes: u64) -> Option<Vec<QueuedHold>> {
-        self.lock().holds.take(max_holds, max_bytes)
+        self.state.lock().holds.take(max_holds, max_bytes)
     }
 
     /// Registers holds that are about to be written, with their ids.
     pub(crate) fn mark_in_flight(&self, taken: impl Iterator<Item = (TimerId, HoldWaiter)>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.holds.mark_in_flight(taken);
         state.wake_watchdog(&self.watchdog);
     }
 
     /// Replies to the in-flight holds that have not timed out, and returns their number.
     pub(crate) fn finish_holds(&self, outcome: impl Fn(TimerId) -> Outcome) -> u64 {
-        let callbacks = self.lock().holds.finish_in_flight(outcome);
+        let callbacks = self.state.lock().holds.finish_in_flight(outcome);
         callbacks.run()
     }
 
     /// Rejects holds from the front of the queue, and returns their number.
     pub(crate) fn reject(&self, max_holds: usize, why: &HoldError) -> u64 {
-        let callbacks = self.lock().holds.reject(max_holds, why);
+        let callbacks = self.state.lock().holds.reject(max_holds, why);
         callbacks.run()
     }
 
     /// Rejects all queued and future holds. In-flight holds must already have been finished.
     pub(crate) fn poison(&self, why: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.poisoned = Some(why.to_owned());
         self.failed.send_replace(true);
         let callbacks = state.holds.reject(usize::MAX, &HoldError::Poisoned(why.to_owned()));
@@ -469,7 +465,7 @@ impl CommitQueue {
 
     /// Times out holds that have waited too long. Returns when the queue closes.
     pub(crate) fn run_watchdog(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while state.phase != QueuePhase::Closing {
             let Some(oldest) = state.holds.oldest() else {
                 state.watchdog_idle = true;
@@ -482,7 +478,7 @@ impl CommitQueue {
                 let callbacks = state.holds.expire(now.saturating_sub(self.stall), self.stall);
                 drop(state);
                 callbacks.run();
-                state = self.lock();
+                state = self.state.lock();
                 continue;
             }
             self.watchdog.wait_for(&mut state, remaining);

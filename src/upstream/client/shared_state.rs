@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::Silence;
 use crate::remoting::frame::Frame;
 use crate::remoting::header::Header;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::upstream::UpstreamError;
 
 /// How long a retired connection may be silent. A replaced master that still responds gets to
@@ -79,7 +79,7 @@ impl ConnectionState {
     ) -> Result<(i32, oneshot::Receiver<Result<ReceivedResponse, UpstreamError>>), UpstreamError>
     {
         let (sender, receiver) = oneshot::channel();
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if let Some(why) = &table.close_reason {
             return Err(self.error(why));
         }
@@ -91,12 +91,12 @@ impl ConnectionState {
 
     /// Allocates an opaque for a oneway request.
     pub(super) fn unused_opaque(&self) -> i32 {
-        self.lock().allocate_opaque()
+        self.table.lock().allocate_opaque()
     }
 
     /// Removes a request whose caller has stopped waiting.
     pub(super) fn forget(&self, opaque: i32) {
-        self.lock().waiting.remove(&opaque);
+        self.table.lock().waiting.remove(&opaque);
     }
 
     /// Keeps the items that have no opaque or whose caller is still waiting.
@@ -105,14 +105,14 @@ impl ConnectionState {
         items: &mut Vec<T>,
         opaque_of: impl Fn(&T) -> Option<i32>,
     ) {
-        let table = self.lock();
+        let table = self.table.lock();
         items.retain(|item| opaque_of(item).is_none_or(|o| table.waiting.contains_key(&o)));
     }
 
     /// Records that these requests were written to the socket.
     pub(super) fn mark_written(&self, opaques: impl Iterator<Item = i32>) {
         let now = Instant::now();
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         for opaque in opaques {
             // The entry is missing if the response has already arrived.
             if let Some(waiting) = table.waiting.get_mut(&opaque) {
@@ -122,14 +122,14 @@ impl ConnectionState {
     }
 
     pub(super) fn mark_received(&self) {
-        self.lock().last_received = Instant::now();
+        self.table.lock().last_received = Instant::now();
     }
 
     /// Passes responses to their callers, and counts those without one.
     pub(super) fn deliver(&self, responses: &mut Vec<(Frame, Header)>) {
         let now = Instant::now();
         let mut deliveries = Vec::with_capacity(responses.len());
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         for (frame, header) in responses.drain(..) {
             table.version = Some(header.version);
             let Some(waiting) = table.waiting.remove(&header.opaque) else {
@@ -151,7 +151,7 @@ impl ConnectionState {
 
     /// Closes the connection and fails all pending requests. Only the first reason is kept.
     pub(super) fn close(&self, why: &str) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.close_reason.is_some() {
             return;
         }
@@ -193,34 +193,30 @@ impl ConnectionState {
     }
 
     pub(super) fn last_received(&self) -> Instant {
-        self.lock().last_received
+        self.table.lock().last_received
     }
 
     pub(super) fn version(&self) -> Option<i32> {
-        self.lock().version
+        self.table.lock().version
     }
 
     pub(super) fn pending(&self) -> usize {
-        self.lock().waiting.len()
+        self.table.lock().waiting.len()
     }
 
     /// Number of pending requests that were started before this one.
     pub(super) fn pending_before(&self, opaque: i32) -> usize {
-        self.lock().waiting.keys().filter(|other| opaque.wrapping_sub(**other) > 0).count()
+        self.table.lock().waiting.keys().filter(|other| opaque.wrapping_sub(**other) > 0).count()
     }
 
     pub(super) fn closed_error(&self) -> UpstreamError {
-        let table = self.lock();
+        let table = self.table.lock();
         let why = table.close_reason.as_deref().unwrap_or("no longer used");
         self.error(why)
     }
 
     pub(super) fn error(&self, why: &str) -> UpstreamError {
         UpstreamError::Closed { address: self.address.clone(), why: why.to_owned() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingRequests> {
-        self.table.lock()
     }
 }
 

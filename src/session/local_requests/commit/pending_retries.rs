@@ -12,7 +12,7 @@ use super::saved_commit::{Progress, SavedCommit};
 use super::{Commit, TransactionKey, is_check_back};
 use crate::remoting::command::Command;
 use crate::session::local_requests::ext_number;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::timers::PendingCommit;
 
 const MAX_OPEN_COMMITS: usize = 100_000;
@@ -76,7 +76,7 @@ impl OpenCommits {
         progress: Progress,
     ) -> bool {
         let is_same = |it: &Retry| it.identity == Some(identity) && it.saved.progress >= progress;
-        self.lock().get(key).is_some_and(|retries| retries.iter().any(is_same))
+        self.entries.lock().get(key).is_some_and(|retries| retries.iter().any(is_same))
     }
 
     /// `None` if too many are open.
@@ -92,7 +92,7 @@ impl OpenCommits {
         let _permit = Arc::clone(&self.capacity).try_acquire_many_owned(cost).ok()?;
         let entry = Arc::new(offset_of(request));
         let retry = Retry { token: Arc::clone(&entry), saved: Arc::new(saved), pending, identity };
-        self.push(&mut self.lock(), key, retry);
+        self.push(&mut self.entries.lock(), key, retry);
         let registry = Arc::clone(self);
         Some(OpenCommit { registry, key: key.clone(), entry, is_suspended: false, _permit })
     }
@@ -124,12 +124,12 @@ impl OpenCommits {
 
     /// The version and its commits.
     pub(super) fn snapshot(&self) -> (u64, Vec<Arc<SavedCommit>>) {
-        let all = self.lock();
+        let all = self.entries.lock();
         (self.version(), all.values().flatten().map(|retry| Arc::clone(&retry.saved)).collect())
     }
 
     pub(super) fn keys(&self) -> Vec<TransactionKey> {
-        self.lock().keys().cloned().collect()
+        self.entries.lock().keys().cloned().collect()
     }
 
     fn record_change(&self) {
@@ -143,7 +143,7 @@ impl OpenCommits {
         let differ = |a: Option<u64>, b| a.zip(b).is_some_and(|(a, b)| a != b);
         let is_other =
             |it: &Retry| differ(*it.token, offset_of(request)) || differ(it.identity, identity);
-        self.retain(&mut self.lock(), key, is_other);
+        self.retain(&mut self.entries.lock(), key, is_other);
     }
 
     /// Returns the retries that it has removed.
@@ -164,17 +164,13 @@ impl OpenCommits {
         }
         removed
     }
-
-    fn lock(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock()
-    }
 }
 
 impl OpenCommit {
     /// Records the progress of an attempt. Once the message is held, cancels no longer wait.
     pub(super) fn record_progress(&self, commit: &mut Commit) {
         let progress = commit.progress();
-        let mut all = self.registry.lock();
+        let mut all = self.registry.entries.lock();
         let mut retries = all.get_mut(&self.key).into_iter().flatten();
         let Some(retry) = retries.find(|it| Arc::ptr_eq(&it.token, &self.entry)) else { return };
         retry.identity = commit.identity;
@@ -194,7 +190,7 @@ impl OpenCommit {
     /// Registers the retry under its broker's new name, unless it is resolved.
     pub(super) fn move_to(&mut self, key: &TransactionKey) {
         // One lock throughout, so that no snapshot misses the commit.
-        let mut all = self.registry.lock();
+        let mut all = self.registry.entries.lock();
         for retry in self.remove_from(&mut all) {
             self.registry.push(&mut all, key, retry);
         }
@@ -214,7 +210,7 @@ impl OpenCommit {
 impl Drop for OpenCommit {
     fn drop(&mut self) {
         if !self.is_suspended {
-            self.remove_from(&mut self.registry.lock());
+            self.remove_from(&mut self.registry.entries.lock());
         }
     }
 }

@@ -19,7 +19,7 @@ fn idle_watchdog_wakes_when_holds_go_in_flight() {
     let taken = queue.take_holds(1, 8).unwrap();
     let watchdog = Arc::clone(&queue);
     let watchdog = std::thread::spawn(move || watchdog.run_watchdog());
-    while !queue.lock().watchdog_idle {
+    while !queue.state.lock().watchdog_idle {
         std::thread::yield_now();
     }
     queue.mark_in_flight(taken.into_iter().map(|queued| (TimerId(7), queued.waiter)));
