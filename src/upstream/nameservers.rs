@@ -11,8 +11,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub(super) use self::server::NameServer;
@@ -74,8 +75,6 @@ struct Inner {
     settings: NameServerSettings,
     metrics: Metrics,
 }
-
-type Attempts = JoinSet<(Arc<NameServer>, Result<UpstreamResponse, UpstreamError>)>;
 
 impl NameServers {
     /// Creates a client for `addresses` (`host:port`). It connects on first use.
@@ -211,26 +210,17 @@ impl NameServers {
     /// Sends a oneway request to every name server, for writes that clients broadcast. An
     /// unreachable server is marked as failed and does not affect the others.
     pub async fn notify_all(&self, request: &Request) {
-        let settings = self.shared.settings.clone();
-        let mut sending = JoinSet::new();
-        for server in self.servers() {
-            let request = request.clone();
-            let this = self.clone();
-            let (connect_timeout, time_limit) = (settings.connect_within, settings.answer_within);
-            sending.spawn(async move {
-                let sent = async {
-                    let client = this.connect(&server.address, connect_timeout).await?;
-                    client.notify(request, time_limit).await
-                };
-                let sent = sent.await;
-                (server, sent)
-            });
-        }
-        for (server, sent) in sending.join_all().await {
-            if let Err(err) = sent {
+        let settings = &self.shared.settings;
+        let notify = |server: Arc<NameServer>| async move {
+            let sent = async {
+                let client = self.connect(&server.address, settings.connect_within).await?;
+                client.notify(request.clone(), settings.answer_within).await
+            };
+            if let Err(err) = sent.await {
                 server.record_result(Some(&err));
             }
-        }
+        };
+        join_all(self.servers().into_iter().map(notify)).await;
     }
 
     /// Sends a request to every name server, for writes that clients broadcast. Returns the results
@@ -239,21 +229,13 @@ impl NameServers {
         &self,
         request: &Request,
     ) -> Vec<(String, Result<UpstreamResponse, UpstreamError>)> {
-        let mut attempts = Attempts::new();
         let deadline = Instant::now() + self.shared.settings.read_within;
-        for server in self.servers() {
-            let request = request.clone();
-            self.spawn_attempt(&mut attempts, server, request, deadline, Silence::Allowed);
-        }
-        let mut outcomes = attempts.join_all().await;
-        outcomes.sort_by_key(|(server, _)| server.id);
-        outcomes
-            .into_iter()
-            .map(|(server, outcome)| {
-                server.record_result(outcome.as_ref().err());
-                (server.address.clone(), outcome)
-            })
-            .collect()
+        let ask = |server: Arc<NameServer>| async move {
+            let outcome = self.attempt(&server, request, deadline, Silence::Allowed).await;
+            server.record_result(outcome.as_ref().err());
+            (server.address.clone(), outcome)
+        };
+        join_all(self.servers().into_iter().map(ask)).await
     }
 
     /// Lists all name servers with their current errors, for remarks and logs.
@@ -275,24 +257,21 @@ impl NameServers {
         let deadline = Instant::now() + settings.read_within;
         let order = self.starting_at_current();
         let mut waiting = order.iter().cloned();
-        let mut attempts = Attempts::new();
+        let (request, mut attempts) = (&request, FuturesUnordered::new());
         let (mut failed, mut last_error) = (Vec::new(), None);
-        if let Some(server) = waiting.next() {
-            self.spawn_attempt(&mut attempts, server, request.clone(), deadline, Silence::Ends);
-        }
         loop {
+            if let Some(server) = waiting.next().filter(|_| Instant::now() < deadline) {
+                attempts.push(async move {
+                    let outcome = self.attempt(&server, request, deadline, Silence::Ends).await;
+                    (server, outcome)
+                });
+            }
             let outcome = tokio::select! {
-                outcome = attempts.join_next() => outcome,
-                () = sleep(settings.next_after), if waiting.len() > 0 => {
-                    if let Some(server) = waiting.next() {
-                        let request = request.clone();
-                        self.spawn_attempt(&mut attempts, server, request, deadline, Silence::Ends);
-                    }
-                    continue;
-                }
+                outcome = attempts.next() => outcome,
+                () = sleep(settings.next_after), if waiting.len() > 0 => continue,
             };
             match outcome {
-                Some(Ok((server, Ok(response)))) => {
+                Some((server, Ok(response))) => {
                     // Only servers tried earlier count as timed out. Later ones had less time.
                     let earlier = order.iter().take_while(|tried| tried.id != server.id);
                     for silent in earlier.filter(|tried| !failed.contains(&tried.id)) {
@@ -301,19 +280,12 @@ impl NameServers {
                     self.use_server(&server);
                     return Ok((server, response));
                 }
-                Some(Ok((server, Err(err)))) => {
+                Some((server, Err(err))) => {
                     server.record_result(Some(&err));
                     failed.push(server.id);
                     last_error = Some(err);
                 }
-                // Attempts never panic and are never aborted.
-                Some(Err(_)) => {}
                 None => return Err(last_error.unwrap_or_else(|| self.no_server_error())),
-            }
-            if Instant::now() < deadline
-                && let Some(server) = waiting.next()
-            {
-                self.spawn_attempt(&mut attempts, server, request.clone(), deadline, Silence::Ends);
             }
         }
     }
@@ -371,26 +343,15 @@ impl NameServers {
         Err(last_error)
     }
 
-    fn spawn_attempt(
+    async fn attempt(
         &self,
-        attempts: &mut Attempts,
-        server: Arc<NameServer>,
-        request: Request,
+        server: &NameServer,
+        request: &Request,
         deadline: Instant,
         silence: Silence,
-    ) {
-        let this = self.clone();
-        attempts.spawn(async move {
-            let time_limit = deadline.saturating_duration_since(Instant::now());
-            let outcome = async {
-                let client = this.connect(&server.address, time_limit).await?;
-                let remaining = deadline.saturating_duration_since(Instant::now());
-                let in_flight = client.start(request, remaining, silence).await?;
-                in_flight.answer().await
-            };
-            let outcome = outcome.await;
-            (server, outcome)
-        });
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let client = self.connect(&server.address, deadline - Instant::now()).await?;
+        client.start(request.clone(), deadline - Instant::now(), silence).await?.answer().await
     }
 
     fn starting_at_current(&self) -> Vec<Arc<NameServer>> {
