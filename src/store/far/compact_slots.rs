@@ -14,6 +14,7 @@ use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
+use crate::disk::temporary;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
 use crate::store::log::record::RecordCodec;
@@ -183,7 +184,7 @@ impl Far {
         if let Some(state) = self.catalog.get(measurement.file) {
             let codec = RecordCodec::new(self.ctx.format.store_id);
             let file = SlotFile::open_to_read(&self.ctx.dir, state.number);
-            match file.and_then(|file| measurement.step(&file, state, &codec)) {
+            match file.map(|file| measurement.step(&file, state, &codec)) {
                 Ok(Some(result)) => drop(self.compactor.measured.insert(state.number, result)),
                 Ok(None) => self.compactor.measurement = Some(measurement),
                 Err(_) => drop(self.compactor.skipped.insert(state.number)),
@@ -277,11 +278,13 @@ impl Far {
         self.ctx.disk.sync_dir(&self.ctx.log_dir)?;
         let number = self.reserve_number()?;
         let (dir, format, disk) = (&self.ctx.dir, &self.ctx.format, &self.ctx.disk);
+        // The next start deletes a file with this name.
+        let path = temporary(&slot_path(dir, number));
         Ok(Some(Rewrite {
             source: source.number,
             offset: HEADER_LEN,
             growth: SourceGrowth { len: source.len, catch_up_bytes: 0 },
-            copy: SlotFile::create_temporary(dir, number, source.slot, format, disk)?,
+            copy: SlotFile::create(path, number, source.slot, format, disk)?,
             state: FileState { number, len: HEADER_LEN, messages: 0, ..source },
             completed: self.catalog.completed_before(source.number, log_start),
             omitted: Vec::new(),
@@ -383,8 +386,8 @@ impl Rewrite {
         source: &FileState,
         codec: &RecordCodec,
     ) -> io::Result<BlockBuilder> {
-        let (mut block, mut is_intact, mut headers_intact) = (BlockBuilder::default(), true, true);
-        let mut on_block = |header: BlockHeader| {
+        let (mut block, mut is_intact) = (BlockBuilder::default(), true);
+        for header in file.blocks(self.offset..self.offset + STEP_BYTES, source.len, codec) {
             file.records(&header, codec, &mut |entry, record| {
                 if (self.omitted.len() + block.count() as usize).is_multiple_of(RECORDS_PER_YIELD) {
                     yield_cpu();
@@ -406,14 +409,11 @@ impl Rewrite {
                     ));
                 }
             });
-            Ok(())
-        };
-        let (from, len) = (self.offset, source.len);
-        let mut on_corruption = |_| headers_intact = false;
-        self.offset =
-            file.walk(from, from + STEP_BYTES, len, codec, &mut on_block, &mut on_corruption)?;
+            is_intact &= header.corruptions.is_empty();
+            self.offset = header.end;
+        }
         let seen = self.state.messages + block.count() + self.omitted.len() as u64;
-        if !is_intact || !headers_intact || (self.offset >= len && seen != source.messages) {
+        if !is_intact || (self.offset >= source.len && seen != source.messages) {
             return Err(io::Error::other("some records are corrupt or unreadable"));
         }
         Ok(block)

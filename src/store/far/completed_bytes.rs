@@ -58,19 +58,18 @@ impl Measurement {
         file: &SlotFile,
         state: &FileState,
         codec: &RecordCodec,
-    ) -> io::Result<Option<CompletedBytes>> {
+    ) -> Option<CompletedBytes> {
         let CompletedBytes { len, bytes, largest, .. } = &mut self.result;
-        let mut on_block = |header: BlockHeader| {
+        // A rewrite reports any corruption.
+        for header in file.blocks(*len..*len + STEP_BYTES, state.len, codec) {
             for entry in &header.entries {
                 match self.completed.binary_search(&entry.key()) {
                     Ok(_) => *bytes += u64::from(entry.len),
                     Err(_) => *largest = u64::from(entry.len).max(*largest),
                 }
             }
-            Ok(())
-        };
-        // A rewrite reports any corruption.
-        *len = file.walk(*len, *len + STEP_BYTES, state.len, codec, &mut on_block, &mut |_| {})?;
-        Ok((*len >= state.len).then_some(self.result))
+            *len = header.end;
+        }
+        (*len >= state.len).then_some(self.result)
     }
 }

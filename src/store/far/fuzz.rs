@@ -45,7 +45,7 @@ pub(crate) fn file(input: &[u8]) -> bool {
         let read = file.read_block(offset, len, &codec, &|_| true).records.into_iter();
         let read = read.filter_map(|(lsn, record)| Some((lsn, record.ok()?)));
         records += read.filter(|(lsn, record)| codec.check(record, *lsn).is_ok()).count() as u64;
-        let header = file.read_block_header(offset, len, &codec).unwrap();
+        let header = file.read_block_header(offset, len, &codec);
         let mut locations: Vec<_> = header.entries.iter().map(|it| (it.offset(), it.lsn)).collect();
         locations.sort_unstable();
         file.records_at(&locations, len, &mut |_, _| {});

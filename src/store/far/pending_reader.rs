@@ -161,17 +161,15 @@ impl PendingReader<'_> {
         let listed = early_completions::read(self.dir, state, self.format);
         let listed = self.completions(state, listed)?;
         let mut entries = 0;
-        let mut on_block = |header: BlockHeader| {
+        let mut is_corrupt = false;
+        let codec = RecordCodec::new(self.format.store_id);
+        for header in file.blocks(state.split..state.len, state.len, &codec) {
             entries += header.entries.len() as u64;
             let pending = pending_in_block(&header, &listed, self.completions)
                 .filter(|entry| self.is_in_range(entry, from));
             visit(header.lanes.lanes(), &pending.copied().collect::<Vec<_>>());
-            Ok(())
-        };
-        let codec = RecordCodec::new(self.format.store_id);
-        let start = state.split.max(HEADER_LEN);
-        let mut is_corrupt = false;
-        file.walk(start, state.len, state.len, &codec, &mut on_block, &mut |_| is_corrupt = true)?;
+            is_corrupt |= !header.corruptions.is_empty();
+        }
         // A corrupt block header alone loses nothing.
         if is_corrupt { check_count(entries, state.messages) } else { Ok(()) }
     }

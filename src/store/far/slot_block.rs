@@ -2,6 +2,7 @@
 
 use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use crate::clock::EpochMs;
+use crate::store::corruption::Corruption;
 use crate::store::encoding::{PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::record::{ALIGN, Record, RecordCodec};
 use crate::store::message::{LaneKey, Lsn};
@@ -19,6 +20,8 @@ pub(in super::super) struct BlockHeader {
     pub(in super::super) lanes: LaneTable,
     /// The file offset at which the block ends.
     pub(in super::super) end: u64,
+    /// The unreadable ranges, if the header was rebuilt from the records.
+    pub(super) corruptions: Vec<Corruption>,
 }
 
 impl BlockHeader {
@@ -64,6 +67,7 @@ pub(super) fn decode_block_header(
         key_hashes: hashes.chunks_exact(8).map(|hash| u64_at(hash, 0)).collect::<Option<_>>()?,
         lanes: LaneTable::decode(lanes, count(20)?)?,
         end: offset + header_len + u64_at(bytes, 32)?,
+        corruptions: Vec::new(),
     };
     // Readers allocate and index by these fields.
     let is_in_block = |entry: &SlotEntry| {

@@ -19,6 +19,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use super::index_entry::SlotEntry;
 use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header, offset_units};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
-use crate::disk::{Disk, access, prefetch, temporary};
+use crate::disk::{Disk, access, prefetch};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::level::Slot;
@@ -78,27 +79,6 @@ pub(in super::super) struct BlockRecords {
 impl SlotFile {
     /// Creates a file and writes its header. Syncs neither the file nor the directory.
     pub(super) fn create(
-        far_dir: &Path,
-        number: u32,
-        slot: Slot,
-        format: &Format,
-        disk: &Disk,
-    ) -> io::Result<Self> {
-        Self::create_at(slot_path(far_dir, number), number, slot, format, disk)
-    }
-
-    /// Like [`SlotFile::create`], under a name that the next start deletes.
-    pub(super) fn create_temporary(
-        far_dir: &Path,
-        number: u32,
-        slot: Slot,
-        format: &Format,
-        disk: &Disk,
-    ) -> io::Result<Self> {
-        Self::create_at(temporary(&slot_path(far_dir, number)), number, slot, format, disk)
-    }
-
-    fn create_at(
         path: PathBuf,
         number: u32,
         slot: Slot,
@@ -236,19 +216,11 @@ impl SlotFile {
         len: u64,
         codec: &RecordCodec,
     ) -> (u64, Vec<Corruption>) {
-        let (mut corruptions, mut bad_headers) = (Vec::new(), Vec::new());
-        let mut on_block = |header: BlockHeader| {
-            self.records(&header, codec, &mut |entry, record| {
-                corruptions.extend(record.is_none().then(|| entry.corruption()));
-            });
-            Ok(())
-        };
-        let offset = offset.max(HEADER_LEN);
-        let end =
-            self.walk(offset, offset + 1, len, codec, &mut on_block, &mut |b| bad_headers.push(b));
-        corruptions.append(&mut bad_headers);
-        // After an error, skip the rest of the file.
-        (end.unwrap_or(len), corruptions)
+        let (header, mut corruptions) = (self.read_block_header(offset, len, codec), Vec::new());
+        self.records(&header, codec, &mut |entry, record| {
+            corruptions.extend(record.is_none().then(|| entry.corruption()));
+        });
+        (header.end, [corruptions, header.corruptions].concat())
     }
 
     /// Reads the `wanted` records of the block at `offset` (0 means the first).
@@ -264,7 +236,7 @@ impl SlotFile {
         let (header, header_error) =
             match intact.and_then(|header| header.ok_or(io::ErrorKind::InvalidData.into())) {
                 Ok(header) => (header, None),
-                Err(err) => (self.salvage(offset, len, codec, &mut |_| {}), Some(err)),
+                Err(err) => (self.salvage(offset, len, codec), Some(err)),
             };
         let entries = header.entries.iter().filter(|entry| wanted(entry.lsn));
         let records = entries.map(|it| (it.lsn, self.read(it.offset(), it.len.into()))).collect();
@@ -277,15 +249,10 @@ impl SlotFile {
         offset: u64,
         len: u64,
         codec: &RecordCodec,
-    ) -> io::Result<BlockHeader> {
+    ) -> BlockHeader {
         let offset = offset.max(HEADER_LEN);
-        let mut found = BlockHeader { end: len, ..BlockHeader::default() };
-        let mut on_block = |header| {
-            found = header;
-            Ok(())
-        };
-        self.walk(offset, offset + 1, len, codec, &mut on_block, &mut |_| {})?;
-        Ok(found)
+        let intact = self.try_block_header(offset, len, codec).ok().flatten();
+        intact.unwrap_or_else(|| self.salvage(offset, len, codec))
     }
 
     /// Reads the block header at `offset` in a file of `len` bytes. Returns `None` if invalid.
@@ -306,48 +273,27 @@ impl SlotFile {
         Ok(decode_block_header(&bytes, offset, len, codec))
     }
 
-    /// Calls `on_block` for each block from `offset` until one ends at or after `stop` or `len`,
-    /// and returns that end offset. A corrupt block header is reported to `on_corruption` and
-    /// reconstructed from the records.
-    pub(super) fn walk(
+    /// Reads the headers of the blocks that start in `starts`, like [`Self::read_block_header`].
+    pub(super) fn blocks(
         &self,
-        mut offset: u64,
-        stop: u64,
+        starts: Range<u64>,
         len: u64,
         codec: &RecordCodec,
-        on_block: &mut dyn FnMut(BlockHeader) -> io::Result<()>,
-        on_corruption: &mut dyn FnMut(Corruption),
-    ) -> io::Result<u64> {
-        while offset < stop.min(len) {
-            match self.try_block_header(offset, len, codec) {
-                Ok(Some(header)) => {
-                    offset = header.end;
-                    on_block(header)?;
-                }
-                Ok(None) | Err(_) => {
-                    let salvaged = self.salvage(offset, len, codec, on_corruption);
-                    offset = salvaged.end;
-                    on_block(salvaged)?;
-                }
-            }
-        }
-        Ok(offset)
+    ) -> impl Iterator<Item = BlockHeader> {
+        let read = move |offset| {
+            (offset < starts.end.min(len)).then(|| self.read_block_header(offset, len, codec))
+        };
+        std::iter::successors(read(starts.start.max(HEADER_LEN)), move |header| read(header.end))
     }
 
     /// Builds a block header by scanning for valid records from `from` to the next valid block.
-    fn salvage(
-        &self,
-        from: u64,
-        len: u64,
-        codec: &RecordCodec,
-        on_corruption: &mut dyn FnMut(Corruption),
-    ) -> BlockHeader {
+    fn salvage(&self, from: u64, len: u64, codec: &RecordCodec) -> BlockHeader {
         let mut found = BlockHeader { end: len, ..BlockHeader::default() };
         let mut offset = from;
         let mut corrupt_from = from;
         let mut report = |from: u64, to: u64| {
             if to > from {
-                on_corruption(Corruption {
+                found.corruptions.push(Corruption {
                     offset: from,
                     len: to - from,
                     reason: "no valid block or record",

@@ -290,15 +290,14 @@ fn collect_entries(
     on_corruption: &mut dyn FnMut(Corruption),
 ) -> io::Result<LaneTable> {
     let mut lanes = LaneTable::default();
-    let mut on_block = |header: slot_file::BlockHeader| {
+    for header in slot.blocks(state.split..state.len, state.len, codec) {
+        header.corruptions.into_iter().for_each(&mut *on_corruption);
         let mapped: Vec<_> = header.lanes.lanes().iter().map(|lane| lanes.position(lane)).collect();
         header.entries.into_iter().try_for_each(|entry| {
             let lane = mapped.get(entry.lane as usize).copied();
             lane.map_or(Ok(()), |lane| add(SlotEntry { lane, ..entry }))
-        })
-    };
-    let from = state.split.max(slot_file::HEADER_LEN);
-    slot.walk(from, state.len, state.len, codec, &mut on_block, on_corruption)?;
+        })?;
+    }
     Ok(lanes)
 }
 

@@ -31,16 +31,18 @@ impl Far {
         };
         self.catalog.stop_sharing(state.number);
         let from = state.split.max(HEADER_LEN);
-        let mut on_bad_record = corruption_reporter(&self.ctx.metrics);
+        let mut on_corruption = corruption_reporter(&self.ctx.metrics);
         let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();
         let mut completions = Vec::new();
         let mut has_bad_record = false;
-        let mut on_block = |header: BlockHeader| {
+        let mut end = from;
+        for header in file.blocks(from..from + SPLIT_STEP_BYTES, state.len, &codec) {
+            header.corruptions.iter().for_each(|it| on_corruption(&file.path, *it));
             file.records(&header, &codec, &mut |entry, record| {
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let (Some(lane), Some(record)) = (lane, record) else {
                     has_bad_record = true;
-                    return on_bad_record(&file.path, entry.corruption());
+                    return on_corruption(&file.path, entry.corruption());
                 };
                 let slot = Slot::of(Level::Hour, entry.due_ms);
                 if self.catalog.is_completed(state.number, entry.key()) {
@@ -50,18 +52,8 @@ impl Far {
                 let hour = blocks.entry(slot).or_default();
                 hour.add(entry.due_ms, lane, record);
             });
-            Ok(())
-        };
-        let mut on_corruption = corruption_reporter(&self.ctx.metrics);
-        let mut on_corruption = |corruption| on_corruption(&file.path, corruption);
-        let end = file.walk(
-            from,
-            from + SPLIT_STEP_BYTES,
-            state.len,
-            &codec,
-            &mut on_block,
-            &mut on_corruption,
-        )?;
+            end = header.end;
+        }
         let moved: u64 = blocks.values().map(BlockBuilder::count).sum();
         state.split = end;
         state.messages = state.messages.saturating_sub(moved);

@@ -210,7 +210,7 @@ impl SlotVerifier<'_> {
         {
             self.report_damaged_completions(state, report);
         }
-        let mut on_block = |header: BlockHeader| {
+        for header in file.blocks(state.split..state.len, state.len, &codec) {
             if self.check_records {
                 file.records(&header, &codec, &mut |entry, record| {
                     if record.is_none() {
@@ -226,12 +226,8 @@ impl SlotVerifier<'_> {
                     report(SlotFinding::Pending(lane, entry));
                 }
             }
-            Ok(())
-        };
-        let from = state.split.max(slot_file::HEADER_LEN);
-        file.walk(from, state.len, state.len, &codec, &mut on_block, &mut |range| {
-            corruptions.push(range)
-        })?;
+            corruptions.extend(header.corruptions);
+        }
         for range in corruptions {
             report(SlotFinding::Corrupt(&file.path, range));
         }

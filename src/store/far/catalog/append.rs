@@ -76,7 +76,8 @@ impl Catalog {
         let number = delta.next_number;
         delta.next_number += 1;
         delta.created = true;
-        let file = SlotFile::create(&self.dir, number, slot, &self.format, &self.disk)?;
+        let path = slot_file::slot_path(&self.dir, number);
+        let file = SlotFile::create(path, number, slot, &self.format, &self.disk)?;
         Ok((file, FileState::new(number, slot, slot_file::HEADER_LEN)))
     }
 }

@@ -181,19 +181,16 @@ impl Catalog {
         }
         // Messages that were never copied, or were compacted away, would distort the counts.
         let mut in_file = Vec::new();
-        let mut on_block = |header: BlockHeader| {
-            let keys = header.entries.iter().map(|entry| entry.key());
-            in_file.extend(keys.filter(|key| places.contains(key)));
-            Ok(())
-        };
         let mut is_readable = true;
         match SlotFile::open_to_read(&self.dir, state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => is_readable = false,
             file => {
                 let codec = RecordCodec::new(self.format.store_id);
-                let from = state.split.max(HEADER_LEN);
-                let on_corruption = &mut |_| is_readable = false;
-                file?.walk(from, state.len, state.len, &codec, &mut on_block, on_corruption)?;
+                for header in file?.blocks(state.split..state.len, state.len, &codec) {
+                    let keys = header.entries.iter().map(|entry| entry.key());
+                    in_file.extend(keys.filter(|key| places.contains(key)));
+                    is_readable &= header.corruptions.is_empty();
+                }
             }
         }
         let completed = if is_readable { in_file } else { places.into_iter().collect() };

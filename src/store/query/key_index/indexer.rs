@@ -400,7 +400,7 @@ impl IndexerRun<'_> {
             if self.indexer.key_index.is_stopped() {
                 return Ok(false);
             }
-            let head = file.read_block_header(offset, state.len, &codec)?;
+            let head = file.read_block_header(offset, state.len, &codec);
             for lane in head.lanes.lanes() {
                 if !self.topics.contains(&*lane.topic) {
                     self.topics.insert(lane.topic.to_vec());
