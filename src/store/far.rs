@@ -265,7 +265,7 @@ impl Far {
             }
             self.handle_withdrawals();
             let now = self.ctx.clock.wall_ms();
-            let outcome = self.run_job(self.next_job(now, status), now);
+            let outcome = self.run_next_job(now, status);
             self.finish_job(outcome);
             if self.failed || self.ctx.queue.poisoned().is_some() {
                 continue;

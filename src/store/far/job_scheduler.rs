@@ -1,10 +1,9 @@
-//! Chooses and runs the far thread's next job. Choosing has no side effects.
+//! Chooses and runs the far thread's next job.
 
 use std::io;
 
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
-use crate::store::level::Boundaries;
 use crate::store::queues::to_far::FarInboxStatus;
 
 /// A round rewrites and syncs the list of each file that has a new cancel. So rounds are this far
@@ -14,40 +13,31 @@ const MAX_SPACING_MS: u64 = 300_000;
 /// With this many cancel records for each file, a round is worth its syncs.
 const CANCELS_PER_FILE: usize = 32;
 
-/// A unit of work for the far thread.
-pub(super) enum FarJob {
-    /// Apply new level boundaries.
-    MoveBoundaries(Boundaries),
-    /// Free memory that is filled with overdue messages.
-    Spill,
-    /// Copy new messages to slot files.
-    Advance,
-    /// Like `Advance`, unless the round would do little for its cost.
-    AdvanceOrPostpone,
-    /// Run a step of slot file compaction.
-    CompactSlots,
-    /// Only load messages into the wheel.
-    Load,
-}
-
 impl Far {
-    /// Returns the most urgent job.
-    pub(super) fn next_job(&self, now: EpochMs, status: FarInboxStatus) -> FarJob {
-        let due = |at: EpochMs| at <= now;
+    /// Runs the most urgent job.
+    pub(super) fn run_next_job(&mut self, now: EpochMs, status: FarInboxStatus) -> io::Result<()> {
         let boundaries = self.boundaries.advanced_to(now);
         if boundaries != self.boundaries {
-            FarJob::MoveBoundaries(boundaries)
-        } else if self.should_spill() && due(self.next_spill_at) {
-            FarJob::Spill
+            self.ctx.queue.move_boundaries(boundaries);
+            self.former_near = self.former_near.max(Some(self.boundaries.near));
+            self.boundaries = boundaries;
+            self.advance()?;
+            self.compact(false)?;
+        } else if self.should_spill() && self.next_spill_at <= now {
+            self.spill(now)?;
         } else if status.should_flush && !self.disk_full {
-            FarJob::Advance
-        } else if self.next_round_ms(now, status).is_some_and(due) {
-            FarJob::AdvanceOrPostpone
+            self.advance()?;
+        } else if self.next_round_ms(now, status).is_some_and(|at| at <= now) {
+            match self.should_postpone(now) {
+                true => self.postponed_ms = now,
+                false => self.advance()?,
+            }
         } else if self.compactor.is_due(now) {
-            FarJob::CompactSlots
+            self.compact_slots(now)?;
         } else {
-            FarJob::Load
+            self.load_wheel();
         }
+        Ok(())
     }
 
     /// When a job is due at the latest.
@@ -72,6 +62,7 @@ impl Far {
         Some(earliest.max(delayed(self.postponed_ms)))
     }
 
+    /// Whether a round would do little for its cost.
     fn should_postpone(&self, now: EpochMs) -> bool {
         let files = self.ctx.unsealed.lock().completions.changed_files().len();
         let spacing_ms = MAX_SPACING_MS.min(files as u64 * SPACING_PER_FILE_MS);
@@ -83,28 +74,5 @@ impl Far {
 
     pub(super) fn is_short_of_space(&self) -> bool {
         self.ctx.disk.free(&self.ctx.dir).is_ok_and(|free| free / 2 < self.ctx.min_free)
-    }
-
-    pub(super) fn run_job(&mut self, job: FarJob, now: EpochMs) -> io::Result<()> {
-        match job {
-            FarJob::MoveBoundaries(boundaries) => {
-                self.ctx.queue.move_boundaries(boundaries);
-                self.former_near = self.former_near.max(Some(self.boundaries.near));
-                self.boundaries = boundaries;
-                self.advance()?;
-                self.compact(false)
-            }
-            FarJob::Spill => self.spill(now),
-            FarJob::AdvanceOrPostpone if self.should_postpone(now) => {
-                self.postponed_ms = now;
-                Ok(())
-            }
-            FarJob::Advance | FarJob::AdvanceOrPostpone => self.advance(),
-            FarJob::CompactSlots => self.compact_slots(now),
-            FarJob::Load => {
-                self.load_wheel();
-                Ok(())
-            }
-        }
     }
 }
