@@ -17,7 +17,7 @@ use super::host::LookupFuture;
 use super::loader::Precedence;
 use super::outbox::LocalCompletion;
 use super::queue::Queue;
-use super::record::{Record, decode_all, is_repeated_cancel, put_hold};
+use super::record::{Record, decode_all, put_hold};
 use crate::clock::EpochMs;
 use crate::dispatch::overrides::Overrides;
 use crate::remoting::stored;
@@ -49,11 +49,8 @@ pub(super) struct ChangedCopies {
 /// The message that a record changes.
 fn key_of(record: &Record) -> Option<MessageKey> {
     match record {
-        Record::Hold(key, _) => Some(*key),
-        Record::Tombstone(key, tombstone) if !is_repeated_cancel(tombstone) => Some(*key),
-        Record::Tombstone(..) | Record::Change(_) | Record::Overrides(_) | Record::LastHolds(_) => {
-            None
-        }
+        Record::Hold(key, _) | Record::Tombstone(key, _) => Some(*key),
+        Record::Cancel(_) | Record::Change(_) | Record::Overrides(_) | Record::LastHolds(_) => None,
     }
 }
 
@@ -84,10 +81,7 @@ impl ChangedCopies {
         let places: HashSet<_> = discarded.iter().map(|it| place_of(&it.held)).collect();
         let is_rewrite = |(record, _): &(Record, Bytes)| match record {
             Record::Hold(key, hold) => places.contains(&(hold.due_ms, *key)),
-            Record::Tombstone(..)
-            | Record::Change(_)
-            | Record::Overrides(_)
-            | Record::LastHolds(_) => false,
+            _ => false,
         };
         // A rewritten message would be reordered behind the messages with the same due time that
         // the compaction pass has not reached yet.
@@ -250,7 +244,7 @@ impl ChangedCopies {
                     }
                 }
                 Record::Overrides(overrides) => self.overrides.merge(overrides),
-                Record::Tombstone(..) | Record::Change(_) | Record::LastHolds(_) => {}
+                _ => {}
             }
         }
         if records.is_empty() {

@@ -28,12 +28,10 @@ pub(super) use self::checkpoint::{ReplayPosition, ReplayUpdate, SavedCopies};
 use self::index_entry::IndexEntry;
 use super::host::{Table, TableBatch};
 use super::last_holds::OwnerPosition;
-use super::record::{Record, has_details, is_repeated_cancel, take_record};
+use super::record::{Record, has_details, take_record};
 use crate::clock::EpochMs;
 use crate::intercept::transaction_marks::is_transaction_mark;
-use crate::store::{
-    CancelRecord, Completion, HistoryQuery, HistoryRecord, LookupHashes, MessageKey, TimerId,
-};
+use crate::store::{CancelRecord, Completion, HistoryQuery, LookupHashes, MessageKey, TimerId};
 use crate::sync::Mutex;
 
 pub(super) const MESSAGES: u8 = b'm';
@@ -122,17 +120,14 @@ impl Copies {
         // The batch is not readable before it is written.
         let mut written = HashMap::<MessageKey, Option<IndexEntry>>::with_capacity(records.len());
         for (position, (record, encoded)) in records.iter().enumerate() {
-            if let Record::Tombstone(key, tombstone) = record
-                && tombstone.completion().is_cancel()
-                && !tombstone.is_short_tombstone()
-            {
-                put_cancel(&mut *batch, *key, tombstone, encoded);
+            if let Some(cancel) = record.to_cancel_record("") {
+                put_cancel(&mut *batch, &cancel, encoded);
             }
             let (key, entry) = match record {
-                Record::Tombstone(key, tombstone) if is_repeated_cancel(tombstone) => {
+                Record::Cancel(cancel @ CancelRecord { key, .. }) => {
                     let earlier =
                         if written.contains_key(key) { &records[..position] } else { &[] };
-                    if !self.is_lost_cancel(*key, tombstone, earlier)? {
+                    if !self.is_lost_cancel(cancel, earlier)? {
                         continue;
                     }
                     (*key, None)
@@ -182,11 +177,11 @@ impl Copies {
     /// `earlier` are the preceding records of the current batch.
     fn is_lost_cancel(
         &self,
-        key: MessageKey,
-        cancel: &HistoryRecord,
+        cancel: &CancelRecord,
         earlier: &[(Record, Bytes)],
     ) -> anyhow::Result<bool> {
-        if cancel.completion() != Completion::Cancelled {
+        let key = cancel.key;
+        if cancel.as_cancel() != Some(Completion::Cancelled) {
             return Ok(false);
         }
         let is_original = |it: &Record| matches!(it, Record::Hold(_, hold) if !hold.has_origin());
@@ -432,18 +427,12 @@ fn hashes_only_in(
     hashes.filter(move |hash| other.is_none_or(|other| !other.has_hash(*hash)))
 }
 
-fn put_cancel(
-    batch: &mut dyn TableBatch,
-    key: MessageKey,
-    tombstone: &HistoryRecord,
-    encoded: &[u8],
-) {
-    let record = tombstone.to_cancel_record(key, "");
-    let due_ms = record.map(|it| it.latest_due_ms).unwrap_or_default();
+fn put_cancel(batch: &mut dyn TableBatch, record: &CancelRecord, encoded: &[u8]) {
+    let CancelRecord { key, latest_due_ms: due_ms, .. } = *record;
     // A compaction can repeat a floor after a higher one of its name.
-    let id = record.and_then(|it| it.floor_time()).map_or(key.id, TimerId);
+    let id = record.floor_time().map_or(key.id, TimerId);
     batch.put(&[cancels_from(due_ms), key_bytes(MessageKey { id, ..key })].concat(), encoded);
-    if record.is_some_and(|record| record.is_transaction()) {
+    if record.is_transaction() {
         batch.put(&numbered(WITHDRAWN_TRANSACTIONS, key.hash), &due_ms.to_be_bytes());
     }
 }

@@ -375,10 +375,7 @@ impl Loader {
         let (mut page, mut cursor) = self.copies().next_page(cancels_from(from_ms)).await?;
         while !page.is_empty() {
             let broker = &self.queue.lane_broker;
-            let records = page.iter().filter_map(|record| {
-                let Record::Tombstone(key, it) = record else { return None };
-                it.to_cancel_record(*key, broker)
-            });
+            let records = page.iter().filter_map(|record| record.to_cancel_record(broker));
             store.add_cancels(records.collect()).await?;
             (page, cursor) = self.copies().next_page(cursor).await?;
         }

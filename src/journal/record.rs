@@ -15,17 +15,14 @@
 //! Each variable-length field starts with its length as a u32. A hold replaces an earlier one with
 //! the same key.
 //!
-//! A tombstone without a topic has one of these meanings, so that earlier releases can read it:
+//! Cancel records and changes are encoded as tombstones without a topic, because earlier releases
+//! reject other kinds. Decoding tells them apart:
 //!
-//! | It has | Meaning |
+//! | It has | Decoded as |
 //! |---|---|
-//! | a time and an acceptance time | a replaced message, of which nothing is kept |
-//! | an id, but no time | a cancel record that a compaction repeats, with its latest due time |
-//! | a key of zeros | the cancels of messages before its due time are missing |
-//! | a due time in 2100 | its key says which cancels an earlier release has not recorded |
-//! | id 0 | a withdrawn transaction, with the hash of its mark |
-//! | id 0 and an acceptance time | the floor of a name; that field has the time of its stamp |
-//! | id 0 and a key hash | a change that the owner has made in place of the queue's proxy |
+//! | id 0 and a key hash | [`Record::Change`] |
+//! | no time | [`Record::Cancel`]; [`HistoryRecord::to_cancel_record`] decodes its cause |
+//! | a time | [`Record::Tombstone`] of a replaced message, of which nothing is kept |
 //!
 //! The hash of a change is that of its selector. Its acceptance time is the new due time, or zero
 //! for a cancel.
@@ -49,7 +46,12 @@ const LAST_HOLDS_PREFIX: &[u8] = br#"{"lastHolds":"#;
 pub(super) enum Record {
     /// The broker of its lane is empty.
     Hold(MessageKey, Hold),
+    /// A message has completed.
     Tombstone(MessageKey, HistoryRecord),
+    /// A floor, a withdrawn transaction, a gap marker, or a cancel that a compaction repeats. It is
+    /// for the broker with the empty name.
+    Cancel(CancelRecord),
+    /// A change that the owner has made in place of the queue's proxy.
     Change(KeyChange),
     Overrides(Box<Overrides>),
     LastHolds(LastHolds),
@@ -58,6 +60,18 @@ pub(super) enum Record {
 impl Record {
     pub(super) fn is_ordered(&self) -> bool {
         matches!(self, Self::Hold(_, hold) if hold.lane.ordered)
+    }
+
+    /// The cancel record that a store must keep for it, if any.
+    pub(super) fn to_cancel_record(&self, broker: &str) -> Option<CancelRecord> {
+        match self {
+            Self::Cancel(cancel) if !cancel.is_for_any_broker() => Some(cancel.for_broker(broker)),
+            Self::Cancel(marker) => Some(*marker),
+            Self::Tombstone(key, it) if it.completion().is_cancel() && !it.is_short_tombstone() => {
+                it.to_cancel_record(*key, broker)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -113,14 +127,9 @@ pub(super) fn put_change(out: &mut Vec<u8>, KeyChange { request, new_due_ms }: K
     put_tombstone(out, key, &HistoryRecord { ending, keys: vec![request.key_hash], details });
 }
 
-/// Whether a tombstone is worth adding to the history, unlike those from [`put_cancel`].
+/// Whether a tombstone is worth adding to the history, unlike that of a replaced message.
 pub(super) fn has_details(tombstone: &HistoryRecord) -> bool {
     tombstone.details.as_ref().is_some_and(|details| !details.topic.is_empty())
-}
-
-/// Whether a tombstone is from [`put_cancel`].
-pub(super) fn is_repeated_cancel(tombstone: &HistoryRecord) -> bool {
-    !has_details(tombstone) && tombstone.ending.at_ms == 0
 }
 
 pub(super) fn put_overrides(out: &mut Vec<u8>, overrides: &Overrides) {
@@ -225,7 +234,11 @@ fn take_tombstone(rest: &mut Bytes) -> Option<Record> {
         return Some(Record::Change(KeyChange { request, new_due_ms }));
     }
     let ending = Completed { id, at_ms, completion };
-    Some(Record::Tombstone(key, HistoryRecord { ending, keys, details: Some(details) }))
+    let record = HistoryRecord { ending, keys, details: Some(details) };
+    if at_ms == 0 && !has_details(&record) {
+        return record.to_cancel_record(key, "").map(Record::Cancel);
+    }
+    Some(Record::Tombstone(key, record))
 }
 
 fn take_id(rest: &mut Bytes) -> Option<TimerId> {

@@ -395,6 +395,11 @@ impl CancelRecord {
         }
     }
 
+    /// True for a gap marker.
+    pub(crate) fn is_for_any_broker(&self) -> bool {
+        self.lane_hash == ANY_LANE
+    }
+
     /// A copy that belongs in the queue of another broker.
     pub(crate) fn for_broker(&self, broker: &str) -> Self {
         Self { place: NO_PLACE, lane_hash: lane_hash(broker), ..*self }

@@ -99,3 +99,22 @@ fn values_out_of_range_are_rejected() {
         assert_eq!(decode(changed.into()), None, "{what}");
     }
 }
+
+#[test]
+fn a_cancel_record_keeps_its_cause_and_is_no_tombstone() {
+    use crate::store::CancelRecord;
+    let transaction = MessageKey { id: TimerId(0), hash: 7 };
+    for cancel in [
+        CancelRecord::from_journal(key(1), 100, "a", Completion::Cancelled),
+        CancelRecord::floor(b"orders", "name", 7, 100, "a"),
+        CancelRecord::from_journal(key(1), 100, "a", Completion::MaybeDelivered),
+        CancelRecord::from_journal(transaction, 100, "a", Completion::Cancelled),
+        CancelRecord::forgotten(100),
+        CancelRecord::unrecorded_before(100),
+    ] {
+        let encoded = encode_records(&[Record::Cancel(cancel)]);
+        let (decoded, _) = decode_all(encoded).unwrap().remove(0);
+        assert!(matches!(decoded, Record::Cancel(_)), "{decoded:?}");
+        assert_eq!(decoded.to_cancel_record("a"), Some(cancel));
+    }
+}

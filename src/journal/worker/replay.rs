@@ -67,7 +67,10 @@ impl Replay {
                 Record::LastHolds(list) => {
                     self.last_holds.insert(list.broker.clone(), Arc::new(list.clone()));
                 }
-                Record::Hold(..) | Record::Tombstone(..) | Record::Change(_) => {}
+                Record::Hold(..)
+                | Record::Tombstone(..)
+                | Record::Cancel(_)
+                | Record::Change(_) => {}
             }
         }
         has_overrides

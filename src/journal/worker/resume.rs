@@ -284,6 +284,10 @@ impl Worker {
             }
             last_entry_cancel_ms = None;
             for (record, _) in observed.decode().into_iter().flatten() {
+                if is_earlier_process && matches!(record, Record::Cancel(_)) {
+                    // Its time is unknown.
+                    last_entry_cancel_ms = Some(0);
+                }
                 let Record::Tombstone(key, record) = record else { continue };
                 claim.journaled_completions.insert(record.ending.id);
                 if is_earlier_process {

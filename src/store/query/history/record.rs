@@ -115,6 +115,7 @@ impl HistoryRecord {
         let mut record =
             record.with_unique_key_hash(self.unique_key_hash().filter(|_| ended_as.is_none()));
         record.ended_as = ended_as;
+        // A floor is encoded as a transaction, with the time of its stamp as the acceptance time.
         let time = self.details.as_ref()?.accepted_ms.cast_unsigned();
         if record.is_transaction() && time != 0 {
             record.cause = CancelCause::Floor { time };
