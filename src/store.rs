@@ -88,6 +88,7 @@ pub use self::near::order_gate::{Notice, OrderGate, SpillRequest, Withdrawal, Wi
 pub use self::options::{NEAR_BYTES, Options};
 pub(crate) use self::pending_lookup::Candidates;
 pub use self::query::Found;
+pub(crate) use self::query::bulk_lookup::BulkQuery;
 pub(crate) use self::query::history::{
     Completed, EncodedLabels, HistoryDetails, HistoryFilter, HistoryGap, HistoryQuery,
     HistoryRecord,

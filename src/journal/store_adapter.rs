@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::host::{CancelFilter, JournalStore, LookupFuture, MessageFilter, StoreFuture};
 use crate::clock::EpochMs;
 use crate::store::{
-    BrokerTotals, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError, LookupError,
-    Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, Scan, Store, TimerId,
+    BrokerTotals, BulkQuery, CancelRecord, Changed, Found, Held, HistoryRecord, Hold, HoldError,
+    LookupError, Lsn, MessageKey, MessagePage, Outcome, PageOrder, Place, Scan, Store, TimerId,
 };
 
 const ALL_TIMES: std::ops::Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
@@ -72,8 +72,8 @@ impl JournalStore for StoreAdapter {
 
     fn find_by_ids<'a>(&'a self, ids: &'a [TimerId]) -> LookupFuture<'a, Vec<Found>> {
         Box::pin(async move {
-            let ids: Vec<_> = ids.iter().copied().map(Some).collect();
-            let records = self.0.find_all_intact(None, &[], &ids, usize::MAX / 2).await?;
+            let ids = BulkQuery::ids(ids.iter().copied());
+            let records = self.0.find_all_intact(ids, usize::MAX / 2).await?;
             Ok(records.into_iter().map(|(_, found)| found).collect())
         })
     }

@@ -20,6 +20,7 @@ use super::loss::Loss;
 use super::message::{Due, Held, Hold, LaneId, LaneKey, Lsn, Pending, Place, TimerId};
 use super::near::lane_ids::LaneIds;
 use super::near::order_gate::Notice;
+use super::query::bulk_lookup::BulkQuery;
 use super::query::history::{
     Ending, History, HistoryMatches, HistoryQuery, HistoryRecord, Identity,
 };
@@ -166,30 +167,25 @@ impl Store {
         self.lookup(&KeyQuery::any_key(topic, key), limit).await
     }
 
-    /// Looks up many keys or ids. Returns each message with the indexes of the `names` it matches.
-    /// `ids[i]` is `names[i]` parsed as an id. Fails if there are more than `limit` matches.
+    /// Looks up many keys or ids. Returns each message with the positions of those it matches.
+    /// Fails if there are more than `limit` matches, including completed ones.
     pub(crate) async fn find_all(
         &self,
-        topic: Option<&[u8]>,
-        names: &[&[u8]],
-        ids: &[Option<TimerId>],
+        query: BulkQuery,
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        let wanted = || LookupHashes::new(ids.iter().flatten().copied(), names.iter().copied());
-        self.load_matches(wanted).await;
-        let found = self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Fail).await?;
+        self.load_matches(|| query.lookup_hashes()).await;
+        let found = self.shared.finder.find_all(query.into(), limit, OnCorrupt::Fail).await?;
         Ok(found.into_iter().filter(|(_, it)| self.is_current(&it.held)).collect())
     }
 
     /// Like [`Store::find_all`], but skips corrupt records, which are never delivered.
     pub(crate) async fn find_all_intact(
         &self,
-        topic: Option<&[u8]>,
-        names: &[&[u8]],
-        ids: &[Option<TimerId>],
+        query: BulkQuery,
         limit: usize,
     ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        self.shared.finder.find_all(topic, names, ids, limit, OnCorrupt::Skip).await
+        self.shared.finder.find_all(query.into(), limit, OnCorrupt::Skip).await
     }
 
     /// Like [`Store::find`], but includes the body.

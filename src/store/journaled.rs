@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::BulkQuery;
 use super::cancel_reschedule::Changed;
 use super::error::HoldError;
 use super::handle::Store;
@@ -143,12 +144,13 @@ impl Store {
         completions: &[(MessageKey, HistoryRecord)],
     ) -> Result<Vec<TimerId>, LookupError> {
         let by_id: HashMap<_, _> = completions.iter().map(|it| (it.1.ending.id, it)).collect();
-        let mut ids: Vec<_> = by_id.keys().copied().map(Some).collect();
+        let mut ids: Vec<_> = by_id.keys().copied().collect();
         let mut tried = HashSet::new();
         let mut withdrawn = Vec::new();
         // A record that is not pending may have been replaced by a reschedule.
         while !ids.is_empty() {
-            let records = self.find_all_intact(None, &[], &ids, usize::MAX / 2).await?;
+            let wanted = BulkQuery::ids(ids.drain(..));
+            let records = self.find_all_intact(wanted, usize::MAX / 2).await?;
             let discard = |(_, found): (_, Found)| {
                 let id = found.held.id;
                 let (key, record) = by_id.get(&id)?;
@@ -157,12 +159,11 @@ impl Store {
                 is_new.then(|| (id, self.discard(&found, record.clone())))
             };
             let started: Vec<_> = records.into_iter().filter_map(discard).collect();
-            ids.clear();
             for (id, changed) in started {
                 match changed.await? {
                     Changed::Done { .. } => {}
                     _ if self.is_withdrawn(id) => withdrawn.push(id),
-                    _ => ids.push(Some(id)),
+                    _ => ids.push(id),
                 }
             }
         }

@@ -83,18 +83,6 @@ impl Store {
         Ok(self.without_stale(self.shared.finder.lookup(query, limit).await?))
     }
 
-    /// Looks up messages by the hashes of their unique keys, which come from a local or remote
-    /// history. Fails if there are more than `limit` matches.
-    pub(crate) async fn find_by_unique_key_hashes(
-        &self,
-        hashes: Vec<u64>,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let wanted = || LookupHashes { ids: Vec::new(), hashes: hashes.clone() };
-        self.load_matches(wanted).await;
-        Ok(self.without_stale(self.shared.finder.find_by_unique_key_hashes(hashes, limit).await?))
-    }
-
     /// Returns one result per query, which must have a topic and no id. The history is consulted
     /// unless a message has always been due after `history_until_ms`.
     pub(crate) async fn find_sole_matches(

@@ -4,7 +4,7 @@
 //! A lookup only finds the record. Whether the message is still pending is known by the thread that
 //! owns it.
 
-mod bulk_lookup;
+pub(super) mod bulk_lookup;
 mod completed_records;
 pub(super) mod history;
 pub(super) mod key_index;

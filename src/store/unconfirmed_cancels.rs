@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::BulkQuery;
 use super::cancel_record::{CancelCause, CancelRecord, CancelSearch};
 use super::cancels::ALL_TIMES;
 use super::handle::Store;
@@ -104,9 +105,8 @@ impl Store {
         cancels: &[CancelRecord],
     ) -> Result<HashMap<Lsn, Found>, LookupError> {
         self.wait_ready(Instant::now() + LOOKUP_TIMEOUT).await?;
-        let ids: HashSet<_> = cancels.iter().map(|record| Some(record.key.id)).collect();
-        let ids: Vec<_> = ids.into_iter().collect();
-        let records = self.find_all_intact(None, &[], &ids, usize::MAX / 2).await?;
+        let ids = BulkQuery::ids(cancels.iter().map(|record| record.key.id));
+        let records = self.find_all_intact(ids, usize::MAX / 2).await?;
         Ok(records.into_iter().map(|(_, found)| (found.lsn, found)).collect())
     }
 }

@@ -13,7 +13,7 @@ use super::timer::Timer;
 use super::topic_scope::TopicScope;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, MAX_UNCONFIRMED, TimerError, TimerService};
 use crate::api::changes::{BulkResults, LineResult};
-use crate::store::{Found, KeyQuery, LookupError, LookupHashes, Mark};
+use crate::store::{BulkQuery, Found, KeyQuery, LookupError, LookupHashes, Mark};
 
 const CONCURRENT_SEARCHES: usize = 128;
 
@@ -119,7 +119,9 @@ impl TimerService {
                 self.store.load_matches(|| LookupHashes::new([], keys.iter().copied())).await;
                 self.find_pending(queries).await?
             }
-            None => self.store.find_all(*topic, keys, &ids, MAX_BULK_RECORDS).await?,
+            None => {
+                self.store.find_all(BulkQuery::new(*topic, keys, &ids), MAX_BULK_RECORDS).await?
+            }
         };
         records.retain(|(_, record)| scope.has_record(record));
         let (mut matched, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();

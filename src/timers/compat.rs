@@ -7,7 +7,7 @@ use crate::api::cancelled_keys::{CancelledKey, CancelledKeys, MAX_CANCELS_PER_KE
 use crate::api::copies::SendIdentity;
 use crate::clock::EpochMs;
 use crate::remoting::message_id;
-use crate::store::LookupError;
+use crate::store::{BulkQuery, LookupError};
 
 impl TimerService {
     fn uptime_ms(&self) -> i64 {
@@ -49,13 +49,13 @@ impl TimerService {
     }
 
     async fn postponed_with_keys(&self, hashes: &[u64]) -> Result<Vec<SendIdentity>, LookupError> {
-        let records =
-            match self.store.find_by_unique_key_hashes(hashes.into(), MAX_BULK_RECORDS).await {
-                // Retries never leave this many copies, so none was rescheduled as a copy.
-                Err(LookupError::TooMany) => Vec::new(),
-                records => records?,
-            };
-        let sends = records.into_iter().map(|record| Timer::from(record).send_identity());
+        let query = BulkQuery::unique_key_hashes(hashes.iter().copied());
+        let records = match self.store.find_all(query, MAX_BULK_RECORDS).await {
+            // Retries never leave this many copies, so none was rescheduled as a copy.
+            Err(LookupError::TooMany) => Vec::new(),
+            records => records?,
+        };
+        let sends = records.into_iter().map(|(_, record)| Timer::from(record).send_identity());
         let mut postponed: Vec<_> = sends.filter(SendIdentity::is_postponed).collect();
         postponed.sort_by_key(|it| (it.key_hash, Reverse(it.due_ms)));
         let by_key = postponed.chunk_by(|one, other| one.key_hash == other.key_hash);

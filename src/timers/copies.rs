@@ -26,7 +26,7 @@ use crate::intercept::delay::{Kind, RequestedDelay};
 use crate::remoting::properties::Properties;
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
-use crate::store::{Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
+use crate::store::{BulkQuery, Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
 
 /// Limits the work for a request whose messages share their unique key with many others.
 const MAX_COMPARISONS: usize = 10_000_000;
@@ -72,8 +72,7 @@ impl Timer {
         let request = header.as_ref().and_then(Send::of);
         send.set_requested_delay(request.map_or(Properties::new(&[]), |it| it.properties()));
         send.born_ms = request.and_then(|it| it.born_ms());
-        if record.lsn.0 == self.id.0 {
-            // It is the message's first record.
+        if self.first_record().is_some() {
             send.sent_due_ms = Some(hold.due_ms);
         }
     }
@@ -154,14 +153,14 @@ impl TimerService {
     /// Finds the messages that share a unique key with `sends`. Reads the history only if a copy
     /// may have been delivered or transferred.
     async fn with_unique_keys(&self, sends: &[SendIdentity]) -> Result<Vec<Timer>, LookupError> {
-        let hashes = sends.iter().filter_map(|it| it.key_hash).collect();
-        let records = self.store.find_by_unique_key_hashes(hashes, MAX_BULK_RECORDS).await?;
+        let query = BulkQuery::unique_key_hashes(sends.iter().filter_map(|it| it.key_hash));
+        let records = self.store.find_all(query, MAX_BULK_RECORDS).await?;
         let latest_ms = match self.has_recent_transfers() {
             true => EpochMs::MAX,
             false => self.settings.attempts.recent_ms(),
         };
         let history = self.in_history(sends.iter().filter(|it| it.earliest_copy_ms() <= latest_ms));
-        Ok(Timer::join(records, history.await?))
+        Ok(Timer::join(records.into_iter().map(|(_, it)| it).collect(), history.await?))
     }
 
     pub(super) async fn in_history(

@@ -21,7 +21,9 @@ use crate::api::messages::MatchedBy;
 use crate::api::problem::Preview;
 use crate::config::times::stamp;
 use crate::disk::{Disk, temporary};
-use crate::store::{Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId};
+use crate::store::{
+    BulkQuery, Filter, Held, HistoryQuery, LookupError, LossKind, PURGED_RETENTION, TimerId,
+};
 use crate::sync::Mutex;
 use crate::timers::export_format;
 
@@ -109,8 +111,8 @@ impl TimerService {
 
     /// The messages with these ids in this store, by due time.
     pub(crate) async fn by_local_ids(&self, ids: &[TimerId]) -> Result<Vec<Timer>, LookupError> {
-        let wanted: Vec<_> = ids.iter().copied().map(Some).collect();
-        let mut records = self.store.find_all(None, &[], &wanted, MAX_BULK_RECORDS).await?;
+        let wanted = BulkQuery::ids(ids.iter().copied());
+        let mut records = self.store.find_all(wanted, MAX_BULK_RECORDS).await?;
         records.sort_by_key(|(_, it)| (it.held.hold.due_ms, it.lsn));
         let history =
             self.store.query_history(HistoryQuery::ids(ids.iter().copied()), usize::MAX).await?;

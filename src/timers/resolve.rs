@@ -17,8 +17,8 @@ use super::undecided::Undecided;
 use super::{BULK_TIMEOUT, MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
 use crate::store::{
-    CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError, MessageKey,
-    Replacement, TimerId,
+    BulkQuery, CancelCause, ChangeError, Changed, Completion, Found, HistoryQuery, LookupError,
+    MessageKey, Replacement, TimerId,
 };
 use crate::util::slowdown::RequestTimeout;
 
@@ -241,8 +241,8 @@ impl TimerService {
         if ended.is_empty() {
             return Ok(());
         }
-        let ids: Vec<_> = ended.keys().copied().map(Some).collect();
-        for (_, newest) in self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS).await? {
+        let ids = BulkQuery::ids(ended.keys().copied());
+        for (_, newest) in self.store.find_all(ids, MAX_BULK_RECORDS).await? {
             if let Some(timer) = ended.get_mut(&newest.held.id)
                 && timer.record.as_ref().is_some_and(|record| record.lsn < newest.lsn)
             {
@@ -305,8 +305,8 @@ impl TimerService {
         if gone.is_empty() {
             return;
         }
-        let ids: Vec<_> = gone.iter().map(|it| Some(it.id)).collect();
-        let lookup = Box::pin(self.store.find_all(None, &[], &ids, MAX_BULK_RECORDS));
+        let ids = BulkQuery::ids(gone.iter().map(|it| it.id));
+        let lookup = Box::pin(self.store.find_all(ids, MAX_BULK_RECORDS));
         let records = match with_deadline(deadline, lookup).await {
             Ok(records) => records,
             Err(err) => {

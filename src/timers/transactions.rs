@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 use super::TimerService;
 use crate::clock::EpochMs;
-use crate::store::{Found, HistoryGap, HistoryQuery, LookupError};
+use crate::store::{BulkQuery, Found, HistoryGap, HistoryQuery, LookupError};
 use crate::util::slowdown::RequestTimeout;
 
 /// How long a search waits for the store to recover and open its key index.
@@ -34,7 +34,8 @@ impl TimerService {
     ) -> Result<TransactionSearch, LookupError> {
         let names: Vec<_> = marks.iter().map(String::as_bytes).collect();
         self.store.wait_ready(Instant::now() + LOOKUP_TIMEOUT.get()).await?;
-        match self.store.find_all_intact(Some(topic), &names, &[], names.len()).await {
+        let query = BulkQuery::new(Some(topic), &names, &[]);
+        match self.store.find_all_intact(query, names.len()).await {
             Ok(mut records) => {
                 if let Some((_, record)) = records.pop() {
                     return Ok(TransactionSearch::Held(Some(record.into())));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::store::{HistoryGap, HistoryQuery, LookupError, LookupHashes, Origin};
+use crate::store::{BulkQuery, HistoryGap, HistoryQuery, LookupError, Origin};
 use crate::timers::{MAX_BULK_RECORDS, Timer, TimerService};
 
 /// A local message that is the same as an imported one.
@@ -56,10 +56,9 @@ async fn find_in_topic(
 ) -> Result<(), LookupError> {
     let (marks, ids): (Vec<_>, Vec<_>) =
         wanted.iter().map(|(it, _)| (it.mark.as_bytes(), Some(it.id))).unzip();
-    let names = || LookupHashes::new(ids.iter().flatten().copied(), marks.iter().copied());
-    service.store.load_matches(names).await;
-    let records =
-        service.store.find_all_intact(Some(topic), &marks, &ids, MAX_BULK_RECORDS).await?;
+    let query = BulkQuery::new(Some(topic), &marks, &ids);
+    service.store.load_matches(|| query.lookup_hashes()).await;
+    let records = service.store.find_all_intact(query, MAX_BULK_RECORDS).await?;
     let (named, records): (Vec<_>, Vec<_>) = records.into_iter().unzip();
 
     let by_id: HashMap<_, _> = wanted.iter().map(|it| ((it.0.id, it.0.accepted_ms), it)).collect();

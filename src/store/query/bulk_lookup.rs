@@ -7,14 +7,15 @@ use bytes::Bytes;
 
 use super::{Finder, Found, LookupError, OnCorrupt, insert_latest};
 use crate::store::key_hash::{key_hash, split_keys, unique_key_hash};
+use crate::store::lookup_hashes::LookupHashes;
 use crate::store::message::{Held, Lsn, TimerId};
 
 /// A lookup of at most this many ids and keys runs in a batch with others.
-const MAX_BATCHED_NAMES: usize = 4;
+const MAX_BATCHED_KEYS: usize = 4;
 
 /// The requested ids and keys, each with its position in the request.
 #[derive(Debug, Default)]
-struct BulkQuery {
+pub(crate) struct BulkQuery {
     /// Needed to match message keys. Without a topic, only unique keys match.
     topic: Option<Bytes>,
     keys: HashMap<Bytes, usize>,
@@ -23,6 +24,27 @@ struct BulkQuery {
 }
 
 impl BulkQuery {
+    /// `ids[i]` is `keys[i]` parsed as an id.
+    pub(crate) fn new(topic: Option<&[u8]>, keys: &[&[u8]], ids: &[Option<TimerId>]) -> Self {
+        let keys = keys.iter().copied().map(Bytes::copy_from_slice).zip(0..).collect();
+        let ids = ids.iter().zip(0..).filter_map(|(id, at)| Some(((*id)?, at))).collect();
+        Self { topic: topic.map(Bytes::copy_from_slice), keys, ids, ..Self::default() }
+    }
+
+    pub(crate) fn ids(ids: impl IntoIterator<Item = TimerId>) -> Self {
+        Self { ids: ids.into_iter().zip(0..).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn unique_key_hashes(hashes: impl Iterator<Item = u64>) -> Self {
+        Self { unique_key_hashes: hashes.zip(0..).collect(), ..Self::default() }
+    }
+
+    pub(crate) fn lookup_hashes(&self) -> LookupHashes {
+        let mut all = LookupHashes::new(self.ids.keys().copied(), self.keys.keys().map(|it| &**it));
+        all.hashes.extend(self.unique_key_hashes.keys());
+        all
+    }
+
     /// Returns the hashes to search the indexes for.
     fn hashes(&self) -> impl Iterator<Item = u64> {
         let topic = self.topic.iter();
@@ -56,38 +78,8 @@ impl BulkQuery {
 }
 
 impl Finder {
-    /// The bulk form of [`Finder::find`] and of a lookup by key. Returns each message with the
-    /// positions of the `names` that it matches. `ids` contains the names that parse as ids. Fails
-    /// if more than `limit` messages match, including completed ones.
+    /// See [`crate::store::Store::find_all`].
     pub(in crate::store) async fn find_all(
-        &self,
-        topic: Option<&[u8]>,
-        names: &[&[u8]],
-        ids: &[Option<TimerId>],
-        limit: usize,
-        on_corrupt: OnCorrupt,
-    ) -> Result<Vec<(BTreeSet<usize>, Found)>, LookupError> {
-        let keys = names.iter().enumerate().map(|(at, name)| (Bytes::copy_from_slice(name), at));
-        let ids = ids.iter().enumerate().filter_map(|(at, id)| Some(((*id)?, at)));
-        let topic = topic.map(Bytes::copy_from_slice);
-        let bulk =
-            BulkQuery { topic, keys: keys.collect(), ids: ids.collect(), ..BulkQuery::default() };
-        self.run_bulk(Arc::new(bulk), limit, on_corrupt).await
-    }
-
-    /// See [`crate::store::Store::find_by_unique_key_hashes`].
-    pub(in crate::store) async fn find_by_unique_key_hashes(
-        &self,
-        hashes: Vec<u64>,
-        limit: usize,
-    ) -> Result<Vec<Found>, LookupError> {
-        let unique_key_hashes = hashes.into_iter().zip(0..).collect();
-        let bulk = BulkQuery { unique_key_hashes, ..BulkQuery::default() };
-        let found = self.run_bulk(Arc::new(bulk), limit, OnCorrupt::Fail).await?;
-        Ok(found.into_iter().map(|(_, hit)| hit).collect())
-    }
-
-    async fn run_bulk(
         &self,
         bulk: Arc<BulkQuery>,
         limit: usize,
@@ -96,7 +88,7 @@ impl Finder {
         // Fails until recovery has published the first checkpoint.
         self.key_index.latest()?;
         let is_small =
-            bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= MAX_BATCHED_NAMES;
+            bulk.keys.len() + bulk.unique_key_hashes.len() + bulk.ids.len() <= MAX_BATCHED_KEYS;
         let query = Arc::clone(&bulk);
         let in_log = move |finder: &Self| finder.find_all_in_log(&query, limit, on_corrupt);
         let mut found = self.run_by_size(is_small, in_log).await?;

@@ -2,6 +2,7 @@
 
 use super::far::{DAY, HOUR, MINUTE, ROUND_INTERVAL, wait_until};
 use super::*;
+use crate::store::BulkQuery;
 use crate::store::query::key_index::dir_of;
 
 fn keyed_hold(due_ms: EpochMs, topic: &'static str, unique_key: &str, keys: &'static str) -> Hold {
@@ -152,12 +153,14 @@ fn bulk_lookup_finds_messages_by_key_and_id() {
     let names: Vec<_> = expected.iter().map(|number| format!("U{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_bytes).chain([&b"nobody"[..]]).collect();
     let by_id = [vec![None; names.len() - 1], vec![Some(ids[1])]].concat();
-    let found = retry_until_ready(|| block_on(fixture.store.find_all(None, &names, &by_id, 36)));
+    let found = retry_until_ready(|| {
+        block_on(fixture.store.find_all(BulkQuery::new(None, &names, &by_id), 36))
+    });
     let found: Vec<_> = found.iter().map(|(at, one)| (one.held.id, *at.first().unwrap())).collect();
     let mut all: Vec<_> = expected.iter().enumerate().map(|(at, one)| (ids[*one], at)).collect();
     all.insert(1, (ids[1], names.len() - 1));
     assert_eq!(found, all);
-    let too_many = block_on(fixture.store.find_all(None, &names, &by_id, 35));
+    let too_many = block_on(fixture.store.find_all(BulkQuery::new(None, &names, &by_id), 35));
     assert_eq!(too_many, Err(LookupError::TooMany));
     fixture.close();
 }
@@ -171,10 +174,11 @@ fn bulk_lookup_finds_all_messages_with_a_common_key() {
     }
     fixture.flush_to_slots(0);
     let found = retry_until_ready(|| {
-        block_on(fixture.store.find_all(Some(b"T"), &[b"all"], &[None], 1_100))
+        block_on(fixture.store.find_all(BulkQuery::new(Some(b"T"), &[b"all"], &[None]), 1_100))
     });
     assert_eq!(found.len(), 1_100);
-    let too_many = block_on(fixture.store.find_all(Some(b"T"), &[b"all"], &[None], 1_099));
+    let too_many =
+        block_on(fixture.store.find_all(BulkQuery::new(Some(b"T"), &[b"all"], &[None]), 1_099));
     assert_eq!(too_many, Err(LookupError::TooMany));
     fixture.close();
 }
@@ -384,7 +388,9 @@ fn a_rebuild_is_retried_until_the_cause_is_gone() {
         assert_eq!(fixture.metrics.store_keys_ready.get(), 0);
         assert_eq!(block_on(fixture.store.find(ids[0])), Err(NotReady));
         assert_eq!(block_on(fixture.store.find_key(None, b"U0", 1)), Err(NotReady));
-        assert!(block_on(fixture.store.find_all(None, &[b"U0"], &[None], 1)).is_err());
+        assert!(
+            block_on(fixture.store.find_all(BulkQuery::new(None, &[b"U0"], &[None]), 1)).is_err()
+        );
         fixture.metrics.store_keys_failed.get() >= 3
     });
     std::fs::remove_file(dir_of(dir.path())).unwrap();

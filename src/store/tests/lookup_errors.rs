@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use super::far::{DAY, MINUTE};
 use super::keys::retry_until_ready;
 use super::*;
+use crate::store::BulkQuery;
 
 const BODY: &[u8] = b"the body of the message";
 
@@ -25,12 +26,15 @@ fn assert_lookups_fail(store: &Store, id: TimerId) {
         block_on(store.lookup_key(Some(b"T"), b"order-1", 9)).map(drop),
         block_on(store.lookup(&by_id, 9)).map(drop),
         block_on(store.find_with_body(id)).map(drop),
-        block_on(store.find_all(None, &[], &[Some(id)], 9)).map(drop),
+        block_on(store.find_all(BulkQuery::new(None, &[], &[Some(id)]), 9)).map(drop),
     ];
     for result in results {
         assert!(matches!(&result, Err(LookupError::Io(it)) if it.contains("verify")), "{result:?}");
     }
-    assert_eq!(block_on(store.find_all_intact(None, &[], &[Some(id)], 9)), Ok(Vec::new()));
+    assert_eq!(
+        block_on(store.find_all_intact(BulkQuery::new(None, &[], &[Some(id)]), 9)),
+        Ok(Vec::new())
+    );
     assert_eq!(block_on(store.find_with_body(TimerId(id.0 + 8))), Ok(None), "not a record");
 }
 
