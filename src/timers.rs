@@ -36,8 +36,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::time::Instant;
 
-pub(crate) use self::change::{CHANGE_TIMEOUT, SEND_TIMEOUT};
-pub(crate) use self::completeness::SendStage;
+pub(crate) use self::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
+pub(crate) use self::completeness::{SendStage, check_not_evacuated};
 pub(crate) use self::copies::Originals;
 pub(crate) use self::describe::{add_contents, text};
 pub(crate) use self::expiry::ExpiryService;

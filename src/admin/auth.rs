@@ -61,9 +61,12 @@ pub(super) struct BodyLimits {
     audited_bytes: Option<usize>,
 }
 
+pub(super) const AUDITED_BYTES: usize = 1_000;
+
 impl BodyLimits {
     /// Enough for 100,000 ids or keys.
-    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, audited_bytes: Some(1_000) };
+    pub(super) const DEFAULT: Self =
+        Self { max_bytes: 8 << 20, audited_bytes: Some(AUDITED_BYTES) };
     /// The contents of messages are not logged.
     pub(super) const MESSAGES: Self = Self { max_bytes: 100 << 20, audited_bytes: Some(0) };
     /// For peer requests made on behalf of a send. These are not administrative changes.

@@ -13,12 +13,11 @@ use crate::api::names::{
     TopicAndName,
 };
 use crate::clock::since_boot;
-use crate::dispatch::overrides::explain_name_target;
 use crate::remoting::message_id;
 use crate::store::{Found, KeyQuery, LookupError, Mark, Replacement, unique_key_hash};
 use crate::timers::{
-    CHANGE_TIMEOUT, Coverage, MAX_BULK_RECORDS, Operation, SEND_TIMEOUT, SendStage, Target, Timer,
-    TimerState, Undecided,
+    CHANGE_TIMEOUT, Coverage, MAX_BULK_RECORDS, Operation, SendStage, Target, Timer, TimerState,
+    UNSTORED_TIMEOUT, Undecided, check_not_evacuated,
 };
 
 /// A name has one message, apart from those of unfinished sends.
@@ -61,7 +60,7 @@ impl NameService {
         search: NameSearch,
     ) -> (NameResult, Matches) {
         if search.awaits_commits
-            && !self.timers.commits.wait(&[hash_of(of)], SEND_TIMEOUT.get()).await.is_empty()
+            && !self.timers.commits.wait(&[hash_of(of)], UNSTORED_TIMEOUT.get()).await.is_empty()
         {
             return (
                 NameResult { has_open_commit: true, ..NameResult::default() },
@@ -126,20 +125,10 @@ impl NameService {
     }
 
     /// Why the name may have a message that no lookup finds.
-    pub(super) fn explain_incomplete(
-        &self,
-        target: &Target,
-        ignores_evacuated: bool,
-    ) -> Option<String> {
-        if let Err(cause) = target.check() {
-            return Some(cause.to_string());
-        } else if ignores_evacuated {
-            return None;
-        }
-        let overrides = self.overrides.snapshot();
-        let mut targets = overrides.name_targets.iter();
-        let (_, address) = targets.find(|(store, _)| !self.peers.is_store_in_group(store))?;
-        Some(explain_name_target(address))
+    fn explain_incomplete(&self, target: &Target, ignores_evacuated: bool) -> Option<String> {
+        let evacuated = check_not_evacuated(&self.overrides.snapshot(), &self.peers).err();
+        let cause = target.check().err().or(evacuated.filter(|_| !ignores_evacuated))?;
+        Some(cause.to_string())
     }
 
     /// `None` unless the message will be delivered, and no broker can have it yet.

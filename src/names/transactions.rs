@@ -16,7 +16,7 @@ use crate::api::names::{
 };
 use crate::clock::EpochMs;
 use crate::store::{CHECK_BACK_WINDOWS_MS, Hold, HoldError, LookupError, Outcome};
-use crate::timers::{CHANGE_TIMEOUT, Target};
+use crate::timers::{CHANGE_TIMEOUT, check_not_evacuated};
 
 /// Well above 3 s, the time after a half message within which its commit counts as prompt.
 const HALF_ENTRY_LIFETIME: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ impl NameService {
             self.announce_latest_half(floor.of, deadline).await;
         }
         let voided = || Results::without_id(ChangeOutcome::Cancelled, Some(VOIDED.to_owned()));
-        let is_complete = self.explain_incomplete(&Target::default(), false).is_none();
+        let is_complete = check_not_evacuated(&self.overrides.snapshot(), &self.peers).is_ok();
         Ok(entries
             .iter()
             .map(|it| (is_complete && self.open_halves.contains(&it.of)).then(voided))

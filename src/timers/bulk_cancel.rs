@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use super::change::SEND_TIMEOUT;
+use super::change::UNSTORED_TIMEOUT;
 use super::resolve::{Operation, with_deadline};
 use super::select::is_ambiguous;
 use super::target::{Coverage, Target};
@@ -54,7 +54,7 @@ impl TimerService {
                 lines.keys.len() - 1
             }));
         }
-        self.begin_change(&mut lines.targets, SEND_TIMEOUT.get()).await;
+        self.begin_change(&mut lines.targets, UNSTORED_TIMEOUT.get()).await;
         let mut matches = with_deadline(deadline, self.match_all(&lines)).await?;
         let mut targets = lines.targets;
         let mut too_many = matches.too_many(&targets);

@@ -23,8 +23,8 @@ use crate::util::slowdown::RequestTimeout;
 pub(crate) const CHANGE_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(900);
 /// Shorter than the clients' timeout of 3 s.
 pub(super) const RECALL_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(2_500);
-/// How long a request waits for a commit, or for a slow disk.
-pub(crate) const SEND_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
+/// How long a request waits for a matching send that is being committed or stored.
+pub(crate) const UNSTORED_TIMEOUT: RequestTimeout = RequestTimeout::from_millis(600);
 
 impl TimerService {
     /// Covers the sends that are not stored yet. Those in the network are rejected on arrival.

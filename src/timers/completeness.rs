@@ -11,6 +11,8 @@ use super::timer::{Timer, TimerState};
 use super::undecided::Undecided;
 use super::{MAX_BULK_RECORDS, TimerService};
 use crate::clock::EpochMs;
+use crate::dispatch::overrides::Overrides;
+use crate::peers::Peers;
 use crate::store::{LaneKey, LookupError, LookupHashes, UnreplicatedCancels};
 use crate::util::slowdown::RequestTimeout;
 
@@ -146,6 +148,12 @@ impl TimerService {
             target.cause = target.hashes().find_map(|hash| by_hash.get(&hash)).cloned();
         }
     }
+}
+
+/// For a name: an evacuation may have moved its message out of the group.
+pub(crate) fn check_not_evacuated(overrides: &Overrides, peers: &Peers) -> Result<(), Undecided> {
+    let outside = overrides.name_targets.iter().find(|(store, _)| !peers.is_store_in_group(store));
+    outside.map_or(Ok(()), |(_, address)| Err(Undecided::Evacuated(address.clone())))
 }
 
 fn cause_of(cancels: &UnreplicatedCancels) -> Undecided {

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use tokio::time::Instant;
 
 pub(crate) use self::everywhere::Originals;
-use super::change::{CHANGE_TIMEOUT, SEND_TIMEOUT};
+use super::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
 use super::describe::text;
 use super::resolve::{Operation, with_deadline};
 use super::target::{Coverage, Target};
@@ -114,7 +114,7 @@ impl TimerService {
             coverage: Coverage::Copies(send.copy_due_times()),
             ..Target::unique_key(Some(send.topic.as_bytes()), send.key_hash)
         }));
-        self.begin_change(&mut targets, SEND_TIMEOUT.get()).await;
+        self.begin_change(&mut targets, UNSTORED_TIMEOUT.get()).await;
         let mut candidates = with_deadline(deadline, self.with_unique_keys(sends)).await?;
         let compared = possible_copies(&mut candidates, sends);
         with_deadline(deadline, self.read_content_hashes(compared)).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::change::{CHANGE_TIMEOUT, SEND_TIMEOUT};
+use super::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
 use super::completeness::SendStage;
 use super::resolve::{Operation, with_deadline};
 use super::selector::{Selector, SelectorKind};
@@ -60,7 +60,7 @@ impl TimerService {
     ) -> Result<(MatchedBy, Vec<Timer>), TimerError> {
         let mut targets = [Target { coverage: Coverage::History, ..selector.target() }];
         // Sends at earlier stages have not been acknowledged.
-        self.check_before_lookup(&mut targets, SendStage::Queued, SEND_TIMEOUT.get()).await;
+        self.check_before_lookup(&mut targets, SendStage::Queued, UNSTORED_TIMEOUT.get()).await;
         targets[0].check()?;
         let records = self.records(selector).await?;
         let history = self.history(selector, &records).await?;
@@ -104,7 +104,7 @@ impl TimerService {
     ) -> Result<Selection, TimerError> {
         let mut deadline = Instant::now() + CHANGE_TIMEOUT.get();
         let mut target = selector.target();
-        self.begin_change(slice::from_mut(&mut target), SEND_TIMEOUT.get()).await;
+        self.begin_change(slice::from_mut(&mut target), UNSTORED_TIMEOUT.get()).await;
         // A retry soon finds an unstored message. A count needs every match.
         if target.cause == Some(Undecided::Unstored) || expect.is_some() {
             target.check()?;

@@ -1,5 +1,6 @@
 //! The causes of an undecided outcome.
 
+use crate::dispatch::overrides::explain_name_target;
 use crate::store::LookupError;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +21,9 @@ pub(crate) enum Undecided {
     Unconfirmed(String),
     #[error("this proxy has withdrawn it, but a broker failover can still undo that; {0}")]
     Unreplicated(String),
+    /// Contains the address of the evacuation's target.
+    #[error("{}", explain_name_target(.0))]
+    Evacuated(String),
     #[error("a delivery is in flight, or the disk is busy")]
     TimedOut,
     /// The store or the journal cannot take the change.

@@ -8,14 +8,12 @@ use super::Api;
 use super::changes::check_is_from_peer;
 use super::extract::{ApiCall, bounded, parse_body};
 use crate::admin::audit_log::AuditKind;
-use crate::admin::auth::AuditedSteps;
+use crate::admin::auth::{AUDITED_BYTES, AuditedSteps};
 use crate::api::access::AuditEntry;
 use crate::api::cancel_steps::{CancelStep, CancelSteps, MAX_CANCEL_STEPS, StepResults};
 use crate::api::changes::Results;
 use crate::api::path;
 use crate::api::problem::Problem;
-
-const AUDITED_BYTES: usize = 1_000;
 
 pub(crate) async fn run_steps(
     State(api): Api,

@@ -105,6 +105,7 @@ impl Finder {
         let searches: Result<Vec<_>, _> =
             requests.into_iter().map(|it| self.search_log(it)).collect();
         match searches {
+            // A batch may have only other jobs, and then needs no cursor.
             Ok(searches) if count > 0 && self.key_index.has_caught_up() => {
                 self.finish_pages(&searches).map(|page| page.map(Attempt::Done)).collect()
             }

@@ -11,7 +11,7 @@ use crate::config::Policy;
 use crate::intercept::delay::RequestedDelay;
 use crate::remoting::properties::{Properties, name};
 use crate::store::{HistoryQuery, HistoryRecord, Hold, KeyQuery, LookupError};
-use crate::timers::change::{RECALL_TIMEOUT, SEND_TIMEOUT};
+use crate::timers::change::{RECALL_TIMEOUT, UNSTORED_TIMEOUT};
 use crate::timers::resolve::{Operation, with_deadline};
 use crate::timers::target::{Coverage, Target};
 use crate::timers::timer::{Timer, TimerState};
@@ -28,7 +28,7 @@ impl TimerService {
     pub(super) async fn select_for(&self, recall: &Recall) -> Result<Selection, TimerError> {
         let deadline = Instant::now() + RECALL_TIMEOUT.get();
         let mut targets = [Target::of_recall(recall)];
-        self.begin_change(&mut targets, SEND_TIMEOUT.get()).await;
+        self.begin_change(&mut targets, UNSTORED_TIMEOUT.get()).await;
         // The choice needs every match.
         targets[0].check()?;
         let timers = with_deadline(deadline, self.with_unique_key(recall)).await?;
