@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use slab::Slab;
+
 use crate::store::message::{LaneId, LaneKey};
 use crate::sync::RwLock;
 
@@ -18,8 +20,7 @@ pub(crate) struct LaneIds {
 #[derive(Debug, Default)]
 struct LaneIdTable {
     ids: HashMap<Arc<LaneKey>, LaneId>,
-    lanes: Vec<Option<InternedLane>>,
-    free: Vec<LaneId>,
+    lanes: Slab<InternedLane>,
 }
 
 #[derive(Debug)]
@@ -36,13 +37,15 @@ impl LaneIds {
     /// Returns the lane's id and adds `count` references to it.
     pub(crate) fn acquire(&self, key: &LaneKey, count: u64) -> LaneId {
         let mut table = self.table.write();
-        let id = match table.ids.get(key) {
-            Some(id) => *id,
-            None => table.add(key),
-        };
-        if let Some(Some(lane)) = table.lanes.get_mut(id.0 as usize) {
-            lane.pending += count;
-        }
+        let id = table.ids.get(key).copied().unwrap_or_else(|| {
+            let key = Arc::new(key.clone());
+            let lane =
+                InternedLane { key: Arc::clone(&key), pending: 0, loaded: 0, delivering: false };
+            let id = LaneId(table.lanes.insert(lane) as u32);
+            table.ids.insert(key, id);
+            id
+        });
+        table.lanes[id.0 as usize].pending += count;
         id
     }
 
@@ -56,7 +59,7 @@ impl LaneIds {
     /// Number of the lane's messages in memory that were loaded from slot files.
     pub(crate) fn loaded(&self, key: &LaneKey) -> u64 {
         let table = self.table.read();
-        let lane = table.ids.get(key).and_then(|id| table.lanes.get(id.0 as usize)?.as_ref());
+        let lane = table.ids.get(key).and_then(|id| table.lanes.get(id.0 as usize));
         lane.map_or(0, |lane| lane.loaded)
     }
 
@@ -64,7 +67,7 @@ impl LaneIds {
     pub(crate) fn is_delivering(&self, key: &LaneKey) -> Option<bool> {
         let table = self.table.read();
         let id = table.ids.get(key)?;
-        table.lanes.get(id.0 as usize)?.as_ref().map(|lane| lane.delivering)
+        table.lanes.get(id.0 as usize).map(|lane| lane.delivering)
     }
 
     /// Called by the dispatcher.
@@ -79,7 +82,7 @@ impl LaneIds {
 
     fn update(&self, id: LaneId, change: impl FnOnce(&mut InternedLane)) {
         let mut table = self.table.write();
-        if let Some(Some(lane)) = table.lanes.get_mut(id.0 as usize) {
+        if let Some(lane) = table.lanes.get_mut(id.0 as usize) {
             change(lane);
         }
     }
@@ -87,44 +90,23 @@ impl LaneIds {
     /// Drops `count` references, and frees the id with the last one.
     pub(crate) fn release(&self, id: LaneId, count: u64) {
         let mut table = self.table.write();
-        let Some(slot) = table.lanes.get_mut(id.0 as usize) else {
-            return;
-        };
-        let Some(lane) = slot.as_mut() else { return };
+        let Some(lane) = table.lanes.get_mut(id.0 as usize) else { return };
         lane.pending -= count;
         if lane.pending == 0 {
-            let removed = slot.take();
-            if let Some(lane) = removed {
-                table.ids.remove(&lane.key);
-            }
-            table.free.push(id);
+            let key = table.lanes.remove(id.0 as usize).key;
+            table.ids.remove(&key);
         }
     }
 
     pub(crate) fn get(&self, id: LaneId) -> Option<Arc<LaneKey>> {
         let table = self.table.read();
-        let lane = table.lanes.get(id.0 as usize)?.as_ref()?;
+        let lane = table.lanes.get(id.0 as usize)?;
         Some(Arc::clone(&lane.key))
     }
 
     /// Number of lanes with pending messages.
     pub(crate) fn len(&self) -> usize {
         self.table.read().ids.len()
-    }
-}
-
-impl LaneIdTable {
-    fn add(&mut self, key: &LaneKey) -> LaneId {
-        let id = self.free.pop().unwrap_or_else(|| {
-            self.lanes.push(None);
-            LaneId(u32::try_from(self.lanes.len() - 1).unwrap_or(u32::MAX))
-        });
-        let key = Arc::new(key.clone());
-        self.ids.insert(Arc::clone(&key), id);
-        if let Some(slot) = self.lanes.get_mut(id.0 as usize) {
-            *slot = Some(InternedLane { key, pending: 0, loaded: 0, delivering: false });
-        }
-        id
     }
 }
 
