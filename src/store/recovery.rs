@@ -20,7 +20,6 @@ use super::level::{Level, UncopiedMessage};
 use super::log::completions::{CompletionTracker, SegmentMessages};
 use super::log::lock_and_format::Format;
 use super::log::missing_segments;
-use super::log::record::RecordCodec;
 use super::log::scan::{SegmentScan, contents_of, scan};
 use super::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use super::log::segment_index::{SegmentContents, SegmentEntry};
@@ -305,8 +304,7 @@ impl Recoverer<'_> {
 
     fn scan(&self, segment: &Segment) -> Result<SegmentScan, OpenError> {
         let bytes = fs::read(&segment.path).map_err(OpenError::io("cannot read", &segment.path))?;
-        let codec = RecordCodec::new(self.format.store_id);
-        let mut scanned = scan(&Bytes::from(bytes), segment.seq, &self.format, &codec);
+        let mut scanned = scan(&Bytes::from(bytes), segment.seq, &self.format);
         let checked = segment.check(&self.format);
         scanned.header_error = checked.map_err(OpenError::io("cannot read", &segment.path))?.err();
         Ok(scanned)

@@ -21,7 +21,6 @@ use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
 use crate::store::log::completions::{CompletionTracker, SegmentMessages};
 use crate::store::log::lock_and_format::{self, Format};
 use crate::store::log::missing_segments;
-use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
@@ -67,7 +66,6 @@ pub(crate) fn survey_unlocked(
     let seqs = segment::list(&log_dir).map_err(OpenError::io("cannot list", &log_dir))?;
     let oldest = seqs.first().copied().unwrap_or(format.first);
     let mut inspector = Inspector {
-        codec: RecordCodec::new(format.store_id),
         tracker: CompletionTracker::new(format, oldest),
         log_dir,
         far_dir: far::dir_of(dir),
@@ -108,7 +106,6 @@ struct Inspector {
     log_dir: PathBuf,
     far_dir: PathBuf,
     format: Format,
-    codec: RecordCodec,
     depth: Depth,
     tracker: CompletionTracker,
     checkpoint: Checkpoint,
@@ -232,7 +229,7 @@ impl Inspector {
         for (offset, why) in unreadable {
             self.report_corrupt(segment.path.clone(), offset, READ_BLOCK_BYTES as u64, &why);
         }
-        scan(&Bytes::from(bytes), segment.seq, &self.format, &self.codec)
+        scan(&Bytes::from(bytes), segment.seq, &self.format)
     }
 
     /// Checks that the index exists and, if the segment is intact, that it matches the segment.

@@ -108,12 +108,13 @@ impl Scrubber {
         }
         for state in checkpoint.files {
             // The file may have been removed since the checkpoint.
-            let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number) else { continue };
-            let codec = RecordCodec::new(self.format.store_id);
+            let Ok(file) = SlotFile::open_to_read(&self.far_dir, state.number, &self.format) else {
+                continue;
+            };
             let mut found = Vec::new();
             let mut offset = state.split;
             while offset < state.len {
-                let (end, corruptions) = file.check_block(offset, state.len, &codec);
+                let (end, corruptions) = file.check_block(offset, state.len);
                 found.extend(corruptions);
                 self.throttle(end - offset)?;
                 offset = end;
@@ -167,8 +168,7 @@ impl Scrubber {
             let why = "I/O error while reading the segment";
             return Ok(vec![Corruption { offset: 0, len: self.format.segment_bytes, reason: why }]);
         }
-        let codec = RecordCodec::new(self.format.store_id);
-        let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format, &codec);
+        let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format);
         found.treat_as_sealed();
         Ok(found.corruptions)
     }

@@ -27,7 +27,6 @@ use crate::disk::Disk;
 use crate::store::corruption::Corruption;
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::RecordCodec;
 use crate::store::message::{Lsn, Place};
 use crate::sync::Mutex;
 
@@ -150,7 +149,7 @@ impl Catalog {
     }
 
     pub(super) fn file(&self, number: u32) -> io::Result<SlotFile> {
-        SlotFile::open(&self.dir, number)
+        SlotFile::open(&self.dir, number, &self.format)
     }
 
     /// Seals a file: writes its index and allows no further appends.
@@ -190,10 +189,9 @@ impl Catalog {
         let Some(state) = self.files.get(&number) else {
             return Ok(());
         };
-        let file = SlotFile::open_to_read(&self.dir, number)?;
-        let codec = RecordCodec::new(self.format.store_id);
+        let file = SlotFile::open_to_read(&self.dir, number, &self.format)?;
         let mut report = |corruption| on_corruption(&file.path, corruption);
-        let index = SlotIndex::in_memory(&file, state, &codec, &mut report)?;
+        let index = SlotIndex::in_memory(&file, state, &mut report)?;
         self.open.remove(&state.slot);
         self.stop_sharing(number);
         self.insert_sealed(number, SealedSlot::new(index, self.completions_of(number))?);
@@ -231,7 +229,7 @@ impl Catalog {
         state: &FileState,
         on_corruption: &mut dyn FnMut(&Path, Corruption),
     ) -> io::Result<SlotIndex> {
-        let file = match SlotFile::open_to_read(&self.dir, state.number) {
+        let file = match SlotFile::open_to_read(&self.dir, state.number, &self.format) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 let why = "slot file is missing; restore it and restart to deliver its messages";
                 on_corruption(

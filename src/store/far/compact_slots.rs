@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use super::checkpoint::FileState;
 use super::completed_bytes::{CompletedBytes, Measurement};
-use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile, slot_path};
 use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
@@ -17,7 +17,6 @@ use crate::disk::failure::is_temporary;
 use crate::disk::temporary;
 use crate::store::cancel_record::{CancelCause, CancelRecord};
 use crate::store::level::Level;
-use crate::store::log::record::RecordCodec;
 use crate::store::log::segment;
 use crate::store::message::{Lsn, Place};
 use crate::util::background::yield_cpu;
@@ -182,9 +181,8 @@ impl Far {
         }
         let Some(mut measurement) = self.compactor.measurement.take() else { return Ok(None) };
         if let Some(state) = self.catalog.get(measurement.file) {
-            let codec = RecordCodec::new(self.ctx.format.store_id);
-            let file = SlotFile::open_to_read(&self.ctx.dir, state.number);
-            match file.map(|file| measurement.step(&file, state, &codec)) {
+            let file = SlotFile::open_to_read(&self.ctx.dir, state.number, &self.ctx.format);
+            match file.map(|file| measurement.step(&file, state)) {
                 Ok(Some(result)) => drop(self.compactor.measured.insert(state.number, result)),
                 Ok(None) => self.compactor.measurement = Some(measurement),
                 Err(_) => drop(self.compactor.skipped.insert(state.number)),
@@ -312,9 +310,8 @@ impl Far {
 
     fn continue_rewrite(&mut self, source: &FileState) -> io::Result<()> {
         let Some(rewrite) = &mut self.compactor.rewrite else { return Ok(()) };
-        let codec = RecordCodec::new(self.ctx.format.store_id);
-        let file = SlotFile::open_to_read(&self.ctx.dir, source.number);
-        let step = file.and_then(|file| rewrite.read_step(&file, source, &codec));
+        let file = SlotFile::open_to_read(&self.ctx.dir, source.number, &self.ctx.format);
+        let step = file.and_then(|file| rewrite.read_step(&file, source));
         let block = match step {
             Ok(block) => block,
             Err(err) => {
@@ -329,7 +326,7 @@ impl Far {
             let (Rewrite { copy, state, .. }, disk) = (&mut *rewrite, &self.ctx.disk);
             let len_before = state.len;
             state.messages += block.count();
-            for part in block.encode(state.len, &codec) {
+            for part in block.encode(state.len, &copy.codec) {
                 disk.write_at(&copy.file, &copy.path, &part, state.len)?;
                 state.len += part.len() as u64;
             }
@@ -380,15 +377,10 @@ fn step_interval_ms(backlog: u64) -> i64 {
 impl Rewrite {
     /// Reads the next blocks of the source, and returns the messages to keep. Fails unless all of
     /// them are readable.
-    fn read_step(
-        &mut self,
-        file: &SlotFile,
-        source: &FileState,
-        codec: &RecordCodec,
-    ) -> io::Result<BlockBuilder> {
+    fn read_step(&mut self, file: &SlotFile, source: &FileState) -> io::Result<BlockBuilder> {
         let (mut block, mut is_intact) = (BlockBuilder::default(), true);
-        for header in file.blocks(self.offset..self.offset + STEP_BYTES, source.len, codec) {
-            file.records(&header, codec, &mut |entry, record| {
+        for header in file.blocks(self.offset..self.offset + STEP_BYTES, source.len) {
+            file.records(&header, &mut |entry, record| {
                 if (self.omitted.len() + block.count() as usize).is_multiple_of(RECORDS_PER_YIELD) {
                     yield_cpu();
                 }

@@ -3,11 +3,8 @@
 //! The number of completed messages is a poor estimate if sizes differ. The block tables have the
 //! exact sizes. They are read only when new completions may justify a compaction.
 
-use std::io;
-
 use super::checkpoint::FileState;
-use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile};
-use crate::store::log::record::RecordCodec;
+use super::slot_file::{HEADER_LEN, SlotFile};
 use crate::store::message::Place;
 
 /// Each step reads the tables of this much of the file.
@@ -53,15 +50,10 @@ impl Measurement {
     }
 
     /// Returns the result after the last step.
-    pub(super) fn step(
-        &mut self,
-        file: &SlotFile,
-        state: &FileState,
-        codec: &RecordCodec,
-    ) -> Option<CompletedBytes> {
+    pub(super) fn step(&mut self, file: &SlotFile, state: &FileState) -> Option<CompletedBytes> {
         let CompletedBytes { len, bytes, largest, .. } = &mut self.result;
         // A rewrite reports any corruption.
-        for header in file.blocks(*len..*len + STEP_BYTES, state.len, codec) {
+        for header in file.blocks(*len..*len + STEP_BYTES, state.len) {
             for entry in &header.entries {
                 match self.completed.binary_search(&entry.key()) {
                     Ok(_) => *bytes += u64::from(entry.len),

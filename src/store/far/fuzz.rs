@@ -35,17 +35,17 @@ pub(crate) fn encode(holds: &[Hold]) -> Vec<u8> {
 pub(crate) fn file(input: &[u8]) -> bool {
     let mut file = File::from(memfd_create("slot", MemfdFlags::CLOEXEC).unwrap());
     file.write_all(input).unwrap();
-    let file = SlotFile { number: 1, path: "slot".into(), file };
     let (codec, len) = (RecordCodec::new(STORE_ID), input.len() as u64);
+    let file = SlotFile { number: 1, path: "slot".into(), file, codec: codec.clone() };
     let (mut offset, mut records, mut is_intact) = (HEADER_LEN, 0, true);
     while offset < len {
-        let (end, corruptions) = file.check_block(offset, len, &codec);
+        let (end, corruptions) = file.check_block(offset, len);
         assert!(end > offset);
         is_intact &= corruptions.is_empty();
-        let read = file.read_block(offset, len, &codec, &|_| true).records.into_iter();
+        let read = file.read_block(offset, len, &|_| true).records.into_iter();
         let read = read.filter_map(|(lsn, record)| Some((lsn, record.ok()?)));
         records += read.filter(|(lsn, record)| codec.check(record, *lsn).is_ok()).count() as u64;
-        let header = file.read_block_header(offset, len, &codec);
+        let header = file.read_block_header(offset, len);
         let mut locations: Vec<_> = header.entries.iter().map(|it| (it.offset(), it.lsn)).collect();
         locations.sort_unstable();
         file.records_at(&locations, len, &mut |_, _| {});
@@ -56,7 +56,7 @@ pub(crate) fn file(input: &[u8]) -> bool {
     }
     let slot = Slot::of(Level::Day, 0);
     let state = FileState { messages: records, ..FileState::new(1, slot, len) };
-    let index = SlotIndex::in_memory(&file, &state, &codec, &mut |_| {}).unwrap();
+    let index = SlotIndex::in_memory(&file, &state, &mut |_| {}).unwrap();
     assert!(index.entries >= records);
     is_intact && records > 0
 }

@@ -11,11 +11,10 @@ use super::completed_set::CompletedSet;
 use super::completion_file::damaged_error;
 use super::early_completions;
 use super::index_entry::SlotEntry;
-use super::slot_file::{BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use super::slot_file::{BlockHeader, SlotFile, slot_path};
 use super::slot_index::{CHUNK_ENTRIES, SlotIndex};
 use crate::disk::failure::is_temporary;
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::RecordCodec;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 
@@ -127,7 +126,7 @@ impl PendingReader<'_> {
         from: Place,
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
-        let file = SlotFile::open_to_read(self.dir, state.number)?;
+        let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
         if state.sealed {
             self.read_index(&file, state, from, visit)?;
         } else {
@@ -162,8 +161,7 @@ impl PendingReader<'_> {
         let listed = self.completions(state, listed)?;
         let mut entries = 0;
         let mut is_corrupt = false;
-        let codec = RecordCodec::new(self.format.store_id);
-        for header in file.blocks(state.split..state.len, state.len, &codec) {
+        for header in file.blocks(state.split..state.len, state.len) {
             entries += header.entries.len() as u64;
             let pending = pending_in_block(&header, &listed, self.completions)
                 .filter(|entry| self.is_in_range(entry, from));
@@ -181,8 +179,7 @@ impl PendingReader<'_> {
         from: Place,
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
-        let codec = RecordCodec::new(self.format.store_id);
-        let rebuild = || SlotIndex::in_memory(file, state, &codec, &mut |_| {});
+        let rebuild = || SlotIndex::in_memory(file, state, &mut |_| {});
         let mut index = match SlotIndex::open(self.dir, state.number, state.len, self.format)? {
             Some(index) => index,
             None => rebuild()?,

@@ -60,6 +60,7 @@ pub(in super::super) fn slot_path(far_dir: &Path, number: u32) -> PathBuf {
 /// An open slot file.
 #[derive(Debug)]
 pub(in super::super) struct SlotFile {
+    pub(in super::super) codec: RecordCodec,
     pub(super) number: u32,
     pub(in super::super) path: PathBuf,
     pub(super) file: File,
@@ -87,19 +88,23 @@ impl SlotFile {
     ) -> io::Result<Self> {
         let file = disk.create(&path)?;
         disk.write_at(&file, &path, &encode_file_header(number, slot, format), 0)?;
-        Ok(Self { number, path, file })
+        Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
     }
 
-    pub(super) fn open(far_dir: &Path, number: u32) -> io::Result<Self> {
+    pub(super) fn open(far_dir: &Path, number: u32, format: &Format) -> io::Result<Self> {
         let path = slot_path(far_dir, number);
         let file = access::open_to_write(&path)?;
-        Ok(Self { number, path, file })
+        Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
     }
 
-    pub(in super::super) fn open_to_read(far_dir: &Path, number: u32) -> io::Result<Self> {
+    pub(in super::super) fn open_to_read(
+        far_dir: &Path,
+        number: u32,
+        format: &Format,
+    ) -> io::Result<Self> {
         let path = slot_path(far_dir, number);
         let file = access::open(&path)?;
-        Ok(Self { number, path, file })
+        Ok(Self { number, path, file, codec: RecordCodec::new(format.store_id) })
     }
 
     /// Checks that the file header matches `slot`. The inner error describes the mismatch.
@@ -177,7 +182,6 @@ impl SlotFile {
     pub(super) fn records(
         &self,
         header: &BlockHeader,
-        codec: &RecordCodec,
         visit: &mut dyn FnMut(&SlotEntry, Option<Record<'_>>),
     ) {
         let start = header.entries.iter().map(SlotEntry::offset).min().unwrap_or(header.end);
@@ -205,19 +209,14 @@ impl SlotFile {
                 }
             };
             let record = bytes.and_then(|bytes| bytes.get(..entry.len as usize));
-            visit(entry, record.and_then(|record| codec.check(record, entry.lsn).ok()));
+            visit(entry, record.and_then(|record| self.codec.check(record, entry.lsn).ok()));
         }
     }
 
     /// Verifies the block at `offset` (0 means the first). Returns its end and any corruption.
-    pub(in super::super) fn check_block(
-        &self,
-        offset: u64,
-        len: u64,
-        codec: &RecordCodec,
-    ) -> (u64, Vec<Corruption>) {
-        let (header, mut corruptions) = (self.read_block_header(offset, len, codec), Vec::new());
-        self.records(&header, codec, &mut |entry, record| {
+    pub(in super::super) fn check_block(&self, offset: u64, len: u64) -> (u64, Vec<Corruption>) {
+        let (header, mut corruptions) = (self.read_block_header(offset, len), Vec::new());
+        self.records(&header, &mut |entry, record| {
             corruptions.extend(record.is_none().then(|| entry.corruption()));
         });
         (header.end, [corruptions, header.corruptions].concat())
@@ -228,15 +227,14 @@ impl SlotFile {
         &self,
         offset: u64,
         len: u64,
-        codec: &RecordCodec,
         wanted: &dyn Fn(Lsn) -> bool,
     ) -> BlockRecords {
         let offset = offset.max(HEADER_LEN);
-        let intact = self.try_block_header(offset, len, codec);
+        let intact = self.try_block_header(offset, len);
         let (header, header_error) =
             match intact.and_then(|header| header.ok_or(io::ErrorKind::InvalidData.into())) {
                 Ok(header) => (header, None),
-                Err(err) => (self.salvage(offset, len, codec), Some(err)),
+                Err(err) => (self.salvage(offset, len), Some(err)),
             };
         let entries = header.entries.iter().filter(|entry| wanted(entry.lsn));
         let records = entries.map(|it| (it.lsn, self.read(it.offset(), it.len.into()))).collect();
@@ -244,15 +242,10 @@ impl SlotFile {
     }
 
     /// Reads the header of the block at `offset` (0 means the first), salvaging it if corrupt.
-    pub(in super::super) fn read_block_header(
-        &self,
-        offset: u64,
-        len: u64,
-        codec: &RecordCodec,
-    ) -> BlockHeader {
+    pub(in super::super) fn read_block_header(&self, offset: u64, len: u64) -> BlockHeader {
         let offset = offset.max(HEADER_LEN);
-        let intact = self.try_block_header(offset, len, codec).ok().flatten();
-        intact.unwrap_or_else(|| self.salvage(offset, len, codec))
+        let intact = self.try_block_header(offset, len).ok().flatten();
+        intact.unwrap_or_else(|| self.salvage(offset, len))
     }
 
     /// Reads the block header at `offset` in a file of `len` bytes. Returns `None` if invalid.
@@ -260,7 +253,6 @@ impl SlotFile {
         &self,
         offset: u64,
         len: u64,
-        codec: &RecordCodec,
     ) -> io::Result<Option<BlockHeader>> {
         if offset + BLOCK_FIXED_LEN as u64 > len {
             return Ok(None);
@@ -270,24 +262,19 @@ impl SlotFile {
             return Ok(None);
         };
         let bytes = self.read(offset, header_len)?;
-        Ok(decode_block_header(&bytes, offset, len, codec))
+        Ok(decode_block_header(&bytes, offset, len, &self.codec))
     }
 
     /// Reads the headers of the blocks that start in `starts`, like [`Self::read_block_header`].
-    pub(super) fn blocks(
-        &self,
-        starts: Range<u64>,
-        len: u64,
-        codec: &RecordCodec,
-    ) -> impl Iterator<Item = BlockHeader> {
+    pub(super) fn blocks(&self, starts: Range<u64>, len: u64) -> impl Iterator<Item = BlockHeader> {
         let read = move |offset| {
-            (offset < starts.end.min(len)).then(|| self.read_block_header(offset, len, codec))
+            (offset < starts.end.min(len)).then(|| self.read_block_header(offset, len))
         };
         std::iter::successors(read(starts.start.max(HEADER_LEN)), move |header| read(header.end))
     }
 
     /// Builds a block header by scanning for valid records from `from` to the next valid block.
-    fn salvage(&self, from: u64, len: u64, codec: &RecordCodec) -> BlockHeader {
+    fn salvage(&self, from: u64, len: u64) -> BlockHeader {
         let mut found = BlockHeader { end: len, ..BlockHeader::default() };
         let mut offset = from;
         let mut corrupt_from = from;
@@ -301,11 +288,11 @@ impl SlotFile {
             }
         };
         while offset < len {
-            if offset > from && matches!(self.try_block_header(offset, len, codec), Ok(Some(_))) {
+            if offset > from && matches!(self.try_block_header(offset, len), Ok(Some(_))) {
                 found.end = offset;
                 break;
             }
-            match self.record(offset, len, codec) {
+            match self.record(offset, len) {
                 Ok(Some((entry, lane, mut hashes))) => {
                     report(corrupt_from, offset);
                     let lane = found.lanes.position(&lane);
@@ -324,12 +311,7 @@ impl SlotFile {
     }
 
     /// Returns the entry, lane and key hashes of the record at `offset`, if it is valid.
-    fn record(
-        &self,
-        offset: u64,
-        len: u64,
-        codec: &RecordCodec,
-    ) -> io::Result<Option<(SlotEntry, LaneKey, Vec<u64>)>> {
+    fn record(&self, offset: u64, len: u64) -> io::Result<Option<(SlotEntry, LaneKey, Vec<u64>)>> {
         if offset + 16 > len {
             return Ok(None);
         }
@@ -341,7 +323,7 @@ impl SlotFile {
             return Ok(None);
         }
         let buffer = self.read(offset, bytes.into())?;
-        let Ok(record) = codec.check(&buffer, Lsn(lsn)) else { return Ok(None) };
+        let Ok(record) = self.codec.check(&buffer, Lsn(lsn)) else { return Ok(None) };
         let Ok(Held { hold, .. }) = record.decode_message(&buffer) else { return Ok(None) };
         let (at, hashes): (_, Vec<_>) = (offset_units(offset), record.lookup_hashes().collect());
         let (due_ms, count) = (hold.due_ms, u32_of(hashes.len()));

@@ -115,8 +115,7 @@ impl SlotIndex {
     ) -> io::Result<Self> {
         let codec = RecordCodec::new(format.store_id);
         let mut runs = ExternalSort::new(far_dir, slot.number, disk);
-        let lanes =
-            collect_entries(slot, state, &codec, &mut |entry| runs.add(entry), on_corruption)?;
+        let lanes = collect_entries(slot, state, &mut |entry| runs.add(entry), on_corruption)?;
         let path = index_path(far_dir, slot.number);
         let header = encode_header(slot.number, state.len, format, &lanes, runs.entries);
         write(&path, &header, runs, &codec, disk)?;
@@ -143,7 +142,6 @@ impl SlotIndex {
     pub(super) fn in_memory(
         slot: &SlotFile,
         state: &FileState,
-        codec: &RecordCodec,
         on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<Self> {
         let mut all = Vec::new();
@@ -151,7 +149,7 @@ impl SlotIndex {
             all.push(entry);
             Ok(())
         };
-        let lanes = collect_entries(slot, state, codec, &mut add, on_corruption)?;
+        let lanes = collect_entries(slot, state, &mut add, on_corruption)?;
         all.sort_unstable();
         Ok(Self {
             entries: all.len() as u64,
@@ -285,12 +283,11 @@ impl SlotIndex {
 fn collect_entries(
     slot: &SlotFile,
     state: &FileState,
-    codec: &RecordCodec,
     add: &mut dyn FnMut(SlotEntry) -> io::Result<()>,
     on_corruption: &mut dyn FnMut(Corruption),
 ) -> io::Result<LaneTable> {
     let mut lanes = LaneTable::default();
-    for header in slot.blocks(state.split..state.len, state.len, codec) {
+    for header in slot.blocks(state.split..state.len, state.len) {
         header.corruptions.into_iter().for_each(&mut *on_corruption);
         let mapped: Vec<_> = header.lanes.lanes().iter().map(|lane| lanes.position(lane)).collect();
         header.entries.into_iter().try_for_each(|entry| {

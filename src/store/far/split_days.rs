@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::slot_file::{BlockBuilder, BlockHeader, HEADER_LEN};
+use super::slot_file::{BlockBuilder, HEADER_LEN};
 use super::{Far, corruption_reporter};
 use crate::store::level::{Level, Slot};
-use crate::store::log::record::RecordCodec;
 
 /// Bytes of a day file that are split per checkpoint.
 const SPLIT_STEP_BYTES: u64 = 64 << 20;
@@ -20,7 +19,6 @@ impl Far {
         };
         // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
-        let codec = RecordCodec::new(self.ctx.format.store_id);
         let file = match self.catalog.file(state.number) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 // Sealing reports the missing file and its messages.
@@ -36,9 +34,9 @@ impl Far {
         let mut completions = Vec::new();
         let mut has_bad_record = false;
         let mut end = from;
-        for header in file.blocks(from..from + SPLIT_STEP_BYTES, state.len, &codec) {
+        for header in file.blocks(from..from + SPLIT_STEP_BYTES, state.len) {
             header.corruptions.iter().for_each(|it| on_corruption(&file.path, *it));
-            file.records(&header, &codec, &mut |entry, record| {
+            file.records(&header, &mut |entry, record| {
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let (Some(lane), Some(record)) = (lane, record) else {
                     has_bad_record = true;

@@ -9,7 +9,6 @@ use super::index_entry::SlotEntry;
 use super::slot_file::{self, SlotFile, slot_path};
 use crate::store::level::{Level, Slot};
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::RecordCodec;
 use crate::store::message::Lsn;
 
 /// Returns a slot file with a message that is neither covered by `checkpoint` nor in the timerlog,
@@ -25,14 +24,13 @@ pub(in super::super) fn find_uncovered_file(
         unreferenced_numbers(far_dir, checkpoint)?.filter(|it| *it >= checkpoint.next_number);
     let newer_files: Vec<_> = newer.map(|number| (number, slot_file::HEADER_LEN)).collect();
     let referenced = checkpoint.files.iter().map(|state| (state.number, state.len));
-    let codec = RecordCodec::new(format.store_id);
     // After an interrupted split, the day file still contains the messages of its hour files.
     let is_in_day_file = |entry: &SlotEntry| {
         let day = Slot::of(Level::Day, entry.due_ms);
         checkpoint.files.iter().any(|state| state.slot == day)
     };
     for (number, from) in newer_files.iter().copied().chain(referenced) {
-        let file = match SlotFile::open_to_read(far_dir, number) {
+        let file = match SlotFile::open_to_read(far_dir, number, format) {
             Ok(file) => file,
             Err(err) if err.kind() == io::ErrorKind::NotFound => match newer_files.first() {
                 // A referenced file is gone and newer files exist, so the checkpoint is stale.
@@ -46,7 +44,7 @@ pub(in super::super) fn find_uncovered_file(
         };
         let len = file.file.metadata()?.len();
         let mut offset = from;
-        while let Ok(Some(header)) = file.try_block_header(offset, len, &codec) {
+        while let Ok(Some(header)) = file.try_block_header(offset, len) {
             if header.entries.iter().any(|entry| entry.lsn < oldest && !is_in_day_file(entry)) {
                 return Ok(Some(file.path));
             }
@@ -75,7 +73,7 @@ fn find_compacted_copy(
         return Ok(None);
     };
     for number in unreferenced_numbers(far_dir, checkpoint)? {
-        let file = SlotFile::open_to_read(far_dir, number)?;
+        let file = SlotFile::open_to_read(far_dir, number, format)?;
         if file.check(state.slot, format)?.is_ok() {
             return Ok(Some(file.path));
         }

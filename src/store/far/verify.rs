@@ -13,11 +13,10 @@ use super::completion_file::{DAMAGED, completion_file_path};
 use super::early_completions;
 use super::index_entry::SlotEntry;
 use super::pending_reader;
-use super::slot_file::{self, BlockHeader, SlotFile, slot_path};
+use super::slot_file::{self, SlotFile, slot_path};
 use super::slot_index::{SlotIndex, index_path};
 use crate::store::corruption::Corruption;
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::RecordCodec;
 use crate::store::message::{LaneKey, Lsn};
 
 /// A result reported by [`SlotVerifier`].
@@ -100,7 +99,7 @@ impl SlotVerifier<'_> {
         path: &Path,
         report: &mut dyn FnMut(SlotFinding<'_>),
     ) -> io::Result<u64> {
-        let file = SlotFile::open_to_read(self.dir, state.number)?;
+        let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
         let len = file.file.metadata()?.len();
         if len < state.len {
             let why = "slot file is shorter than its checkpointed length";
@@ -196,7 +195,6 @@ impl SlotVerifier<'_> {
         report_pending: bool,
         report: &mut dyn FnMut(SlotFinding<'_>),
     ) -> io::Result<EntryDigest> {
-        let codec = RecordCodec::new(self.format.store_id);
         let mut digest = EntryDigest::default();
         let mut corruptions = Vec::new();
         let mut withdrawn = BTreeSet::new();
@@ -210,9 +208,9 @@ impl SlotVerifier<'_> {
         {
             self.report_damaged_completions(state, report);
         }
-        for header in file.blocks(state.split..state.len, state.len, &codec) {
+        for header in file.blocks(state.split..state.len, state.len) {
             if self.check_records {
-                file.records(&header, &codec, &mut |entry, record| {
+                file.records(&header, &mut |entry, record| {
                     if record.is_none() {
                         report(SlotFinding::Corrupt(&file.path, entry.corruption()));
                     }

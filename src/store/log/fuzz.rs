@@ -35,8 +35,7 @@ pub(crate) fn encode(holds: &[Hold]) -> Vec<u8> {
 
 /// A scan stays within the segment, and its result survives the segment index.
 pub(crate) fn segment(input: &[u8]) -> bool {
-    let codec = RecordCodec::new(FORMAT.store_id);
-    let found = scan(&Bytes::copy_from_slice(input), SEQ, &FORMAT, &codec);
+    let found = scan(&Bytes::copy_from_slice(input), SEQ, &FORMAT);
     let len = input.len() as u64;
     assert!(found.contents.end + found.torn <= len);
     assert!(found.corruptions.iter().all(|it| it.offset + it.len <= len));

@@ -45,12 +45,8 @@ pub(crate) struct SegmentScan {
 }
 
 /// Scans `bytes`, the contents of segment `seq`.
-pub(crate) fn scan(
-    bytes: &Bytes,
-    seq: SegmentSeq,
-    format: &Format,
-    codec: &RecordCodec,
-) -> SegmentScan {
+pub(crate) fn scan(bytes: &Bytes, seq: SegmentSeq, format: &Format) -> SegmentScan {
+    let codec = &RecordCodec::new(format.store_id);
     let mut found = SegmentScan::default();
     let mut offset = HEADER_LEN as usize;
     while offset < bytes.len() {
@@ -108,7 +104,7 @@ pub(crate) fn contents_of(
     let len = end.unwrap_or(format.segment_bytes);
     let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     segment.read_at(&mut bytes, 0)?;
-    Ok(scan(&Bytes::from(bytes), segment.seq, format, &RecordCodec::new(format.store_id)).contents)
+    Ok(scan(&Bytes::from(bytes), segment.seq, format).contents)
 }
 
 impl SegmentScan {
@@ -262,7 +258,7 @@ mod tests {
     }
 
     fn scanned(bytes: Vec<u8>) -> SegmentScan {
-        scan(&Bytes::from(bytes), SEQ, &FORMAT, &RecordCodec::new(FORMAT.store_id))
+        scan(&Bytes::from(bytes), SEQ, &FORMAT)
     }
 
     fn dues(scan: &SegmentScan) -> Vec<i64> {
@@ -348,7 +344,7 @@ mod tests {
             let mut bytes = stale.clone();
             bytes[end..end + END_MARKER_LEN].fill(0);
             let next = SegmentSeq(SEQ.0 + 1);
-            let scan = scan(&Bytes::from(bytes), next, &FORMAT, &RecordCodec::new(FORMAT.store_id));
+            let scan = scan(&Bytes::from(bytes), next, &FORMAT);
             let found = (scan.contents.holds.len(), scan.corruptions.len(), scan.torn);
             // Recycling writes the end marker directly after the header.
             assert_eq!(

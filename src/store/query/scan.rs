@@ -328,7 +328,7 @@ impl Finder {
         let offset = u64::from(entry.home.scaled_offset) * ALIGN as u64;
         let file = match open.take().filter(|(known, _)| *known == number) {
             Some((_, file)) => file,
-            None => match SlotFile::open_to_read(far_dir, number) {
+            None => match SlotFile::open_to_read(far_dir, number, &self.files.format) {
                 Ok(file) => file,
                 Err(err) => {
                     self.latest_state(number)?;

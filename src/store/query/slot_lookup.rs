@@ -118,7 +118,8 @@ impl Finder {
 
     fn open_slot(&self, state: &FileState) -> io::Result<Arc<SlotFile>> {
         let dir = &self.files.far_dir;
-        self.key_index.open_files.open(dir, state.number).map_err(|err| match err.kind() {
+        let file = self.key_index.open_files.open(dir, state.number, &self.files.format);
+        file.map_err(|err| match err.kind() {
             io::ErrorKind::NotFound => corrupt_record(&slot_path(dir, state.number)),
             _ => err,
         })
@@ -151,12 +152,11 @@ impl Finder {
         (state, locations): &SlotRead<'_>,
         visit: Visitor<'_>,
     ) -> io::Result<()> {
-        let codec = RecordCodec::new(self.files.format.store_id);
         let mut remaining: BTreeSet<Lsn> = locations.iter().map(|location| location.lsn).collect();
         let mut failure = None;
         let mut offset = 0;
         while offset < state.len && !remaining.is_empty() {
-            let block = file.read_block(offset, state.len, &codec, &|lsn| remaining.contains(&lsn));
+            let block = file.read_block(offset, state.len, &|lsn| remaining.contains(&lsn));
             offset = block.end;
             failure = failure.or(block.header_error);
             for (lsn, record) in block.records {

@@ -17,9 +17,8 @@ use crate::store::far::completed_set::CompletedSet;
 use crate::store::far::completion_file::{completion_file_path, release_marker_path};
 use crate::store::far::early_completions;
 use crate::store::far::sealed_slot::SealedSlot;
-use crate::store::far::slot_file::{BlockHeader, HEADER_LEN, SlotFile, slot_path};
+use crate::store::far::slot_file::{SlotFile, slot_path};
 use crate::store::far::slot_index::{SlotIndex, index_path};
-use crate::store::log::record::RecordCodec;
 use crate::store::message::Place;
 
 impl Catalog {
@@ -182,11 +181,10 @@ impl Catalog {
         // Messages that were never copied, or were compacted away, would distort the counts.
         let mut in_file = Vec::new();
         let mut is_readable = true;
-        match SlotFile::open_to_read(&self.dir, state.number) {
+        match SlotFile::open_to_read(&self.dir, state.number, &self.format) {
             Err(err) if err.kind() == io::ErrorKind::NotFound => is_readable = false,
             file => {
-                let codec = RecordCodec::new(self.format.store_id);
-                for header in file?.blocks(state.split..state.len, state.len, &codec) {
+                for header in file?.blocks(state.split..state.len, state.len) {
                     let keys = header.entries.iter().map(|entry| entry.key());
                     in_file.extend(keys.filter(|key| places.contains(key)));
                     is_readable &= header.corruptions.is_empty();

@@ -19,7 +19,6 @@ use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
 use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
-use crate::store::log::record::RecordCodec;
 
 use crate::store::thread::spawn;
 use crate::util::background::lower_thread_priority;
@@ -322,7 +321,8 @@ impl IndexerRun<'_> {
         let mut outcome = IndexOutcome::Complete;
         for state in &checkpoint.files {
             let from = indexed.get(&state.number).copied().unwrap_or_default();
-            match SlotFile::open_to_read(&self.indexer.far_dir, state.number) {
+            match SlotFile::open_to_read(&self.indexer.far_dir, state.number, &self.indexer.format)
+            {
                 _ if from >= state.len => {}
                 Ok(file) if !self.index_file(&file, state, from, &mut batch)? => {
                     return Ok(IndexOutcome::Stopped);
@@ -393,14 +393,12 @@ impl IndexerRun<'_> {
         from: u64,
         batch: &mut IndexBatch,
     ) -> io::Result<bool> {
-        let codec = RecordCodec::new(self.indexer.format.store_id);
-
         let mut offset = from;
         while offset < state.len {
             if self.indexer.key_index.is_stopped() {
                 return Ok(false);
             }
-            let head = file.read_block_header(offset, state.len, &codec);
+            let head = file.read_block_header(offset, state.len);
             for lane in head.lanes.lanes() {
                 if !self.topics.contains(&*lane.topic) {
                     self.topics.insert(lane.topic.to_vec());

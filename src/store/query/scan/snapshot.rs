@@ -18,7 +18,6 @@ use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
 use crate::store::far::{Checkpoint, FileState, PendingReader, SlotEntry};
 use crate::store::log::completions::CompletionTracker;
-use crate::store::log::record::RecordCodec;
 use crate::store::log::scan::scan;
 use crate::store::log::segment::Segment;
 use crate::store::log::segment_index::{LogSnapshot, SegmentContents};
@@ -167,8 +166,7 @@ impl Finder {
             Some(contents) => (contents, None),
             None => {
                 let (bytes, failure) = read_skipping_errors(segment, format.segment_bytes)?;
-                let codec = RecordCodec::new(format.store_id);
-                let mut scanned = scan(&bytes, segment.seq, format, &codec);
+                let mut scanned = scan(&bytes, segment.seq, format);
                 scanned.treat_as_sealed();
                 let unreadable = failure.map(|err| Loss::of_log(&segment.path, &err.to_string()));
                 let loss = unreadable.or_else(|| scanned.loss(&segment.path));
