@@ -14,13 +14,12 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use super::checkpoint::FileState;
 use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
-use super::slot_file::{self, SlotFile};
+use super::slot_file::SlotFile;
 use crate::clock::EpochMs;
 use crate::disk::{Disk, access, temporary};
 use crate::store::corruption::Corruption;
@@ -113,12 +112,11 @@ impl SlotIndex {
         disk: &Disk,
         on_corruption: &mut dyn FnMut(Corruption),
     ) -> io::Result<Self> {
-        let codec = RecordCodec::new(format.store_id);
         let mut runs = ExternalSort::new(far_dir, slot.number, disk);
         let lanes = collect_entries(slot, state, &mut |entry| runs.add(entry), on_corruption)?;
         let path = index_path(far_dir, slot.number);
         let header = encode_header(slot.number, state.len, format, &lanes, runs.entries);
-        write(&path, &header, runs, &codec, disk)?;
+        write(&path, &header, runs, &slot.codec, disk)?;
         let built = Self::open(far_dir, slot.number, state.len, format)?;
         built.ok_or_else(|| {
             io::Error::other(format!(
@@ -404,25 +402,15 @@ impl<'a> ExternalSort<'a> {
     fn merge(mut self, visit: &mut dyn FnMut(SlotEntry) -> io::Result<()>) -> io::Result<()> {
         self.current.sort_unstable();
         let current = std::mem::take(&mut self.current);
-        let mut cursors =
-            vec![RunCursor { file: None, offset: 0, remaining: 0, buffer: current, next: 0 }];
-        for (_, file, entries) in &self.files {
-            let remaining = *entries;
-            cursors.push(RunCursor {
-                file: Some(file),
-                offset: 0,
-                remaining,
-                buffer: Vec::new(),
-                next: 0,
-            });
-        }
+        let mut runs: Vec<SortedRun<'_>> = vec![Box::new(current.into_iter().map(Ok))];
+        runs.extend(self.files.iter().map(|(_, file, entries)| read_run(file, *entries)));
         let mut heap = BinaryHeap::new();
-        for (i, cursor) in cursors.iter_mut().enumerate() {
-            heap.extend(cursor.next()?.map(|entry| Reverse((entry, i))));
+        for (i, run) in runs.iter_mut().enumerate() {
+            heap.extend(run.next().transpose()?.map(|entry| Reverse((entry, i))));
         }
         while let Some(Reverse((entry, i))) = heap.pop() {
             visit(entry)?;
-            heap.extend(cursors[i].next()?.map(|entry| Reverse((entry, i))));
+            heap.extend(runs[i].next().transpose()?.map(|entry| Reverse((entry, i))));
         }
         Ok(())
     }
@@ -437,31 +425,38 @@ impl Drop for ExternalSort<'_> {
     }
 }
 
-/// Reads one sorted run.
-struct RunCursor<'a> {
-    file: Option<&'a File>,
-    offset: u64,
-    /// Entries not yet read into the buffer.
-    remaining: u64,
-    buffer: Vec<SlotEntry>,
-    next: usize,
+type SortedRun<'a> = Box<dyn Iterator<Item = io::Result<SlotEntry>> + 'a>;
+
+/// The file was written by offset, so its cursor is still at the start.
+fn read_run(file: &File, entries: u64) -> SortedRun<'_> {
+    let mut reader = BufReader::with_capacity(CHUNK_ENTRIES as usize * ENTRY_LEN, file);
+    Box::new((0..entries).map(move |_| {
+        let mut bytes = [0; ENTRY_LEN];
+        reader.read_exact(&mut bytes)?;
+        SlotEntry::decode(&bytes).ok_or(io::ErrorKind::InvalidData.into())
+    }))
 }
 
-impl RunCursor<'_> {
-    fn next(&mut self) -> io::Result<Option<SlotEntry>> {
-        if self.next == self.buffer.len() {
-            let count = self.remaining.min(CHUNK_ENTRIES);
-            let (Some(file), true) = (self.file, count > 0) else {
-                return Ok(None);
-            };
-            let mut bytes = vec![0; usize::try_from(count).unwrap_or_default() * ENTRY_LEN];
-            file.read_exact_at(&mut bytes, self.offset)?;
-            self.offset += bytes.len() as u64;
-            self.remaining -= count;
-            self.buffer = bytes.chunks_exact(ENTRY_LEN).filter_map(SlotEntry::decode).collect();
-            self.next = 0;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merges_the_runs_on_disk_with_the_one_in_memory() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
+        let entry =
+            |lsn| SlotEntry { lsn: Lsn(lsn), ..SlotEntry::decode(&[1; ENTRY_LEN]).unwrap() };
+        let mut sort = ExternalSort::new(dir.path(), 1, &disk);
+        for run in 0..3 {
+            sort.spill().unwrap();
+            (0..=CHUNK_ENTRIES).rev().for_each(|it| sort.add(entry(3 * it + run)).unwrap());
         }
-        self.next += 1;
-        Ok(self.buffer.get(self.next - 1).copied())
+        let mut expected = (0..3 * (CHUNK_ENTRIES + 1)).map(entry);
+        let mut check = |merged| {
+            assert_eq!(Some(merged), expected.next());
+            Ok(())
+        };
+        sort.merge(&mut check).unwrap();
+        assert_eq!(expected.next(), None);
     }
 }
