@@ -191,27 +191,16 @@ pub struct SessionParts {
 
 impl SessionShared {
     pub(crate) fn with_extras(parts: SessionParts, extras: SessionExtras) -> Arc<Self> {
-        let SessionExtras {
-            brokers,
-            requests,
-            tls,
-            acl,
-            adoption,
-            uses_broker_levels,
-            observed,
-            journal,
-            descriptors,
-        } = extras;
         let gate = ConnectionGate::new(
             ClientPort::Broker,
             parts.max_connections,
-            descriptors,
+            extras.descriptors,
             &parts.metrics,
             Arc::clone(&parts.clock),
         );
         Arc::new(Self {
-            brokers,
-            requests,
+            brokers: extras.brokers,
+            requests: extras.requests,
             clock: parts.clock,
             policy: parts.policy,
             order_topics: parts.ordered,
@@ -228,12 +217,12 @@ impl SessionShared {
             closed_brokers: watch::Sender::default(),
             last_failed_send: watch::Sender::default(),
             early_dates: Arc::default(),
-            tls,
-            acl,
-            adoption: Arc::new(adoption),
-            uses_broker_levels,
-            observed,
-            journal,
+            tls: extras.tls,
+            acl: extras.acl,
+            adoption: Arc::new(extras.adoption),
+            uses_broker_levels: extras.uses_broker_levels,
+            observed: extras.observed,
+            journal: extras.journal,
         })
     }
 

@@ -19,6 +19,9 @@ mod steady_load;
 mod tls;
 mod transactions;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use super::environment::BenchContext;
 use super::machine::{STOLEN, cpu_share};
 use super::options::{Options, Part};
@@ -166,4 +169,27 @@ fn alternate<S>(
         }
     }
     Ok(Case { name: case, subjects: samples, control })
+}
+
+/// Calls `read` repeatedly on another thread while `work` runs, and at least once.
+fn repeat_during<T, V: Send>(
+    pause: Duration,
+    mut read: impl FnMut() -> anyhow::Result<V> + Send,
+    work: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<(T, Vec<V>)> {
+    let stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let sampler = scope.spawn(|| {
+            let mut values = vec![read()?];
+            while !stopped.load(Ordering::Relaxed) {
+                std::thread::sleep(pause);
+                values.push(read()?);
+            }
+            anyhow::Ok(values)
+        });
+        let result = work();
+        stopped.store(true, Ordering::Relaxed);
+        let values = sampler.join().map_err(|_| anyhow::anyhow!("the sampling thread panicked"))?;
+        Ok((result?, values?))
+    })
 }

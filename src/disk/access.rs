@@ -56,6 +56,12 @@ pub(crate) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
     access(dir, || std::fs::read_dir(dir))
 }
 
+/// Parses the names in a directory, and returns the results in no order.
+pub(crate) fn list<T>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
+    let parsed = read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_str().and_then(&parse)));
+    parsed.filter_map(Result::transpose).collect()
+}
+
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     access(path, || {
         let mut bytes = Vec::new();

@@ -235,6 +235,11 @@ impl QueueData {
 
 /// The queues of a topic, from a 105 body.
 pub fn queues(body: &[u8]) -> Result<Vec<QueueData>, RouteError> {
+    Ok(queue_datas(body)?.into_iter().map(|(data, _)| data).collect())
+}
+
+/// Each entry, with its number of read queues.
+fn queue_datas(body: &[u8]) -> Result<Vec<(QueueData, i32)>, RouteError> {
     let mut queues = Vec::new();
     for_each_member(body, &mut |reader, key| match key {
         b"queueDatas" => for_each_value(reader, &mut |reader| {
@@ -246,49 +251,29 @@ pub fn queues(body: &[u8]) -> Result<Vec<QueueData>, RouteError> {
     Ok(queues)
 }
 
-fn queue_data(reader: &mut Reader<'_>) -> Result<QueueData, RouteError> {
+fn queue_data(reader: &mut Reader<'_>) -> Result<(QueueData, i32), RouteError> {
     let mut broker = None;
-    let (mut write_queues, mut perm) = (0, 0);
+    let (mut read_queues, mut write_queues, mut perm) = (0, 0, 0);
     for_each_field(reader, &mut |reader, key| {
         match key {
             b"brokerName" => broker = text(reader)?,
             b"writeQueueNums" => write_queues = number(reader)?,
+            b"readQueueNums" => read_queues = number(reader)?,
             b"perm" => perm = number(reader)?,
             _ => reader.skip()?,
         }
         Ok(())
     })?;
-    Ok(QueueData {
-        broker: broker
-            .ok_or_else(|| RouteError("queueDatas entry has no brokerName".to_owned()))?,
-        write_queues,
-        perm,
-    })
+    let broker = broker.ok_or_else(|| RouteError("queueDatas entry has no brokerName".into()))?;
+    Ok((QueueData { broker, write_queues, perm }, read_queues))
 }
 
 /// The number of queues for which `broker` accepts sends, from a 105 body. This is the larger of
 /// the read and write counts, which differ while a topic is resized.
 pub(crate) fn queue_count(body: &[u8], broker: &str) -> Option<i32> {
-    let mut count = None;
-    let read = for_each_member(body, &mut |reader, key| match key {
-        b"queueDatas" => for_each_value(reader, &mut |reader| {
-            let (mut name, mut max_queues) = (None, 0);
-            for_each_field(reader, &mut |reader, key| {
-                match key {
-                    b"brokerName" => name = text(reader)?,
-                    b"writeQueueNums" | b"readQueueNums" => {
-                        max_queues = max_queues.max(number(reader)?)
-                    }
-                    _ => reader.skip()?,
-                }
-                Ok(())
-            })?;
-            count = count.or((name.as_deref() == Some(broker)).then_some(max_queues));
-            Ok(())
-        }),
-        _ => Ok(reader.skip()?),
-    });
-    read.ok().and(count)
+    let (data, read_queues) =
+        queue_datas(body).ok()?.into_iter().find(|it| it.0.broker == broker)?;
+    Some(data.write_queues.max(read_queues))
 }
 
 /// The keys of the KV table in a GET_KVLIST_BY_NAMESPACE (219) response.

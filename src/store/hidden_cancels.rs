@@ -159,18 +159,10 @@ impl HiddenCancels<'_> {
     }
 
     fn has_consent(&self, end: Lsn) -> Result<bool, OpenError> {
-        let find = || {
-            for entry in access::read_dir(self.log_dir)? {
-                let name = entry?.file_name();
-                let digits = name.to_str().and_then(|name| name.strip_prefix(CONSENT_PREFIX));
-                let position = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-                if position.is_some_and(|position| position >= end.0) {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        };
-        find().map_err(OpenError::io("cannot list", self.log_dir))
+        let parse = |name: &str| u64::from_str_radix(name.strip_prefix(CONSENT_PREFIX)?, 16).ok();
+        let positions = access::list(self.log_dir, parse);
+        let positions = positions.map_err(OpenError::io("cannot list", self.log_dir))?;
+        Ok(positions.into_iter().any(|position| position >= end.0))
     }
 }
 

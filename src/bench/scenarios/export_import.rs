@@ -1,11 +1,9 @@
 //! Export and import throughput, and the impact of an export on delayed sends.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::anyhow;
-
+use super::repeat_during;
 use crate::bench::admin_client::AdminConn;
 use crate::bench::environment::BenchContext;
 use crate::bench::ledger::TimingLedger;
@@ -44,8 +42,9 @@ pub(super) fn add_figures(
     let (mut baseline_rate, mut exporting_rate) = (0.0, 0.0);
     for _ in 0..ROUNDS {
         baseline_rate += measure_hold_rate(bench, proxy)? / ROUNDS as f64;
-        exporting_rate +=
-            while_exporting(&mut http, || measure_hold_rate(bench, proxy))? / ROUNDS as f64;
+        let export = || export_pages(&mut http, 1).map(drop);
+        let (rate, _) = repeat_during(Duration::ZERO, export, || measure_hold_rate(bench, proxy))?;
+        exporting_rate += rate / ROUNDS as f64;
     }
     let clock = SystemClock::new();
     let pages = export_pages(&mut AdminConn::open(proxy.admin)?, PAGES)?;
@@ -69,25 +68,6 @@ pub(super) fn add_figures(
         .measured("holds_while_exporting_per_s", exporting_rate)
         .measured("exported_per_s", count as f64 / export_secs)
         .measured("imported_per_s", count as f64 / import_secs))
-}
-
-fn while_exporting<T>(
-    http: &mut AdminConn,
-    measure: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let stopped = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let exports = scope.spawn(|| -> anyhow::Result<()> {
-            while !stopped.load(Ordering::Relaxed) {
-                export_pages(http, 1)?;
-            }
-            Ok(())
-        });
-        let measured = measure();
-        stopped.store(true, Ordering::Relaxed);
-        exports.join().map_err(|_| anyhow!("the export thread panicked"))??;
-        measured
-    })
 }
 
 /// Exports up to `count` pages from the beginning.

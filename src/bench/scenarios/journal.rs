@@ -5,15 +5,13 @@
 mod replicated_cluster;
 mod takeover;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 
 use self::replicated_cluster::ReplicatedCluster;
 pub(super) use self::replicated_cluster::check_target;
-use super::{Scenario, alternate, hold};
+use super::{Scenario, alternate, hold, repeat_during};
 use crate::api::journal::Role;
 use crate::bench::environment::{BenchContext, PROXY};
 use crate::bench::ledger::{SortedTimes, TimingLedger};
@@ -96,7 +94,7 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
         Ok(lag.as_nanos() as i64)
     };
     let (took, lags) =
-        sample_during(read_lag_ns, || {
+        repeat_during(POLL_INTERVAL, read_lag_ns, || {
             let loads = [(&hold_load, LAG_HOLDS_PER_SEC), (&cancel_load, LAG_CANCELS_PER_SEC)];
             run_parallel(loads.into_iter().map(|(load, rate)| {
                 move || load.run_fixed_rate(LAG_CONNECTIONS, rate, || delay_ms)
@@ -112,26 +110,4 @@ fn measure_lag(cluster: &ReplicatedCluster<'_>) -> anyhow::Result<Sample> {
         .measured("answer_p99_ms", ledger.response_times().quantile_ms(0.99))
         .counted("messages", ledger.accepted_count())
         .counted("refused", ledger.rejected_count()))
-}
-
-/// Calls `read` periodically on another thread while `work` runs, and at least once.
-fn sample_during<T, V: Send>(
-    mut read: impl FnMut() -> anyhow::Result<V> + Send,
-    work: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<(T, Vec<V>)> {
-    let stopped = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let sampler = scope.spawn(|| {
-            let mut values = vec![read()?];
-            while !stopped.load(Ordering::Relaxed) {
-                thread::sleep(POLL_INTERVAL);
-                values.push(read()?);
-            }
-            anyhow::Ok(values)
-        });
-        let result = work();
-        stopped.store(true, Ordering::Relaxed);
-        let values = sampler.join().map_err(|_| anyhow!("the sampling thread panicked"))?;
-        Ok((result?, values?))
-    })
 }

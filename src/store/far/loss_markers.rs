@@ -27,18 +27,14 @@ pub(super) fn create(far_dir: &Path, slots: &BTreeSet<Slot>, disk: &Disk) -> io:
 
 /// Each marker, with the loss that it stands for.
 pub(in super::super) fn dropped_losses(far_dir: &Path) -> io::Result<Vec<(PathBuf, Loss)>> {
-    let mut found = Vec::new();
-    for entry in access::read_dir(far_dir)? {
-        let entry = entry?;
-        let Some(due_ms) = entry.file_name().to_str().and_then(due_range) else { continue };
-        let path = entry.path();
+    access::list(far_dir, |name| {
+        let (due_ms, path) = (due_range(name)?, far_dir.join(name));
         let cause = format!(
             "some were unreadable and have been dropped. To accept that, delete {}",
             path.display()
         );
-        found.push((path, Loss::of_slot(LossKind::Unreadable, due_ms, cause)));
-    }
-    Ok(found)
+        Some((path, Loss::of_slot(LossKind::Unreadable, due_ms, cause)))
+    })
 }
 
 fn due_range(name: &str) -> Option<Range<EpochMs>> {

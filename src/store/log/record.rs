@@ -70,19 +70,13 @@ pub(crate) struct ReplacedRecord {
 }
 
 /// Why bytes are not a valid record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InvalidRecord {
-    #[error("zeros instead of a record")]
     Empty,
-    #[error("invalid record length")]
     Length,
-    #[error("record LSN does not match its position")]
     Misplaced,
-    #[error("checksum mismatch")]
     Checksum,
-    #[error("unknown record version or kind")]
     Unknown,
-    #[error("malformed record payload")]
     Payload,
 }
 

@@ -62,12 +62,8 @@ pub(crate) fn index_path(log_dir: &Path, seq: SegmentSeq) -> PathBuf {
 /// Lists the segments in a directory, oldest first. Only the newest can be partially created, so
 /// any other that has neither a record nor an index counts as missing.
 pub(crate) fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
-    let mut found = Vec::new();
-    for entry in access::read_dir(log_dir)? {
-        let name = entry?.file_name();
-        let seq = name.to_str().and_then(|name| name.strip_suffix(".log")?.parse().ok());
-        found.extend(seq.map(SegmentSeq));
-    }
+    let parse = |name: &str| name.strip_suffix(".log")?.parse().ok().map(SegmentSeq);
+    let mut found = access::list(log_dir, parse)?;
     found.sort_unstable();
     let newest = found.last().copied();
     let is_emptied = |seq| {

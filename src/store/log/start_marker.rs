@@ -40,13 +40,7 @@ pub(super) fn advance(log_dir: &Path, first: SegmentSeq, disk: &Disk) -> io::Res
 }
 
 fn list(log_dir: &Path) -> io::Result<Vec<SegmentSeq>> {
-    let mut found = Vec::new();
-    for entry in access::read_dir(log_dir)? {
-        let name = entry?.file_name();
-        let seq = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.parse().ok());
-        found.extend(seq.map(SegmentSeq));
-    }
-    Ok(found)
+    access::list(log_dir, |name| name.strip_prefix(PREFIX)?.parse().ok().map(SegmentSeq))
 }
 
 fn path_of(log_dir: &Path, first: SegmentSeq) -> PathBuf {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use super::replicated_cluster::{JournalProxy, ReplicatedCluster};
-use super::{POLL_INTERVAL, sample_during};
+use super::{POLL_INTERVAL, repeat_during};
 use crate::api::journal::Role;
 use crate::api::path;
 use crate::bench::admin_client::{AdminConn, MAX_RETRIES};
@@ -45,10 +45,11 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
     let (body, standby_id) = (cluster.bench.options.body, standby.proxy.process.id);
     let read_memory = || memory_mib(standby_id).context("the standby has exited");
 
-    let ((catch_up_secs, due_ms), memory_before) = sample_during(read_memory, || {
-        let catch_up_secs = fill(&backlog, body, &mut standby)?;
-        Ok((catch_up_secs, send_probes(&probes, body, pending)?))
-    })?;
+    let ((catch_up_secs, due_ms), memory_before) =
+        repeat_during(POLL_INTERVAL, read_memory, || {
+            let catch_up_secs = fill(&backlog, body, &mut standby)?;
+            Ok((catch_up_secs, send_probes(&probes, body, pending)?))
+        })?;
     ensure!(!standby.queue()?.role.is_owner(), "the standby took over from a running owner");
     let killed_ns = probes.ledger.now();
     drop(owner);
@@ -57,7 +58,9 @@ pub(super) fn measure(cluster: &ReplicatedCluster<'_>, pending: usize) -> anyhow
         "the probe messages were due before the owner had exited; the machine is too busy"
     );
     let ((cancelled_ns, loaded_ns), memory_during) =
-        sample_during(read_memory, || cancel_during_takeover(&backlog.ledger, &mut standby))?;
+        repeat_during(POLL_INTERVAL, read_memory, || {
+            cancel_during_takeover(&backlog.ledger, &mut standby)
+        })?;
     probes.await_arrivals(IDLE_TIMEOUT)?;
 
     let restart = SystemClock::new();
