@@ -22,7 +22,7 @@ readonly MAIN_PATHS=(
 # The tests of the suite that the default run leaves out. They take a quarter of its time.
 readonly SLOW_SUITE_TESTS=(bench:: damage::no_damaged_file)
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
-readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load::)
+readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load:: fills_the_body)
 
 usage() {
     cat <<'TEXT'
