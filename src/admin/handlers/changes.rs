@@ -57,7 +57,14 @@ pub(crate) async fn cancel(State(api): Api, call: ApiCall) -> Reply<Changed> {
         call.check_is_operator("cancel by due time")?;
         return Box::pin(cancel_range(&api, call)).await;
     }
-    change_by_key(&api, Operation::Cancel, call).await
+    let is_by_name = call.has_param("name") && !call.is_forwarded();
+    change_by_key(&api, Operation::Cancel, call).await.map_err(|mut problem| {
+        // A proxy forgets its half messages when it restarts.
+        if is_by_name && problem.is_not_found() {
+            problem.detail += "; any open transaction with this name is now void";
+        }
+        problem
+    })
 }
 
 pub(crate) async fn reschedule(State(api): Api, mut call: ApiCall, body: Bytes) -> Reply<Changed> {

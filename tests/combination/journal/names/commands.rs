@@ -21,6 +21,7 @@ impl Test {
 fn the_commands_send_find_and_cancel_by_name() {
     let test = Test::single(&[]);
     test.by_name("find", &[], 4);
+    assert!(test.by_name("cancel", &[], 4).contains("any open transaction"));
     for _ in 0..2 {
         assert!(test.by_name("send", &["--delay=1h", "--expire=5m"], 0).contains("held until"));
     }
