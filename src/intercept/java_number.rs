@@ -21,35 +21,20 @@ pub(super) enum ParsedLong {
 
 /// Parses like `Long.parseLong`.
 pub(super) fn parse_long(text: &[u8]) -> ParsedLong {
-    // Fast path: up to 18 ASCII digits cannot overflow.
-    if matches!(text.len(), 1..=18) && text.iter().all(u8::is_ascii_digit) {
-        return ParsedLong::Valid(
-            text.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')),
-        );
-    }
     let Ok(text) = std::str::from_utf8(text) else {
         return ParsedLong::Invalid;
     };
-    let (negative, digits) = match text.strip_prefix('-') {
-        Some(digits) => (true, digits),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if digits.is_empty() {
-        return ParsedLong::Invalid;
+    if let Ok(number) = text.parse() {
+        return ParsedLong::Valid(number);
     }
-    // Accumulate the negated value so that `i64::MIN` fits. `None` means overflow.
-    let mut negated = Some(0_i64);
-    for c in digits.chars() {
-        let Some(digit) = digit(c) else {
-            return ParsedLong::Invalid;
-        };
-        negated = negated.and_then(|so_far| so_far.checked_mul(10)?.checked_sub(digit));
-    }
-    let value = if negative { negated } else { negated.and_then(i64::checked_neg) };
-    match value {
-        Some(number) => ParsedLong::Valid(number),
-        None if negative => ParsedLong::TooSmall,
-        None => ParsedLong::TooLarge,
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let append = |sum: i128, c| Some(sum.saturating_mul(10).saturating_add(sign * digit(c)?));
+    match digits.chars().try_fold(0, append).filter(|_| !digits.is_empty()).map(i64::try_from) {
+        Some(Ok(number)) => ParsedLong::Valid(number),
+        Some(Err(_)) if sign < 0 => ParsedLong::TooSmall,
+        Some(Err(_)) => ParsedLong::TooLarge,
+        None => ParsedLong::Invalid,
     }
 }
 
@@ -62,15 +47,12 @@ pub(super) fn parse_int(text: &[u8]) -> Option<i32> {
 }
 
 /// `Character.digit(c, 10)` of one UTF-16 unit.
-fn digit(c: char) -> Option<i64> {
-    if c.is_ascii_digit() {
-        return Some(i64::from(u32::from(c) - u32::from('0')));
-    }
+fn digit(c: char) -> Option<i128> {
     let unit = u16::try_from(u32::from(c)).ok()?;
     let after = ZEROS.partition_point(|zero| *zero <= unit);
     let zero = ZEROS.get(after.checked_sub(1)?)?;
     let value = unit - zero;
-    (value < 10).then_some(i64::from(value))
+    (value < 10).then_some(value.into())
 }
 
 /// The zero digit of each script below U+10000, according to `Character.digit` in Java 17. The next
