@@ -348,3 +348,28 @@ fn an_unreplicated_cancel_stops_every_route() {
     table.journal.unreplicated.lock().push(cancels);
     assert_eq!(table.confirming_routes(|_, _| ()), [[]; 2]);
 }
+
+#[test]
+fn no_route_confirms_a_cancel_that_only_the_master_has() {
+    // The history is complete from then on, so no earlier cancel is in doubt.
+    let table = Table::with_cancelled("healthy");
+    table.fixture.clock.advance(Duration::from_secs(1));
+    let (lane_broker, from_ms) = ("healthy".into(), table.fixture.clock.wall_ms());
+    let cancels = UnreplicatedCancels { lane_broker, from_ms, is_forced: true, cause: "".into() };
+    table.journal.unreplicated.lock().push(cancels);
+    let [_, with_match] = table.confirming_routes(|_, _| ());
+    assert_eq!(with_match, []);
+}
+
+#[test]
+fn an_evacuation_out_of_the_group_stops_the_changes_of_names() {
+    let table = Table::new();
+    let mut overrides = crate::dispatch::overrides::Overrides::default();
+    overrides.name_targets.insert("store".into(), "elsewhere:9878".into());
+    let mut json = serde_json::to_value(&overrides).unwrap();
+    json["format"] = 1.into();
+    fs::write(table.dir.path().join("steering.json"), json.to_string()).unwrap();
+    // The other routes find the transfer in the history.
+    let others = Vec::from_iter(ROUTES.into_iter().filter(|it| *it != Name));
+    assert_eq!(table.confirming_routes(|_, _| ()), [&others[..]; 2]);
+}
