@@ -23,7 +23,7 @@ const _: () = assert!(ROUND_STEPS + crate::intercept::batch::MAX_NAMES <= MAX_ST
 
 type Job = (Vec<NameStep>, oneshot::Sender<Vec<NameResult>>);
 
-/// Each job belongs to a request, whose number is limited, and each round ends in time.
+/// Running requests are limited. The job of one that has timed out is dropped with the next round.
 pub(super) type RoundQueue = Rounds<Job>;
 
 impl NameService {
