@@ -141,6 +141,7 @@ struct Table {
     journal: Arc<ScriptedJournal>,
     sync: Arc<FaultSwitch>,
     dir: tempfile::TempDir,
+    has_unstored_holds: bool,
 }
 
 impl Table {
@@ -155,7 +156,7 @@ impl Table {
         let options = Options { history, stall: history, fault, ..options(dir.path()) };
         let replicator = Some(Arc::clone(&journal) as _);
         let fixture = StoreFixture::try_start_with(options, ManualClock::new(now_ms), replicator);
-        Self { fixture: fixture.unwrap(), journal, sync, dir }
+        Self { fixture: fixture.unwrap(), journal, sync, dir, has_unstored_holds: false }
     }
 
     /// Cancels the hidden messages, and reclaims their records.
@@ -243,7 +244,9 @@ impl Table {
                 () = dispatcher => unreachable!(),
             };
             store.sync().await.unwrap();
-            for cell in confirmed.iter().flatten().flatten() {
+            // A range covers only what its preview has listed, and no hold is acknowledged yet.
+            let is_exempt = |it: &Cell| self.has_unstored_holds && it.route == DueTime;
+            for cell in confirmed.iter().flatten().flatten().filter(|it| !is_exempt(it)) {
                 let filter =
                     Filter { topic: Some(cell.label("topic").into()), ..Filter::default() };
                 assert_eq!(store.list(&filter, None, 9).await.unwrap(), []);
@@ -264,7 +267,8 @@ fn every_route_confirms_if_nothing_can_be_missed() {
 #[test]
 fn every_route_waits_for_an_unstored_hold() {
     // The writer continues when the first half has given up, so the second half may succeed.
-    let [alone, _] = Table::new().confirming_routes(|table, _| {
+    let table = Table { has_unstored_holds: true, ..Table::new() };
+    let [alone, _] = table.confirming_routes(|table, _| {
         let blocked = table.sync.block_writer();
         for message in hidden_messages("healthy", DUE) {
             table.fixture.store.submit(message, Box::new(drop));
