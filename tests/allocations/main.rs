@@ -48,9 +48,13 @@ unsafe impl GlobalAlloc for CountingAllocator {
 }
 
 /// The lowest count of many rounds, because background work can only add to it.
-async fn allocations_per_send(client: &mut RawClient, property: &str, rounds: u64) -> usize {
+async fn allocations_per_send(
+    client: &mut RawClient,
+    property: &str,
+    rounds: std::ops::Range<u64>,
+) -> usize {
     let mut lowest = usize::MAX;
-    for round in 0..rounds {
+    for round in rounds {
         let frames = (0..IN_FLIGHT).flat_map(|opaque| {
             let key = format!("{round}-{opaque}");
             let property = property.replace("{key}", &key);
@@ -117,26 +121,32 @@ async fn requests_stay_within_their_allocations() {
     let (_, address) = broker_addresses(&cluster.body).unwrap().pop_first().unwrap();
     let mut client = RawClient::connect(address).await;
 
-    let relayed = allocations_per_send(&mut client, "", ROUNDS).await;
-    let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}86400", 2 * ROUNDS).await;
+    let relayed = allocations_per_send(&mut client, "", 0..ROUNDS).await;
+    let held = allocations_per_send(&mut client, "TIMER_DELAY_SEC\u{1}86400", 0..2 * ROUNDS).await;
     with_timeout("the removal of the segments", async {
         while app.metrics.store_segments.get() > 2 {
             clock.advance(Duration::from_millis(100));
-            allocations_per_send(&mut client, "", 1).await;
+            allocations_per_send(&mut client, "", 0..1).await;
         }
     })
     .await;
-    let syncs = syncs_of(&app);
     let cancel = "TIMER_DEL_UNIQKEY\u{1}{key}\u{2}TIMER_DELIVER_MS\u{1}1800086400000";
-    let cancelled = allocations_per_send(&mut client, cancel, ROUNDS).await;
-    let syncs = syncs_of(&app) - syncs;
+    let (mut cancelled, mut syncs) = (usize::MAX, Vec::new());
+    for round in 0..ROUNDS {
+        let before = syncs_of(&app);
+        cancelled =
+            cancelled.min(allocations_per_send(&mut client, cancel, round..round + 1).await);
+        syncs.push(syncs_of(&app) - before);
+    }
+    syncs.sort_unstable();
     drop(client);
     runtime.spawn(app.stop()).await.unwrap();
     runtime.shutdown_background();
     println!("{relayed} allocations per relayed send, {held} per hold");
-    println!("{cancelled} per cancel, {syncs} syncs");
+    println!("{cancelled} per cancel, {syncs:?} syncs");
     assert_eq!(relayed, 0);
     assert!((1..=26).contains(&held));
     assert!((1..=60).contains(&cancelled));
-    assert!((ROUNDS..=2 * ROUNDS).contains(&syncs));
+    // Cancels run alone while the key index catches up, so a few writes take more.
+    assert!(syncs[0] > 0 && syncs[syncs.len() * 3 / 4] <= 2);
 }

@@ -28,11 +28,11 @@ impl AnnouncedCancels {
         *self = Self { earlier: self.latest, latest: count };
     }
 
-    /// Subtracts the cancels that the writer has taken. If it has stopped waiting, none remain.
+    /// Subtracts the cancels that the writer has taken. It waits once for each round.
     pub(super) fn remove(&mut self, taken: usize) {
         if taken > 0 {
-            let rest = taken.checked_sub(self.latest).and_then(|it| self.earlier.checked_sub(it));
-            *self = Self { earlier: 0, latest: rest.unwrap_or(0) };
+            let rest = (self.earlier + self.latest).saturating_sub(taken);
+            *self = Self { earlier: 0, latest: if self.earlier > 0 { rest } else { 0 } };
         }
     }
 

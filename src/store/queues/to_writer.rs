@@ -417,7 +417,7 @@ impl CommitQueue {
             state.writer_sleeps = None;
             if timeout.timed_out() {
                 if short_sleep && state.work.completions.is_empty() {
-                    short_sleep = false;
+                    (short_sleep, lingered) = (false, false);
                     continue;
                 }
                 let closing = state.phase == QueuePhase::Closing;
