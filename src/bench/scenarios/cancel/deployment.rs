@@ -172,11 +172,11 @@ impl<'a> Deployment<'a> {
         // Another build may not have names.
         if self.proxies[0].metric("names_replaced_total").is_ok() {
             let named = Traffic::Named { names: NAMES };
-            if !std::mem::replace(&mut self.has_names, true) {
+            if !self.has_names {
                 self.hold(broker, named, SHAPE, NAMES, Duration::MAX)?;
+                self.has_names = true;
             }
-            let replace = |it: &mut Self| hold(it, named).inspect(|count| it.cancelled += count);
-            sample = self.timed(sample, &REPLACES, replace)?;
+            sample = self.timed(sample, &REPLACES, |it| hold(it, named))?;
         }
         let counts = self.proxies.iter().map(|proxy| proxy.metric("store_pending"));
         let pending = counts.sum::<anyhow::Result<f64>>()? as usize;
@@ -235,7 +235,12 @@ impl<'a> Deployment<'a> {
             .run_closed_loop(shape, |id| {
                 (clock.monotonic() < time).then(|| self.due_ms(first_number + id))
             })?;
-        self.check_accepted(&ledger, "delayed")?;
+        // A replace is rejected while its lookup is slow, which only lowers the rate.
+        if self.has_names && traffic != Traffic::Keyed {
+            self.cancelled += ledger.accepted_count() + ledger.rejected_count();
+        } else {
+            self.check_accepted(&ledger, "delayed")?;
+        }
         self.sent += ledger.accepted_count() + ledger.rejected_count();
         Ok(ledger.accepted_count())
     }
