@@ -91,7 +91,9 @@ impl Store {
         history_until_ms: EpochMs,
     ) -> Result<Vec<SoleMatch>, LookupError> {
         // Fails until recovery has published the first checkpoint.
-        self.shared.finder.key_index.latest()?;
+        if !self.shared.finder.key_index.latest()?.files.is_empty() {
+            self.shared.finder.key_index.wait_caught_up().await?;
+        }
         self.load_matches(|| LookupHashes::new([], queries.iter().map(|it| &it.key[..]))).await;
         let history = Arc::clone(&self.shared.history);
         let find = move |it: &Finder| Ok(it.find_sole_matches(queries, &history, history_until_ms));

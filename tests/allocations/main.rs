@@ -147,6 +147,6 @@ async fn requests_stay_within_their_allocations() {
     assert_eq!(relayed, 0);
     assert!((1..=26).contains(&held));
     assert!((1..=60).contains(&cancelled));
-    // Cancels run alone while the key index catches up, so a few writes take more.
+    // Background work syncs too, and a busy machine can interrupt a write.
     assert!(syncs[0] > 0 && syncs[syncs.len() * 3 / 4] <= 2);
 }
