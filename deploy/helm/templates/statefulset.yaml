@@ -1,0 +1,124 @@
+{{- $settings := mergeOverwrite (include "timer-proxy.settings" . | fromYaml) .Values.settings }}
+{{- $secrets := include "timer-proxy.secrets" . | fromYaml }}
+{{- $scheme := ternary "HTTP" "HTTPS" (eq .Values.tls.admin "off") }}
+{{- $sameNode := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" .Release.Name)) }}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- if not .Values.persistence.enabled }}
+{{- $resources = merge $resources (dict "requests" (dict "ephemeral-storage" .Values.persistence.size)) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels:
+    {{- include "timer-proxy.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name | quote }}
+  replicas: {{ .Values.replicas }}
+  # Otherwise a pod that cannot start keeps the others, and their messages, down too.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app: {{ .Release.Name | quote }}
+  template:
+    metadata:
+      labels:
+        {{- include "timer-proxy.labels" . | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      {{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+      {{- if $value }}
+      {{ $field }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: {{- list $sameNode | toYaml | nindent 12 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{- toYaml $sameNode | nindent 16 }}
+          {{- end }}
+      containers:
+        - name: timer-proxy
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [serve]
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            {{- range $flag, $value := $settings }}
+            - name: ROCKETMQ_TIMER_PROXY_{{ $flag | upper | replace "-" "_" }}
+              value: {{ quote $value }}
+            {{- end }}
+          ports:
+            - name: namesrv
+              containerPort: 9877
+            - name: admin
+              containerPort: 9878
+          resources: {{- toYaml $resources | nindent 12 }}
+          readinessProbe:
+            httpGet: {path: /ready, port: admin, scheme: {{ $scheme }}}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: {path: /live, port: admin, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - name: timers
+              mountPath: /var/lib/rocketmq-timer-proxy
+            # For the files of commands such as `export` and `send --from`.
+            - name: tmp
+              mountPath: /tmp
+            {{- range $dir, $_ := $secrets }}
+            - name: {{ $dir }}
+              mountPath: /etc/rocketmq-timer-proxy/{{ $dir }}
+              readOnly: true
+            {{- end }}
+      volumes:
+        - name: tmp
+          emptyDir: {}
+        {{- range $dir, $name := $secrets }}
+        - name: {{ $dir }}
+          secret:
+            secretName: {{ quote $name }}
+            defaultMode: 0440
+        {{- end }}
+  {{- if not .Values.persistence.enabled }}
+        - name: timers
+          emptyDir: {}
+  {{- else }}
+  volumeClaimTemplates:
+    - metadata:
+        name: timers
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ quote .Values.persistence.size }}
+  {{- end }}

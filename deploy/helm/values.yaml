@@ -1,0 +1,84 @@
+# The real name servers, separated by semicolons, or the URL of an address server. Required.
+namesrv: ""
+
+replicas: 2
+
+image:
+  # deploy/package.sh --image builds it. Prefix it with your registry.
+  repository: rocketmq-timer-proxy
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+journal:
+  # The proxies copy their messages to the brokers, and stand by for each other.
+  enabled: true
+  # A journal is named NAMESPACE-POD, or just POD. Do not change this after the installation.
+  namespaced: true
+
+persistence:
+  # Without a volume claim, each new pod recovers its messages from the journal.
+  enabled: true
+  size: 20Gi
+  # The default is the cluster's default class.
+  storageClass: ""
+
+tokens:
+  # A Secret with the token file under the key "tokens". By default, the chart generates one.
+  existingSecret: ""
+
+acl:
+  # A Secret with the brokers' plain_acl.yml.
+  rulesSecret: ""
+  # The proxy's own account, and a Secret with its secret key under the key "secretKey".
+  accessKey: ""
+  accountSecret: ""
+
+tls:
+  # A Secret with tls.crt and tls.key.
+  existingSecret: ""
+  # "off", "permissive" or "required".
+  clients: "off"
+  admin: "off"
+  # Whether requests to peers use HTTPS. That needs ca.crt in the Secret.
+  peers: false
+  # For brokers and name servers: "off", "unverified", or "on" with a Secret that has ca.crt.
+  upstream: "off"
+  upstreamSecret: ""
+
+# Further flags of `serve`, without their dashes, such as `max-delay: 730d`. They take precedence.
+settings: {}
+
+monitoring:
+  # These two need the Prometheus Operator.
+  serviceMonitor: false
+  prometheusRule: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
+  # A ConfigMap for Grafana's dashboard sidecar.
+  dashboard: false
+
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+
+# More than the settings lame-duck (40 s) and grace (10 s) together.
+terminationGracePeriodSeconds: 60
+
+# With "required", no two proxies share a node. "preferred" also runs on a single node.
+antiAffinity: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
