@@ -1,84 +1,90 @@
-# Two proxies without persistent volumes, as an alternative to tier.yml. They journal their messages
-# to the brokers and stand by for each other; see docs/guide/high-availability.md. The brokers must
-# replicate (SYNC_MASTER or DLedger). Prefix the image with the name of your registry.
-# Clients list both proxies, and no real name server:
-#   timer-proxy-0.timer-proxy.NAMESPACE.svc:9877;timer-proxy-1.timer-proxy.NAMESPACE.svc:9877
-# The Go client accepts a host name only with a prefix: http://timer-proxy-0.timer-proxy.NAMESPACE.svc:9877
-# Run commands in a pod: kubectl exec timer-proxy-0 -- rocketmq-timer-proxy journal
-# A rolling update stops at a pod that cannot recover its journal.
-# Roll it back, and do not delete the other pod: it has the messages.
-# A new pod is also not ready while the other one does not respond, or has saved files without a copy.
-# Never retire the journal of a pod that you keep: its messages would be lost with the pod.
-apiVersion: v1
-kind: Secret
+# Two proxies with a journal, and no volume claims. Their pod names must be unique in the RocketMQ cluster.
+# deploy/render-manifests.sh generates this file from deploy/helm. See docs/guide/kubernetes.md.
+# In your copy, set the image and ROCKETMQ_TIMER_PROXY_NAMESRV. Create the token first:
+#   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
 metadata:
-  name: timer-proxy-tokens
-stringData:
-  # Admin API token, at least 16 characters. Replace it.
-  tokens: operators full change-me-to-something-long
+  name: "timer-proxy"
+  labels:
+    app: "timer-proxy"
+    app.kubernetes.io/name: rocketmq-timer-proxy
+    app.kubernetes.io/instance: "timer-proxy"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: "timer-proxy"
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: timer-proxy
+  name: "timer-proxy"
+  labels:
+    app: "timer-proxy"
+    app.kubernetes.io/name: rocketmq-timer-proxy
+    app.kubernetes.io/instance: "timer-proxy"
 spec:
   clusterIP: None
   # A pod serves routes and responds to its peers while it recovers its messages.
   publishNotReadyAddresses: true
   selector:
-    app: timer-proxy
+    app: "timer-proxy"
   ports:
     - name: namesrv
       port: 9877
     - name: admin
       port: 9878
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: timer-proxy
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app: timer-proxy
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: timer-proxy
+  name: "timer-proxy"
+  labels:
+    app: "timer-proxy"
+    app.kubernetes.io/name: rocketmq-timer-proxy
+    app.kubernetes.io/instance: "timer-proxy"
 spec:
-  serviceName: timer-proxy
-  # When you change this, change ROCKETMQ_TIMER_PROXY_STANDBY_FOR too. The remaining pods adopt the
-  # journal of a removed one. Once `journal` shows no messages in it, run `journal --retire NAME`
-  # in each pod that owns one of its queues.
+  serviceName: "timer-proxy"
   replicas: 2
   # Otherwise a pod that cannot start keeps the others, and their messages, down too.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
-      app: timer-proxy
+      app: "timer-proxy"
   template:
     metadata:
       labels:
-        app: timer-proxy
+        app: "timer-proxy"
+        app.kubernetes.io/name: rocketmq-timer-proxy
+        app.kubernetes.io/instance: "timer-proxy"
     spec:
       terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      enableServiceLinks: false
       securityContext:
         fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels:
                     app: timer-proxy
+                topologyKey: kubernetes.io/hostname
       containers:
         - name: timer-proxy
-          image: rocketmq-timer-proxy
-          args: [serve, --journal, --wait-for-peers, --lame-duck, 40s, --on-store-failure, exit]
+          image: "rocketmq-timer-proxy:0.3.0"
+          imagePullPolicy: IfNotPresent
+          args: [serve]
           env:
             - name: POD_NAME
               valueFrom:
@@ -86,22 +92,30 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
-            - name: ROCKETMQ_TIMER_PROXY_NAME
-              # Must be unique among all proxies of the RocketMQ cluster, across namespaces too.
-              value: $(POD_NAME)
-            - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
-              value: timer-proxy-0,timer-proxy-1
-            - name: ROCKETMQ_TIMER_PROXY_NAMESRV
-              value: rocketmq-namesrv:9876
-            - name: ROCKETMQ_TIMER_PROXY_LISTEN
-              value: 0.0.0.0:9877
-            - name: ROCKETMQ_TIMER_PROXY_ADVERTISE
-              # Resolves in every namespace.
-              value: $(POD_NAME).timer-proxy.$(POD_NAMESPACE).svc
-            - name: ROCKETMQ_TIMER_PROXY_PEERS
-              value: timer-proxy:9878
             - name: ROCKETMQ_TIMER_PROXY_ADMIN_TOKEN_FILE
-              value: /etc/rocketmq-timer-proxy/tokens
+              value: "/etc/rocketmq-timer-proxy/admin/tokens"
+            - name: ROCKETMQ_TIMER_PROXY_ADVERTISE
+              value: "$(POD_NAME).timer-proxy.$(POD_NAMESPACE).svc"
+            - name: ROCKETMQ_TIMER_PROXY_JOURNAL
+              value: "true"
+            - name: ROCKETMQ_TIMER_PROXY_LAME_DUCK
+              value: "40s"
+            - name: ROCKETMQ_TIMER_PROXY_LISTEN
+              value: "0.0.0.0:9877"
+            - name: ROCKETMQ_TIMER_PROXY_NAME
+              value: "$(POD_NAME)"
+            - name: ROCKETMQ_TIMER_PROXY_NAMESRV
+              value: "rocketmq-namesrv:9876"
+            - name: ROCKETMQ_TIMER_PROXY_ON_STORE_FAILURE
+              value: "exit"
+            - name: ROCKETMQ_TIMER_PROXY_PEERS
+              value: "timer-proxy:9878"
+            - name: ROCKETMQ_TIMER_PROXY_ROUTE_TO_PEER
+              value: "true"
+            - name: ROCKETMQ_TIMER_PROXY_STANDBY_FOR
+              value: "timer-proxy-0,timer-proxy-1"
+            - name: ROCKETMQ_TIMER_PROXY_WAIT_FOR_PEERS
+              value: "true"
           ports:
             - name: namesrv
               containerPort: 9877
@@ -109,31 +123,36 @@ spec:
               containerPort: 9878
           resources:
             requests:
-              # Without these, the pod is evicted first. See docs/guide/capacity.md.
               cpu: 500m
-              memory: 1Gi
-              # For the messages of both proxies; see docs/guide/capacity.md.
               ephemeral-storage: 20Gi
+              memory: 1Gi
           readinessProbe:
-            httpGet: {path: /ready, port: admin}
+            httpGet: {path: /ready, port: admin, scheme: HTTP}
+            periodSeconds: 5
+            timeoutSeconds: 3
           livenessProbe:
-            httpGet: {path: /live, port: admin}
+            httpGet: {path: /live, port: admin, scheme: HTTP}
+            timeoutSeconds: 5
+            failureThreshold: 6
           securityContext:
-            runAsUser: 65532
-            runAsNonRoot: true
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
             - name: timers
               mountPath: /var/lib/rocketmq-timer-proxy
-            - name: tokens
-              mountPath: /etc/rocketmq-timer-proxy
+            # For the files of commands such as `export` and `send --from`.
+            - name: tmp
+              mountPath: /tmp
+            - name: admin
+              mountPath: /etc/rocketmq-timer-proxy/admin
               readOnly: true
       volumes:
-        - name: tokens
+        - name: tmp
+          emptyDir: {}
+        - name: admin
           secret:
-            secretName: timer-proxy-tokens
-        # A new pod starts empty, and recovers the messages of its name from the journal.
+            secretName: "timer-proxy-tokens"
+            defaultMode: 0440
         - name: timers
           emptyDir: {}

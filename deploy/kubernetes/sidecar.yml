@@ -3,15 +3,9 @@
 # As a sidecar of its pod (an init container with restartPolicy Always, Kubernetes 1.29) the
 # proxy starts before the producer and stops after it. The volume outlives the pod: what was accepted is in it, and the next
 # pod of this name delivers it.
-# Who may see held messages and change them. Commands run in the pod: kubectl exec orders-0 -c timer-proxy -- rocketmq-timer-proxy status
-apiVersion: v1
-kind: Secret
-metadata:
-  name: timer-proxy-tokens
-stringData:
-  # 16 characters at least. Put another one here.
-  tokens: operators full change-me-to-something-long
----
+# Commands run in the pod: kubectl exec orders-0 -c timer-proxy -- rocketmq-timer-proxy status
+# Create the token first:
+#   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full $(openssl rand -hex 16)"
 apiVersion: v1
 kind: Service
 metadata:
@@ -39,6 +33,7 @@ spec:
       terminationGracePeriodSeconds: 60
       securityContext:
         fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: timer-proxy
           image: rocketmq-timer-proxy
@@ -73,6 +68,8 @@ spec:
           volumeMounts:
             - name: timers
               mountPath: /var/lib/rocketmq-timer-proxy
+            - name: tmp
+              mountPath: /tmp
             - name: tokens
               mountPath: /etc/rocketmq-timer-proxy
               readOnly: true
@@ -83,10 +80,17 @@ spec:
             # As the Java client reads it.
             - name: NAMESRV_ADDR
               value: 127.0.0.1:9877
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: tokens
           secret:
             secretName: timer-proxy-tokens
+            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: timers

@@ -1,0 +1,39 @@
+#!/usr/bin/env bash
+# Renders the plain Kubernetes manifests from the Helm chart. With --check, it only compares them.
+set -euo pipefail
+shopt -s extglob inherit_errexit
+
+ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+for part in report cache conda; do
+    # shellcheck source=/dev/null
+    source "$ROOT/deploy/lib/$part.sh"
+done
+
+# render FILE SUMMARY VALUES
+render() {
+    local file=$ROOT/deploy/kubernetes/$1 text
+    text=$(
+        cat <<-TEXT
+			# $2
+			# deploy/render-manifests.sh generates this file from deploy/helm. See docs/guide/kubernetes.md.
+			# In your copy, set the image and ROCKETMQ_TIMER_PROXY_NAMESRV. Create the token first:
+			#   kubectl create secret generic timer-proxy-tokens --from-literal="tokens=operators full \$(openssl rand -hex 16)"
+		TEXT
+        helm template timer-proxy "$ROOT/deploy/helm" \
+            --set "namesrv=rocketmq-namesrv:9876,tokens.existingSecret=timer-proxy-tokens,$3" | sed '/^# Source:/d; /^$/d'
+    )
+    if [[ $MODE == --check ]]; then
+        diff "$file" - <<<"$text" || fail "$1 differs from the chart: run deploy/render-manifests.sh"
+    else
+        printf '%s\n' "$text" >"$file"
+    fi
+}
+
+readonly MODE=$*
+[[ $MODE == @(|--check) ]] || fail "usage: deploy/render-manifests.sh [--check]"
+prepare_cache
+install_helm
+render journal.yml 'Two proxies with a journal, and no volume claims. Their pod names must be unique in the RocketMQ cluster.' \
+    persistence.enabled=false,journal.namespaced=false
+render tier.yml 'Two proxies with volume claims, and no journal.' \
+    journal.enabled=false,persistence.size=100Gi,resources.requests.memory=512Mi
