@@ -40,15 +40,17 @@ chapters() {
     local title pages links
     while IFS='|' read -r _ title pages; do
         links=$(grep -o "\\[[^]]*\\]([^)]*$2)" <<<"$pages" | sed 's/^\[\([a-z]\?\)/- [\u\1/') || continue
-        printf '\n#%s\n\n%s\n' "$title" "$links"
+        printf '\n#%s\n\n%s\n' "$title" "$(sed 's|](|](docs/|; s|docs/\.\./||' <<<"$links")"
     done < <(grep '^|' "$1")
 }
 
 summary() {
     echo '[Overview](README.md)'
     echo '[简体中文](README.zh-CN.md)'
-    chapters README.md .md
-    chapters README.zh-CN.md .zh-CN.md
+    echo '[Manual](docs/README.md)'
+    echo '[手册](docs/README.zh-CN.md)'
+    chapters docs/README.md .md
+    chapters docs/README.zh-CN.md .zh-CN.md
 }
 
 case $* in
@@ -65,10 +67,10 @@ scratch_dir SCRATCH
 cp docs/book/* "$SCRATCH"
 mkdir "$SCRATCH/src"
 # The pages and the files that they link to, in the repository's layout.
-cp -r --parents ./*.md docs/!(book) deploy/{container,haproxy,kubernetes,monitoring,systemd} \
+cp -r --parents ./*.md docs/!(book) deploy/{container,haproxy,helm/values.yaml,kubernetes,monitoring,systemd} \
     {protocol-fixtures,tests/clients}/README.md tests/clients/java/openapi "$SCRATCH/src"
 summary >"$SCRATCH/src/SUMMARY.md"
 MDBOOK_LOG=warn mdbook build --dest-dir "$OUT" "$SCRATCH"
 lychee --offline --include-fragments --no-progress --root-dir "$OUT" "$OUT/**/*.html" ||
-    fail "a link is broken, or its page is missing from the README's table"
+    fail "a link is broken, or its page is missing from docs/README.md"
 say "Open $OUT/index.html"

@@ -20,6 +20,8 @@ extract_examples() {
     done
     # The walkthrough and the interop tests run the first two pages. The third is generated from the help.
     rm -r "$WORK"/examples/{guide/production,reference/recipes,reference/cli}.md
+    # The kubernetes suite has these steps, with the addresses of its own cluster.
+    rm -r "$WORK/examples/guide/kubernetes.md"
     # The interop tests also run these recipes.
     grep -lE '^(void|class) ' "$WORK"/examples/guide/named-messages.md/* | xargs rm
     # CI runs this command.

@@ -36,6 +36,7 @@ fn both_readmes_have_the_same_links_and_commands() {
         items.into_iter().map(|item| item.replace(".zh-CN", "")).collect::<Vec<_>>()
     };
     assert_eq!(outline("README.zh-CN.md"), outline("README.md"));
+    assert_eq!(outline("docs/README.zh-CN.md"), outline("docs/README.md"));
 }
 
 /// The code, the levels of the headings, and the links.
@@ -141,6 +142,8 @@ fn guides_name_only_existing_flags() {
         "--retry",
         "--retry-delay",
         "--retry-connrefused",
+        "--set",
+        "--reuse-values",
     ];
     let reference = read("docs/reference/cli.md");
     let flags = |text: &str| -> Vec<String> {

@@ -182,7 +182,7 @@ pub(crate) fn sources(dir: &str) -> Vec<Source> {
 /// Names and contents of the documentation pages.
 pub(crate) fn documents() -> Vec<(String, String)> {
     let mut names = Vec::new();
-    for dir in ["", "docs/guide/", "docs/reference/", "docs/design/"] {
+    for dir in ["", "docs/", "docs/guide/", "docs/reference/", "docs/design/"] {
         let files = fs::read_dir(root().join(dir)).unwrap();
         names.extend(files.map(|entry| format!("{dir}{}", entry.unwrap().file_name().display())));
     }
