@@ -24,6 +24,7 @@ usage() {
 		  --out DIR      where the files go [default: the current directory]
 		  --binary FILE  pack this binary instead of building one
 		  --image        also build the container image $NAME, with docker or buildah
+		                 (IMAGE_BUILDER chooses one)
 		  --help         this text
 	TEXT
 }
@@ -62,7 +63,7 @@ main() {
     build_tarball
     build_deb
     build_rpm
-    [[ -z $image ]] || build_image "$SCRATCH"/out/*.deb
+    [[ -z $image ]] || build_image
     local file
     for file in "$SCRATCH"/out/*; do
         mv "$file" "$out/"
@@ -78,10 +79,11 @@ install_files() {
     install -D -m 0755 --strip "$1" "$binary"
     # In the repository's layout, so that their links work.
     install -D -m 0644 -t "$docs" "$ROOT"/{README,README.zh-CN,CHANGELOG,CONTRIBUTING}.md
-    install -D -m 0644 -t "$docs/docs" "$ROOT"/docs/*.png
+    install -D -m 0644 -t "$docs/docs" "$ROOT"/docs/*.{md,png}
     for dir in docs/{guide,reference,design} deploy/{container,haproxy,kubernetes,monitoring,systemd}; do
         install -D -m 0644 -t "$docs/$dir" "$ROOT/$dir"/*
     done
+    cp -rL "$ROOT/deploy/helm" "$docs/deploy/"
     # Minimal systems do not install share/doc.
     install -D -m 0644 -t "$share/$NAME/monitoring" "$ROOT"/deploy/monitoring/{prometheus.yml,alerts.yml,grafana.json}
     install -D -m 0644 "$ROOT/LICENSE" "$docs/copyright"
@@ -151,18 +153,40 @@ build_rpm() {
         fail "rpmbuild failed: $(tail -n 5 "$CACHE/logs/rpmbuild.log")"
 }
 
+# install_busybox ROOT: unpacks the package, because installing it could replace this machine's BusyBox.
+install_busybox() {
+    local dir=$SCRATCH/busybox applet
+    mkdir "$dir"
+    apt_refresh
+    quietly "$CACHE/logs/busybox.log" "Fetching BusyBox" env -C "$dir" apt-get download busybox-static || exit 1
+    dpkg-deb --extract "$dir"/*.deb "$dir"
+    install -D -t "$1/bin" "$dir/bin/busybox"
+    install -D -m 0644 -t "$1/usr/share/doc/busybox" "$dir/usr/share/doc/busybox-static/copyright"
+    for applet in $("$1/bin/busybox" --list | grep -vx busybox); do
+        ln -s busybox "$1/bin/$applet"
+    done
+}
+
 build_image() {
-    mkdir "$SCRATCH/image"
-    cp "$ROOT/deploy/container/Containerfile" "$SCRATCH/image/"
-    cp "$1" "$SCRATCH/image/$NAME.deb"
-    local -a builder=(docker build)
-    if ! docker info >/dev/null 2>&1; then
-        command -v buildah >/dev/null || fail "docker does not answer, and there is no buildah: one of them builds images"
-        # In its own form an image has no health check.
-        builder=(buildah build --format docker)
+    local root=$SCRATCH/image/root binary=$SCRATCH/usr/bin/$NAME docs=usr/share/doc/$NAME builder=${IMAGE_BUILDER:-}
+    local -a options=(--tag "$NAME" --tag "$NAME:${VERSION%+*}" --file "$ROOT/deploy/container/Containerfile")
+    install -D -t "$root/usr/bin" "$binary"
+    install -D -m 0644 -t "$root/$docs" "$SCRATCH/$docs/copyright"
+    if is_static "$binary"; then
+        cp -r "$SCRATCH/$docs/libraries" "$root/$docs/"
+    else
+        ldd "$binary" | grep -o '/[^ ]*' | xargs cp -L --parents -t "$root"
     fi
-    "${builder[@]}" --tag "$NAME" --file "$SCRATCH/image/Containerfile" "$SCRATCH/image"
-    say "Image: $NAME"
+    install_busybox "$root"
+    mkdir -p "$SCRATCH/image/data/$NAME" "$root/etc"
+    mkdir -m 1777 "$root/tmp"
+    printf '%s\n' root:x:0:0::/:/bin/sh "$NAME:x:65532:65532::/var/lib/$NAME:/bin/sh" >"$root/etc/passwd"
+    [[ -n $builder ]] || builder=$(docker info &>/dev/null && echo docker || echo buildah)
+    command -v "$builder" >/dev/null || fail "there is no $builder: start docker, or install buildah"
+    # The OCI format has no health check.
+    [[ $builder != buildah ]] || options+=(--format docker)
+    "$builder" build "${options[@]}" "$SCRATCH/image"
+    say "Image: $NAME:${VERSION%+*}"
 }
 
 main "$@"
