@@ -50,6 +50,7 @@ Before a release:
   fuzz                 No input crashes a parser; 10 min for each. Has its own --help.
   walkthrough*  5 min  The commands of docs/guide/production.md work as written. Takes a binary.
   examples*    10 min  So do the commands and code blocks of the other pages. Takes a binary.
+  kubernetes*   6 min  The Helm chart and the image survive an upgrade and a lost volume. Takes a binary.
   portable*            The release runs without libraries, with the system calls of Linux 3.10. Takes a
                        tarball, or builds one.
   openapi       1 min  A Java client that is generated from the OpenAPI document can cancel a message.
@@ -111,7 +112,7 @@ main() {
     local suite=${1:-} jobs=${ROCKETMQ_TIMER_PROXY_TEST_JOBS:-}
     case $suite in
         -h | --help) usage && exit ;;
-        conformance | examples | fuzz | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
+        conformance | examples | fuzz | kubernetes | lint | portable | soak | walkthrough) exec "$ROOT/tests/scripts/$suite.sh" "${@:2}" ;;
         --all | --rest | interop | openapi) (($# == 1)) || usage_error "$suite takes no arguments" ;;
         '' | alerts | operations | -*) ;;
         *) usage_error "there is no suite $suite" ;;

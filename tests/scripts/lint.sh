@@ -14,7 +14,7 @@ lint_scripts() {
     local linters dir
     linters=$(client_dir lint)
     say "Linting the shell scripts and the test programs"
-    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/{manual,walkthrough}/*
+    shellcheck .ci/run deploy/*.sh deploy/lib/!(install).sh tests/run.sh tests/scripts/{,lib/}*.sh tests/{kubernetes,manual,walkthrough}/*
     cc -fsyntax-only -Wall -Wextra -Werror tests/portable/*.c tests/combination/*/*.c
     rustfmt --check --edition 2024 tests/fuzz/main.rs
     cd "$ROOT/tests/clients"

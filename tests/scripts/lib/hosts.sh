@@ -5,7 +5,7 @@
 # shellcheck disable=SC2034 # the callers read it
 readonly NAME=rocketmq-timer-proxy RELEASE=4.9.7
 
-# prepare_packages [BINARY]: builds them in $WORK/packages, by default from a debug build.
+# prepare_packages [BINARY [OPTION...]]: builds them in $WORK/packages, by default from a debug build.
 prepare_packages() {
     local binary=${1:-}
     ((EUID == 0)) || fail "creating namespaces needs root"
@@ -22,7 +22,7 @@ prepare_packages() {
         binary=$WORK/binary
         take_binary "$binary" debug
     fi
-    "$ROOT/deploy/package.sh" --binary "$binary" --out "$WORK/packages"
+    "$ROOT/deploy/package.sh" --binary "$binary" --out "$WORK/packages" "${@:2}"
     # The upgrade installs the same files under a higher version.
     mkdir "$WORK/packages/new"
     dpkg-deb --raw-extract "$WORK"/packages/*.deb "$WORK/next"
@@ -44,7 +44,8 @@ is_isolated() {
 
 create_network() {
     ip link set lo up
-    ip link add lan type bridge
+    # Otherwise its MAC address changes when a host leaves.
+    ip link add lan address 02:00:00:00:00:01 type bridge
     ip address add 10.0.0.1/24 dev lan
     ip address add 10.0.0.2/24 dev lan
     ip link set lan up
