@@ -98,13 +98,11 @@ pub(crate) async fn run(
 ) -> anyhow::Result<ExitCode> {
     match command {
         TransferCommand::Export(filter) => export(proxy, filter).await,
-        TransferCommand::Import { file: Some(path), query } => {
+        TransferCommand::Import { file: Some(path), query } if path != "-" => {
             let file = File::open(path).with_context(|| path.display().to_string())?;
             import(proxy, file, &path.display().to_string(), query).await
         }
-        TransferCommand::Import { file: None, query } => {
-            import(proxy, stdin(), "stdin", query).await
-        }
+        TransferCommand::Import { query, .. } => import(proxy, stdin(), "stdin", query).await,
         TransferCommand::Evacuate { to, ids } => evacuate(proxy, to, *ids).await,
     }
 }

@@ -41,6 +41,17 @@ fn local_time_has_the_offset_of_each_date() {
 }
 
 #[test]
+fn import_reads_stdin_for_a_dash() {
+    let host = Host::new();
+    let _proxy = host.start();
+    host.expect("send --topic Orders --delay 1h", 0, "held");
+    let mut export = host.command("export").stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let import = host.command("import -").stdin(export.stdout.take().unwrap()).output().unwrap();
+    assert!(export.wait().unwrap().success());
+    assert!(text(&import.stderr).contains("1 already held"), "{import:?}");
+}
+
+#[test]
 fn an_export_in_utf16_is_read_unless_its_text_may_have_changed() {
     let host = Host::new();
     let _proxy = host.start();
