@@ -138,7 +138,7 @@ test_secrets() {
     helm install secure "$CHART" --set "$NAMESRV,persistence.enabled=false,acl.accessKey=timer-proxy,tls.peers=true" \
         --set={{tokens,tls}.existing,acl.{rules,account}}Secret=all --set=tls.{clients,admin}=required >/dev/null
     await_rollout secure
-    run secure-0 send --topic Orders --delay 1d --keys secured \
+    run secure-0 send --tls --topic Orders --delay 1d --keys secured \
         --access-key timer-proxy --secret-key-file "/etc/$NAME/account/secretKey"
     run secure-0 cancel --topic Orders secured
     run secure-1 check
