@@ -28,7 +28,7 @@ impl AnnouncedCancels {
         *self = Self { earlier: self.latest, latest: count };
     }
 
-    /// Subtracts the cancels that the writer has taken. It waits once for each round.
+    /// Subtracts the cancels that the writer has taken. The writer waits once per round.
     pub(super) fn remove(&mut self, taken: usize) {
         if taken > 0 {
             let rest = (self.earlier + self.latest).saturating_sub(taken);

@@ -236,7 +236,7 @@ impl<'a> Deployment<'a> {
                 (clock.monotonic() < time).then(|| self.due_ms(first_number + id))
             })?;
         // A replace is rejected while its lookup is slow, which only lowers the rate.
-        if self.has_names && traffic != Traffic::Keyed {
+        if self.has_names && traffic != Traffic::Keyed && ledger.accepted_count() > 0 {
             self.cancelled += ledger.accepted_count() + ledger.rejected_count();
         } else {
             self.check_accepted(&ledger, "delayed")?;
