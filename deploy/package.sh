@@ -181,6 +181,10 @@ build_image() {
     mkdir -p "$SCRATCH/image/data/$NAME" "$root/etc"
     mkdir -m 1777 "$root/tmp"
     printf '%s\n' root:x:0:0::/:/bin/sh "$NAME:x:65532:65532::/var/lib/$NAME:/bin/sh" >"$root/etc/passwd"
+    printf '%s\n' root:x:0: "$NAME:x:65532:" >"$root/etc/group"
+    # For --local-time.
+    [[ -d /usr/share/zoneinfo ]] || apt_install tzdata
+    cp -a /usr/share/zoneinfo "$root/usr/share/"
     [[ -n $builder ]] || builder=$(docker info &>/dev/null && echo docker || echo buildah)
     command -v "$builder" >/dev/null || fail "there is no $builder: start docker, or install buildah"
     # The OCI format has no health check.

@@ -6,7 +6,7 @@ replicas: 2
 image:
   # deploy/package.sh --image builds it. Prefix it with your registry.
   repository: rocketmq-timer-proxy
-  # The default is the chart's appVersion.
+  # The default is the chart's appVersion. Give each build its own tag, because nodes cache images.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -49,6 +49,8 @@ tls:
 
 # Further flags of `serve`, without their dashes, such as `max-delay: 730d`. They take precedence.
 settings: {}
+# Other variables, such as RUST_LOG or TZ.
+env: {}
 
 monitoring:
   # These two need the Prometheus Operator.

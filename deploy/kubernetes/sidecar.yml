@@ -81,6 +81,7 @@ spec:
             - name: NAMESRV_ADDR
               value: 127.0.0.1:9877
           securityContext:
+            runAsUser: 65532
             runAsNonRoot: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

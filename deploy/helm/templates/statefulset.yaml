@@ -68,6 +68,10 @@ spec:
             - name: ROCKETMQ_TIMER_PROXY_{{ $flag | upper | replace "-" "_" }}
               value: {{ quote $value }}
             {{- end }}
+            {{- range $name, $value := .Values.env }}
+            - name: {{ quote $name }}
+              value: {{ quote $value }}
+            {{- end }}
           ports:
             - name: namesrv
               containerPort: 9877
