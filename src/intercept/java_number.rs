@@ -29,8 +29,9 @@ pub(super) fn parse_long(text: &[u8]) -> ParsedLong {
     }
     let sign = if text.starts_with('-') { -1 } else { 1 };
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    let append = |sum: i128, c| Some(sum.saturating_mul(10).saturating_add(sign * digit(c)?));
-    match digits.chars().try_fold(0, append).filter(|_| !digits.is_empty()).map(i64::try_from) {
+    let append = |sum: u64, c| Some(sum.saturating_mul(10).saturating_add(digit(c)?));
+    let magnitude = digits.chars().try_fold(0, append).filter(|_| !digits.is_empty());
+    match magnitude.map(|it| i64::try_from(sign * i128::from(it))) {
         Some(Ok(number)) => ParsedLong::Valid(number),
         Some(Err(_)) if sign < 0 => ParsedLong::TooSmall,
         Some(Err(_)) => ParsedLong::TooLarge,
@@ -47,12 +48,13 @@ pub(super) fn parse_int(text: &[u8]) -> Option<i32> {
 }
 
 /// `Character.digit(c, 10)` of one UTF-16 unit.
-fn digit(c: char) -> Option<i128> {
-    let unit = u16::try_from(u32::from(c)).ok()?;
-    let after = ZEROS.partition_point(|zero| *zero <= unit);
-    let zero = ZEROS.get(after.checked_sub(1)?)?;
-    let value = unit - zero;
-    (value < 10).then_some(value.into())
+fn digit(c: char) -> Option<u64> {
+    if c.is_ascii_digit() {
+        return Some(u64::from(c) - u64::from('0'));
+    }
+    let unit = u16::try_from(c).ok()?;
+    let zero = ZEROS[..ZEROS.partition_point(|zero| *zero <= unit)].last()?;
+    Some(u64::from(unit - zero)).filter(|value| *value < 10)
 }
 
 /// The zero digit of each script below U+10000, according to `Character.digit` in Java 17. The next
