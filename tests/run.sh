@@ -20,7 +20,7 @@ readonly MAIN_PATHS=(
     order::sends_with order::sharding_key transactions::message_reused java_4_9_7
 )
 # The tests of the suite that the default run leaves out. They take a quarter of its time.
-readonly SLOW_SUITE_TESTS=(bench:: damage::no_damaged_file)
+readonly SLOW_SUITE_TESTS=(bench:: damage::no_damaged_file a_request_that_reaches_its_limit)
 # The combination tests that load the machine or start a JVM or a browser. The others mostly wait.
 readonly HEAVY_COMBINATIONS=(seeded:: random:: stock:: released:: console:: during_load:: fills_the_body)
 
