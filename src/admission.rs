@@ -313,8 +313,7 @@ impl Admission {
 
     /// A broker shows a half message in its light message queues (LMQ) as soon as it stores it.
     fn check_light_queues(&self, half: &Command, config: &BrokerConfig) -> Result<(), Rejection> {
-        let send = Send::of(&half.header);
-        let queues = send.and_then(|it| it.properties().get(name::INNER_MULTI_DISPATCH));
+        let queues = half.header.properties().get(name::INNER_MULTI_DISPATCH);
         if queues.is_none_or(|names| names.trim_ascii().is_empty())
             || config.store.is_some_and(|store| !store.has_light_queues)
         {

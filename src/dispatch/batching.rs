@@ -125,8 +125,7 @@ pub(super) fn share_a_key(groups: &VecDeque<SendGroup>) -> bool {
 }
 
 fn key_hashes(header: &Header) -> Vec<u64> {
-    let keys = Send::of(header).and_then(|send| send.properties().get(name::KEYS));
-    split_keys(keys.unwrap_or_default()).map(xxh3_64).collect()
+    split_keys(header.properties().get(name::KEYS).unwrap_or_default()).map(xxh3_64).collect()
 }
 
 /// Reads the batch entry fields. Returns `None` if the message requires a plain send.
@@ -275,9 +274,9 @@ impl SendGroup {
 /// single message, and adds the entry's own born timestamp if given. The result ends with a
 /// separator, because brokers before 4.9.3 append properties without one.
 fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Vec<u8> {
-    let sent = header.ext.get(SendField::Properties.key(header.code)).map_or(&[][..], |text| text);
+    let sent = header.properties();
     let removed = if target.kind.has(Capability::RemovesWait) { &[name::WAIT][..] } else { &[] };
-    let mut out = Properties::new(sent).without(removed);
+    let mut out = sent.without(removed);
     if out.last().is_some_and(|last| *last != PROPERTY_END) {
         out.push(PROPERTY_END);
     }
@@ -286,7 +285,7 @@ fn properties(header: &Header, born_ms: Option<i64>, target: &BatchTarget) -> Ve
     };
     // A message that was received from a batch and sent again keeps the property that it has.
     if let Some(born_ms) = born_ms
-        && Properties::new(sent).get(name::BORN_TIMESTAMP).is_none()
+        && sent.get(name::BORN_TIMESTAMP).is_none()
     {
         add(name::BORN_TIMESTAMP, &born_ms.to_string());
     }

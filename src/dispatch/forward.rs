@@ -49,32 +49,16 @@ pub(super) fn batchable_send(
     // A redirect that keeps the queue id also keeps the sender's signature valid.
     let queue = queue.filter(|queue| Send::of(&header).is_none_or(|it| it.queue_id() != *queue));
     let mut send = Command { serialize: SerializeType::Json, header, body: held.hold.body.clone() };
-    let Hold { due_ms, accepted_ms, .. } = held.hold;
-    let [level, seconds, millis, start, deliver, reported] = properties(&send.header).find([
-        name::DELAY,
-        name::TIMER_DELAY_SEC,
-        name::TIMER_DELAY_MS,
-        name::START_DELIVER_TIME,
-        name::TIMER_DELIVER_MS,
-        name::DUE_TIMESTAMP,
-    ]);
-    let [start, deliver, reported] = [start, deliver, reported]
-        .map(|time| std::str::from_utf8(time?).ok()?.parse::<EpochMs>().ok());
     let has = |capability| version.is_some_and(|it| BrokerKind::of_version(it).has(capability));
     let ignores_timers = has(Capability::IgnoresTimers);
-    let timer = deliver.filter(|_| version.is_some() && !ignores_timers);
-    let is_retry = Send::of(&send.header).is_some_and(|it| it.is_held_retry());
-    // After a reschedule, or beside another delay property, this time can still be ahead. A
-    // broker's own retry does not have it.
-    let can_keep_timer =
-        !is_retry && has(Capability::HonorsTimerOutMs) && timer.is_some_and(|time| time <= due_ms);
+    let delays = DelayProperties::of(&send.header, held.hold.due_ms);
     // Earlier releases held such messages for any 4.x build. Editing one would invalidate the
     // sender's signature and make it undeliverable.
     let was_held_for_4x = signer == Signer::SenderVerbatim
         && version.is_some_and(|it| BrokerKind::of_version(it).predates_5x());
-    let has_live_delay = seconds.or(millis).is_some() && !ignores_timers && !was_held_for_4x;
+    let has_live_delay = delays.has_relative && !ignores_timers && !was_held_for_4x;
     // A live timer is tolerated in the fallback: the message is late, but would otherwise be stuck.
-    let would_delay_again = level.is_some() || has_live_delay;
+    let would_delay_again = delays.has_level || has_live_delay;
     let is_signed = send.header.ext.get(SIGNATURE).is_some();
     let has_schedule = held.hold.has_schedule();
     let can_send_verbatim = is_signed && !would_delay_again && !has_schedule && queue.is_none();
@@ -83,37 +67,33 @@ pub(super) fn batchable_send(
     }
     let original = can_send_verbatim.then(|| Box::new(send.clone()));
 
-    let mut removed = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
-    removed.extend(timer.filter(|_| !can_keep_timer).map(|_| name::TIMER_DELIVER_MS));
-    // A consumer may forward the message with its properties.
-    for (name, time) in [(name::START_DELIVER_TIME, start), (name::TIMER_DELIVER_MS, deliver)] {
-        removed.extend(time.filter(|time| *time > due_ms).map(|_| name));
+    let has_live_timer = delays.deliver_ms.is_some() && version.is_some() && !ignores_timers;
+    let mut keeps_timer = false;
+    if Send::of(&send.header).is_some_and(|it| it.is_held_retry()) {
+        // Like a broker's own retry, it keeps the due timestamp of the message that it repeats.
+        remove(&mut send.header, &delays.obsolete(has_live_timer));
+    } else {
+        // After a reschedule, or beside another delay property, the timer can still be ahead.
+        keeps_timer = has_live_timer
+            && has(Capability::HonorsTimerOutMs)
+            && delays.deliver_ms <= Some(delays.due_ms);
+        delays.replace(&mut send.header, held.hold.accepted_ms, has_live_timer && !keeps_timer);
     }
-    // A message that was due on arrival already says when it was due, if it ever had a delay.
-    // A later time is wrong, as after a reschedule to the time of its arrival.
-    // A retry keeps the due time of the message that it repeats.
-    let was_delayed = !is_retry && (due_ms != accepted_ms || reported > Some(due_ms));
-    removed.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
-    let has_other_time = start.or(deliver).is_some() && ![start, deliver].contains(&Some(due_ms));
-    if !is_retry {
-        remove(&mut send.header, &removed, due_ms, was_delayed && has_other_time);
-    }
-    if is_retry || has_schedule {
-        let names = if is_retry { &removed[..] } else { &name::SCHEDULE };
-        let without = properties(&send.header).without(names);
-        send.header.ext.set(SendField::Properties.key(send.header.code).into(), without.into());
+    if has_schedule {
+        remove(&mut send.header, &name::SCHEDULE);
     }
     if let Some(queue) = queue {
-        let key = SendField::QueueId.key(send.header.code).as_bytes();
-        send.header.ext.set(Bytes::from_static(key), queue.to_string().into());
+        send.header.set_field(SendField::QueueId, queue.to_string());
     }
     let grant = signer.grant();
     if grant.is_some() {
         remove_credentials(&mut send.header);
     }
     if version.is_some() && send.header.ext.get(SIGNATURE).is_none() {
-        if can_keep_timer {
-            add_timer_out_ms(&mut send.header, due_ms);
+        if keeps_timer {
+            // A 5.x broker's own timer marks a message so. Otherwise the broker would reject it
+            // under `timerWheelEnable=false`, or delay it again if its clock is behind.
+            set_property(&mut send.header, name::TIMER_OUT_MS, &delays.due_ms.to_string());
         }
         if !has(Capability::DefaultsHeaderFlags) {
             add_missing_flags(&mut send.header);
@@ -123,13 +103,57 @@ pub(super) fn batchable_send(
     Ok((send, Credentials { grant, fallback }))
 }
 
-/// Marks a message as a 5.x broker's own timer does. Otherwise the broker would reject it under
-/// `timerWheelEnable=false`, or delay it again if its clock is behind.
-fn add_timer_out_ms(header: &mut Header, due_ms: EpochMs) {
-    let without = properties(header).without(&[name::TIMER_OUT_MS]);
-    let marked =
-        Properties::new(&without).with_entries(&[(name::TIMER_OUT_MS, &due_ms.to_string())]);
-    header.ext.set(SendField::Properties.key(header.code).into(), marked.into());
+/// The delay properties of a held send, and its actual due time.
+struct DelayProperties {
+    due_ms: EpochMs,
+    has_level: bool,
+    has_relative: bool,
+    start_ms: Option<EpochMs>,
+    deliver_ms: Option<EpochMs>,
+    /// The due timestamp of an earlier delivery.
+    reported_ms: Option<EpochMs>,
+}
+
+impl DelayProperties {
+    fn of(header: &Header, due_ms: EpochMs) -> Self {
+        let [level, seconds, millis, times @ ..] = header.properties().find([
+            name::DELAY,
+            name::TIMER_DELAY_SEC,
+            name::TIMER_DELAY_MS,
+            name::START_DELIVER_TIME,
+            name::TIMER_DELIVER_MS,
+            name::DUE_TIMESTAMP,
+        ]);
+        let [start_ms, deliver_ms, reported_ms] =
+            times.map(|time| std::str::from_utf8(time?).ok()?.parse().ok());
+        let (has_level, has_relative) = (level.is_some(), seconds.or(millis).is_some());
+        Self { due_ms, has_level, has_relative, start_ms, deliver_ms, reported_ms }
+    }
+
+    /// Those that would delay the message again, here or when a consumer forwards it.
+    fn obsolete(&self, drops_timer: bool) -> Vec<&'static str> {
+        let is_ahead = |time| time > Some(self.due_ms);
+        let mut names = vec![name::TIMER_DELAY_SEC, name::TIMER_DELAY_MS];
+        names.extend(is_ahead(self.start_ms).then_some(name::START_DELIVER_TIME));
+        names.extend((drops_timer || is_ahead(self.deliver_ms)).then_some(name::TIMER_DELIVER_MS));
+        names
+    }
+
+    /// Replaces the obsolete properties with a due timestamp.
+    fn replace(&self, header: &mut Header, accepted_ms: EpochMs, drops_timer: bool) {
+        // A message that was due on arrival already says when it was due, if it ever had a delay.
+        // A later time is wrong, as after a reschedule to the time of its arrival.
+        let was_delayed = self.due_ms != accepted_ms || self.reported_ms > Some(self.due_ms);
+        let mut obsolete = self.obsolete(drops_timer);
+        obsolete.extend(was_delayed.then_some(name::DUE_TIMESTAMP));
+        let times = [self.start_ms, self.deliver_ms];
+        let has_other_time = times != [None; 2] && !times.contains(&Some(self.due_ms));
+        if remove(header, &obsolete)
+            || (was_delayed && has_other_time && header.properties().len() <= MAX_BYTES_BEFORE_DUE)
+        {
+            set_property(header, name::DUE_TIMESTAMP, &self.due_ms.to_string());
+        }
+    }
 }
 
 fn add_missing_flags(header: &mut Header) {
@@ -150,7 +174,9 @@ pub(super) fn depends_on_version(held: &Held) -> bool {
 
 /// Converts a result of [`batchable_send`] into a plain send by removing the delay level.
 pub(super) fn into_plain(mut send: Command, due_ms: EpochMs) -> Command {
-    remove(&mut send.header, &[name::DELAY], due_ms, false);
+    if remove(&mut send.header, &[name::DELAY]) {
+        set_property(&mut send.header, name::DUE_TIMESTAMP, &due_ms.to_string());
+    }
     send
 }
 
@@ -173,21 +199,19 @@ pub(super) fn forbid_topic_creation(header: &mut Header) {
     header.ext.set(key.into(), Bytes::new());
 }
 
-fn properties(header: &Header) -> Properties<'_> {
-    Properties::new(header.ext.get(SendField::Properties.key(header.code)).map_or(&[], |text| text))
+/// Returns whether the send had any of these properties.
+fn remove(header: &mut Header, names: &[&str]) -> bool {
+    let without = header.properties().without(names);
+    let had_any = without.len() != header.properties().len();
+    if had_any {
+        header.set_field(SendField::Properties, without);
+    }
+    had_any
 }
 
-/// Removes these properties. Adds the due time if any was there, or if `always_add_due` is set.
-fn remove(header: &mut Header, names: &[&str], due_ms: EpochMs, always_add_due: bool) {
-    let before = properties(header);
-    let without = before.without(names);
-    if without.len() != before.len() || (always_add_due && before.len() <= MAX_BYTES_BEFORE_DUE) {
-        // An existing due timestamp is from an earlier delivery.
-        let without = Properties::new(&without).without(&[name::DUE_TIMESTAMP]);
-        let with =
-            Properties::new(&without).with_entries(&[(name::DUE_TIMESTAMP, &due_ms.to_string())]);
-        header.ext.set(SendField::Properties.key(header.code).into(), with.into());
-    }
+fn set_property(header: &mut Header, name: &str, value: &str) {
+    remove(header, &[name]);
+    header.set_field(SendField::Properties, header.properties().with_entries(&[(name, value)]));
 }
 
 #[cfg(test)]

@@ -69,9 +69,7 @@ pub(crate) fn signed_record(
     ordered: bool,
 ) -> Hold {
     let view = Send::of(&send.header);
-    let properties = view.map(|view| view.properties());
-    let names = [name::UNIQ_KEY, name::KEYS];
-    let [unique_key, keys] = properties.map_or([None; 2], |properties| properties.find(names));
+    let [unique_key, keys] = send.header.properties().find([name::UNIQ_KEY, name::KEYS]);
     let sanitize = |value: Option<&[u8]>| value.map_or_else(Bytes::new, without_marks);
     let mut unique_key = sanitize(unique_key);
     // Otherwise a cancel by the original's unique key would match its retries.

@@ -61,11 +61,8 @@ impl<'a> SendBack<'a> {
         let retries = message.reconsume_times.saturating_add(1);
         // A 4.x broker turns a send into a dead letter if its count has reached its limit.
         let limit = retries.saturating_add(1);
-        for (field, value) in
-            [(SendField::ReconsumeTimes, retries), (SendField::MaxReconsumeTimes, limit)]
-        {
-            send.header.ext.set(field.key(send.header.code).into(), value.to_string().into());
-        }
+        send.header.set_field(SendField::ReconsumeTimes, retries.to_string());
+        send.header.set_field(SendField::MaxReconsumeTimes, limit.to_string());
         send.header.ext.set(HELD_RETRY.into(), "true".into());
         send
     }

@@ -193,6 +193,18 @@ impl<'a> Send<'a> {
     }
 }
 
+impl Header {
+    /// The properties of a send; empty for any other command.
+    pub(crate) fn properties(&self) -> Properties<'_> {
+        Send::of(self).map_or(Properties::new(&[]), |send| send.properties())
+    }
+
+    /// Sets a field of a send.
+    pub(crate) fn set_field(&mut self, field: SendField, value: impl Into<Bytes>) {
+        self.ext.set(field.key(self.code).into(), value.into());
+    }
+}
+
 /// The fields that a broker includes in every send response, successful or not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamp {

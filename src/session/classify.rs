@@ -151,10 +151,8 @@ impl RequestContext {
                 }
                 return Ok(RequestClass::Admit(match is_half(send) {
                     true => {
-                        let schedule = Send::of(&send.header)
-                            .map(|it| Schedule::of_transaction(it.properties()));
-                        let named =
-                            self.begin_named(send, schedule.unwrap_or_default().naming.iter())?;
+                        let schedule = Schedule::of_transaction(send.header.properties());
+                        let named = self.begin_named(send, schedule.naming.iter())?;
                         Intent::Prepare { due_ms, kind, named, stamp: None }
                     }
                     false => {

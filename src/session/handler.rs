@@ -334,10 +334,7 @@ impl RequestContext {
         let namings: Vec<Naming> = match intent {
             Intent::Hold(messages) if messages.has_recalls() => return Ok(()),
             Intent::Hold(messages) => messages.namings().cloned().collect(),
-            _ => Vec::from_iter(
-                SendView::of(&request.header)
-                    .and_then(|it| Schedule::of_transaction(it.properties()).naming),
-            ),
+            _ => Vec::from_iter(Schedule::of_transaction(request.header.properties()).naming),
         };
         if namings.iter().any(|it| it.mode == NameMode::Cancel) {
             return Ok(());

@@ -198,12 +198,11 @@ impl ExportRecord {
     }
 
     pub(crate) fn set(&mut self, field: SendField, value: impl Into<Bytes>) {
-        let header = &mut self.send.header;
-        header.ext.set(field.key(header.code).into(), value.into());
+        self.send.header.set_field(field, value);
     }
 
     pub(crate) fn properties(&self) -> Properties<'_> {
-        Send::of(&self.send.header).map_or(Properties::new(&[]), |send| send.properties())
+        self.send.header.properties()
     }
 
     /// Replaces all properties.
