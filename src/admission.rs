@@ -31,7 +31,7 @@ use crate::intercept::decide::is_system_topic;
 use crate::intercept::signature_status::SignatureStatus;
 use crate::intercept::validate::StoredSize;
 use crate::metrics::why;
-use crate::remoting::code::request::{CONSUMER_SEND_MSG_BACK, QUERY_MESSAGE};
+use crate::remoting::code::request::QUERY_MESSAGE;
 use crate::remoting::code::response::{MESSAGE_ILLEGAL, SYSTEM_ERROR};
 use crate::remoting::command::Command;
 use crate::remoting::properties::name;
@@ -60,7 +60,7 @@ pub(crate) enum HoldScope {
 /// What a request asks the proxy to do.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum AdmissionAction<'a> {
-    /// Hold a single send, the members of a batch, or the retry that a send-back asks for.
+    /// Hold a single send or the members of a batch.
     Hold {
         /// The first message, as a single send. All have the same topic and queue.
         first: &'a Command,
@@ -68,6 +68,8 @@ pub(crate) enum AdmissionAction<'a> {
         /// Whether the request also cancels or replaces other messages.
         cancels: bool,
     },
+    /// Hold `send`, the retry that a send-back asks for.
+    Retry { send: &'a Command, size: StoredSize },
     /// Wait for the broker's level table, on behalf of a send that is admitted again afterward.
     ReadLevels,
     /// Forward a half message that will be held when it is committed.
@@ -141,6 +143,7 @@ impl Admission {
             // ACL 1.0 requires no topic permission for these either.
             AdmissionAction::Read | AdmissionAction::Commit => AccessRight::Connect,
             AdmissionAction::Hold { .. }
+            | AdmissionAction::Retry { .. }
             | AdmissionAction::ReadLevels
             | AdmissionAction::Prepare
             | AdmissionAction::Cancel => AccessRight::Topic,
@@ -159,8 +162,8 @@ impl Admission {
         let config_state = state.config.get().await;
         let config =
             config_state.value().ok_or_else(|| Rejection::acl_unknown(&self.broker.name))?;
-        let right = match request.header.code {
-            CONSUMER_SEND_MSG_BACK => self.send_back_right(config)?,
+        let right = match action {
+            AdmissionAction::Retry { .. } => self.send_back_right(config)?,
             _ => right,
         };
         let signer = self.choose_signer(request, action, right, config)?;
@@ -177,7 +180,9 @@ impl Admission {
             self.check_transactions(config.kind)?;
             self.check_light_queues(request, config)?;
         }
-        if let AdmissionAction::Hold { first, largest, .. } = action {
+        if let AdmissionAction::Hold { first, largest, .. }
+        | AdmissionAction::Retry { send: first, size: largest } = action
+        {
             self.check_signature(state, request, config).await?;
             let config = self.check_limits(state, first, largest, config).await?;
             let routable = async {
@@ -280,7 +285,7 @@ impl Admission {
             return Ok(Signer::Sender);
         }
         let send = match action {
-            AdmissionAction::Hold { first, .. } if !is_send(request) => first,
+            AdmissionAction::Retry { send, .. } => send,
             _ => request,
         };
         SigningFacts {

@@ -23,17 +23,17 @@ const REMOVED: [&str; 7] = [
 
 /// A send-back that leaves the delay to the broker.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct SendBack<'a> {
-    pub(crate) group: &'a str,
+pub(crate) struct SendBack {
+    pub(crate) group: String,
     /// The message's offset in the commit log.
     pub(crate) offset: i64,
     /// `None` if only the broker knows the limit.
     pub(crate) max_retries: Option<i32>,
 }
 
-impl<'a> SendBack<'a> {
+impl SendBack {
     /// `None` for other requests, and if the consumer asks for a level or for a dead letter.
-    pub(crate) fn of(request: &'a Command) -> Option<Self> {
+    pub(crate) fn of(request: &Command) -> Option<Self> {
         let header = &request.header;
         if header.code != CONSUMER_SEND_MSG_BACK {
             return None;
@@ -42,7 +42,7 @@ impl<'a> SendBack<'a> {
         let ParsedLong::Valid(offset) = java_number::parse_long(header.ext.get("offset")?) else {
             return None;
         };
-        let group = std::str::from_utf8(header.ext.get("group")?).ok()?;
+        let group = std::str::from_utf8(header.ext.get("group")?).ok()?.to_owned();
         let max_retries =
             int("maxReconsumeTimes").filter(|_| header.version >= FIRST_VERSION_WITH_LIMIT);
         (int("delayLevel")? == 0).then_some(Self { group, offset, max_retries })
@@ -57,7 +57,7 @@ impl<'a> SendBack<'a> {
         added.extend([(name::REAL_TOPIC, &*topic), (name::REAL_QID, "0")]);
         let kept = message.properties().without(&[&REMOVED[..], &name::SCHEDULE].concat());
         let properties = Properties::new(&kept).with_entries(&added);
-        let mut send = message.to_send(self.group, (&topic, 0), properties);
+        let mut send = message.to_send(&self.group, (&topic, 0), properties);
         let retries = message.reconsume_times.saturating_add(1);
         // A 4.x broker turns a send into a dead letter if its count has reached its limit.
         let limit = retries.saturating_add(1);

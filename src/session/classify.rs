@@ -12,6 +12,7 @@ use crate::intercept::decide::{
 use crate::intercept::hold::lane;
 use crate::intercept::order::is_ordered;
 use crate::intercept::schedule::Schedule;
+use crate::intercept::send_back::SendBack;
 use crate::intercept::validate;
 use crate::metrics::{Why, why};
 use crate::names::NamedSend;
@@ -57,7 +58,7 @@ pub(super) enum RequestClass {
     /// Forwarded, so the broker checks it.
     ConsumerList,
     /// Admitted later, once its message has been fetched.
-    SendBack,
+    SendBack(SendBack),
 }
 
 impl RequestContext {
@@ -96,11 +97,11 @@ impl RequestContext {
                 return Ok(RequestClass::EndTransaction);
             } else if request.header.code == GET_CONSUMER_LIST_BY_GROUP && requests.has_peers() {
                 return Ok(RequestClass::ConsumerList);
-            } else if requests.has_retry_delays(request)
+            } else if let Some(send_back) = requests.delayed_send_back(request)
                 && broker.id == 0
                 && !self.admission.is_observe_mode()
             {
-                return Ok(RequestClass::SendBack);
+                return Ok(RequestClass::SendBack(send_back));
             }
         }
         self.classify_send(request, scope, arrival)

@@ -64,9 +64,9 @@ impl RequestContext {
                 });
                 return None;
             }
-            Ok(RequestClass::SendBack) => {
+            Ok(RequestClass::SendBack(send_back)) => {
                 self.respond_later(request, reservation, |requests, request, origin| async move {
-                    (requests.send_back(request, &origin).await, None)
+                    (requests.send_back(request, send_back, &origin).await, None)
                 });
                 return None;
             }

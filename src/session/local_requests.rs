@@ -190,21 +190,21 @@ impl LocalRequests {
     /// Fails if the topic has reached its `--max-pending`. Concurrent requests can exceed it.
     pub(crate) fn check_quota(&self, topic: &[u8]) -> Result<(), Rejection> {
         let LocalRequestParts { max_pending, store, journal, .. } = &self.parts;
-        let is_reached = |limit: &u64| store.pending_of(topic) >= *limit;
-        let taken_over = || journal.as_ref().map_or(0, |it| it.journals_taken_over());
-        // Only a topic that has used this proxy's own share needs the count of journals.
-        let limit = max_pending.limit(topic, 0).filter(is_reached);
-        match limit.and_then(|_| max_pending.limit(topic, taken_over())).filter(is_reached) {
-            Some(limit) => {
-                let remark = format!(
-                    "topic {} has reached its quota of {limit} pending messages (--max-pending); \
-                     nothing was stored",
-                    topic.escape_ascii()
-                );
-                Err(Rejection::new(response::SYSTEM_BUSY, why::QUOTA, remark))
-            }
-            None => Ok(()),
+        let Some(mut limit) = max_pending.limit(topic, 0) else { return Ok(()) };
+        let pending = store.pending_of(topic);
+        // Counting the journals is slow, and matters only beyond this proxy's own share.
+        if let Some(journal) = journal.as_ref().filter(|_| pending >= limit) {
+            limit = limit.saturating_mul(1 + journal.journals_taken_over());
         }
+        if pending < limit {
+            return Ok(());
+        }
+        let remark = format!(
+            "topic {} has reached its quota of {limit} pending messages (--max-pending); \
+             nothing was stored",
+            topic.escape_ascii()
+        );
+        Err(Rejection::new(response::SYSTEM_BUSY, why::QUOTA, remark))
     }
 
     /// The response to a lookup, and a permit to keep until it is written.

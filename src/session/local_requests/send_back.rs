@@ -40,18 +40,19 @@ struct AdmittedRetry {
 }
 
 impl LocalRequests {
-    /// Whether the request is a send-back to which `--retry-delays` applies.
-    pub(crate) fn has_retry_delays(&self, request: &Command) -> bool {
-        SendBack::of(request)
-            .is_some_and(|it| self.parts.retry_delays.of(it.group.as_bytes()).is_some())
+    /// `None` unless the request is a send-back to which `--retry-delays` applies.
+    pub(crate) fn delayed_send_back(&self, request: &Command) -> Option<SendBack> {
+        SendBack::of(request).filter(|it| self.parts.retry_delays.of(it.group.as_bytes()).is_some())
     }
 
     pub(crate) async fn send_back(
         &self,
         request: Command,
+        send_back: SendBack,
         origin: &RequestOrigin,
     ) -> Option<Command> {
-        let admitted = timeout(ADMISSION_TIMEOUT.get(), self.admit_retry(&request, origin)).await;
+        let admit = self.admit_retry(&request, &send_back, origin);
+        let admitted = timeout(ADMISSION_TIMEOUT.get(), admit).await;
         let timed_out = |_| Err(Rejection::unavailable("the broker or the journal is slow"));
         let held = match admitted.unwrap_or_else(timed_out) {
             Ok(Some(retry)) => self.hold_retry(retry, &origin.admission).await,
@@ -65,11 +66,9 @@ impl LocalRequests {
         if why != why::LEFT_ALONE
             && let Some(unlogged) = self.log.may_log("retry", self.parts.clock.monotonic())
         {
-            let (client, group) =
-                (&origin.admission.client, SendBack::of(&request).map(|it| it.group));
             tracing::warn!(
-                client,
-                group,
+                client = origin.admission.client,
+                group = send_back.group,
                 cause = remark,
                 unlogged,
                 "a retry gets the broker's delay"
@@ -82,9 +81,9 @@ impl LocalRequests {
     async fn admit_retry(
         &self,
         request: &Command,
+        send_back: &SendBack,
         origin: &RequestOrigin,
     ) -> Result<Option<AdmittedRetry>, Rejection> {
-        let Some(send_back) = SendBack::of(request) else { return Ok(None) };
         let Some(schedule) = self.parts.retry_delays.of(send_back.group.as_bytes()) else {
             return Ok(None);
         };
@@ -107,7 +106,7 @@ impl LocalRequests {
         }
         let size = validate::check(&send, &admission.broker.cluster);
         let size = size.map_err(|fault| illegal(why::ILLEGAL, &fault))?;
-        let action = AdmissionAction::Hold { first: &send, largest: size, cancels: false };
+        let action = AdmissionAction::Retry { send: &send, size };
         let signer = admission.admit(request, action).await?.signer;
         self.check_quota(topic_of(&send))?;
         if let Some(journal) = &self.parts.journal {
