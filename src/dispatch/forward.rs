@@ -13,10 +13,10 @@ use crate::clock::EpochMs;
 use crate::remoting::command::Command;
 use crate::remoting::frame::SerializeType;
 use crate::remoting::header::{Header, VERSION_4_9_7};
-use crate::remoting::properties::{Properties, name};
+use crate::remoting::properties::name;
 use crate::remoting::send::{SIGNATURE, Send, SendField};
 use crate::remoting::stored::StoredError;
-use crate::store::{Held, Hold};
+use crate::store::Held;
 use crate::upstream::capabilities::{BrokerKind, Capability};
 
 /// With longer properties, an added due time could exceed the broker's limit of 32,767 bytes.
@@ -218,7 +218,7 @@ fn set_property(header: &mut Header, name: &str, value: &str) {
 mod tests {
     use super::*;
     use crate::remoting::stored;
-    use crate::store::{LaneKey, TimerId};
+    use crate::store::{Hold, LaneKey, TimerId};
 
     fn held(code: i32, ext: &[(&str, &str)]) -> Held {
         let mut header = Header {
