@@ -3,14 +3,17 @@
 //! If admission needs only cached data, all of this happens inside the read loop. Otherwise the
 //! request continues in its own task, and the connection keeps relaying.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+
+use futures_util::FutureExt;
 
 use super::classify::{Intent, RequestClass};
 use super::context::{LocalResponse, RequestContext};
 use super::late_sends::SendTime;
+use super::local_requests::ClientRequest;
 use super::local_requests::consumer_list::without_repeated_consumers;
-use super::local_requests::{LocalRequests, RequestOrigin};
 use super::named_send::reject_unheld;
 use super::response_queue::Reservation;
 use crate::admission::{AdmissionAction, Admitted, HoldScope, Rejection, topic_of};
@@ -59,14 +62,14 @@ impl RequestContext {
                 return None;
             }
             Ok(RequestClass::ConsumerList) => {
-                self.respond_later(request, reservation, |requests, request, origin| async move {
-                    (requests.forward(request, &origin).await.map(without_repeated_consumers), None)
+                self.respond_later(request, reservation, |request| async move {
+                    (request.forward().await.map(without_repeated_consumers), None)
                 });
                 return None;
             }
             Ok(RequestClass::SendBack(send_back)) => {
-                self.respond_later(request, reservation, |requests, request, origin| async move {
-                    (requests.send_back(request, send_back, &origin).await, None)
+                self.respond_later(request, reservation, |request| async move {
+                    (request.send_back(send_back).await, None)
                 });
                 return None;
             }
@@ -96,8 +99,8 @@ impl RequestContext {
                 Forward::DelayedHalf(None) | Forward::Unchanged => original,
             };
             // The read loop has moved on, so this goes over the proxy's own connection.
-            this.respond_later(request, reservation, |requests, request, origin| async move {
-                (requests.forward(request, &origin).await, None)
+            this.respond_later(request, reservation, |request| async move {
+                (request.forward().await, None)
             });
         });
         None
@@ -271,9 +274,8 @@ impl RequestContext {
             }
             (Ok(Some(_)), Intent::Cancel) => self.cancel(request, reservation),
             (Ok(Some(admitted)), Intent::Read) => {
-                self.respond_later(request, reservation, |requests, request, origin| async move {
-                    let (response, permit) = requests.lookup(&request, &origin, &admitted).await;
-                    (Some(response), permit)
+                self.respond_later(request, reservation, |request| {
+                    request.lookup(admitted).map(|(response, permit)| (Some(response), permit))
                 });
             }
         }
@@ -282,42 +284,38 @@ impl RequestContext {
 
     fn end_transaction(self: &Arc<Self>, request: Command, reservation: Reservation) {
         if !request.is_oneway() {
-            return self.respond_later(request, reservation, |requests, request, origin| {
-                let pending = requests.announce_commit(&request);
-                async move {
-                    let response = requests.end_transaction(&request, &origin, pending).await;
-                    (Some(response), None)
-                }
+            self.respond_later(request, reservation, |request| {
+                request.end_transaction().map(|response| (Some(response), None))
             });
-        }
-        // The reservation is released at once, so that slow commits do not block the connection.
-        if let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) {
-            let pending = requests.announce_commit(&request);
-            self.spawn(
-                async move { drop(requests.end_transaction(&request, &origin, pending).await) },
-            );
+        } else if let Ok(request) = self.client_request(request) {
+            // Release the reservation at once, so that slow commits do not block the connection.
+            self.spawn(request.end_transaction().map(drop));
         }
     }
 
-    /// `None` while the broker has no address, which also ends the session.
-    fn origin(&self) -> Option<RequestOrigin> {
-        let (address, admission) =
-            (self.port.target.borrow().clone()?, Arc::clone(&self.admission));
-        Some(RequestOrigin { admission, address, host: self.host, port: self.port.port })
+    /// Hands the command back while the broker has no address, which also ends the session.
+    fn client_request(&self, command: Command) -> Result<ClientRequest, Box<Command>> {
+        let known = self.shared.requests.clone().zip(self.port.target.borrow().clone());
+        let Some((shared, address)) = known else { return Err(command.into()) };
+        let admission = Arc::clone(&self.admission);
+        let store_host = SocketAddr::new(self.host, self.port.port);
+        Ok(ClientRequest { shared, command, admission, address, store_host })
     }
 
     fn respond_later<F: Future<Output = LocalResponse> + Send + 'static>(
         self: &Arc<Self>,
         request: Command,
         reservation: Reservation,
-        work: impl FnOnce(Arc<LocalRequests>, Command, RequestOrigin) -> F,
+        work: impl FnOnce(ClientRequest) -> F,
     ) {
-        let Some((requests, origin)) = self.shared.requests.clone().zip(self.origin()) else {
-            let rejection = Rejection::unavailable("the broker has no address");
-            return self.reject(&request, &rejection, reservation);
-        };
         let (this, is_oneway) = (Arc::clone(self), request.is_oneway());
-        let work = work(requests, request, origin);
+        let work = match self.client_request(request) {
+            Ok(request) => work(request),
+            Err(request) => {
+                let rejection = Rejection::unavailable("the broker has no address");
+                return self.reject(&request, &rejection, reservation);
+            }
+        };
         self.spawn(async move {
             let (response, lookup_permit) = work.await;
             drop(reservation.budget);

@@ -19,7 +19,7 @@ pub(crate) mod recall;
 pub(crate) mod relayed_half_cache;
 mod send_back;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use self::relayed_half_cache::RelayedHalfCache;
 use super::failover::Failover;
 use crate::acl::Grant;
 use crate::admission::{Admission, Admitted, Rejection};
-use crate::clock::{Clock, EpochMs};
+use crate::clock::Clock;
 use crate::config::Policy;
 use crate::config::max_pending::MaxPending;
 use crate::config::retry_delays::RetryDelays;
@@ -138,14 +138,15 @@ pub(crate) struct LocalRequestParts {
     pub(crate) broker_names: Arc<dyn BrokerNames>,
 }
 
-/// The connection on which a request arrived.
-pub(crate) struct RequestOrigin {
+/// A request that is handled here, and the connection on which it arrived.
+pub(crate) struct ClientRequest {
+    pub(crate) shared: Arc<LocalRequests>,
+    pub(crate) command: Command,
     pub(crate) admission: Arc<Admission>,
     /// The broker's address.
     pub(crate) address: String,
-    /// The IP address in the ids of messages held for this broker.
-    pub(crate) host: IpAddr,
-    pub(crate) port: u16,
+    /// The address in the ids of messages held for this broker.
+    pub(crate) store_host: SocketAddr,
 }
 
 // === impl LocalRequests ===
@@ -207,73 +208,63 @@ impl LocalRequests {
         Err(Rejection::new(response::SYSTEM_BUSY, why::QUOTA, remark))
     }
 
+    fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.log.may_log(kind, self.parts.clock.monotonic())
+    }
+}
+
+// === impl ClientRequest ===
+
+impl ClientRequest {
     /// The response to a lookup, and a permit to keep until it is written.
     pub(crate) async fn lookup(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-        admitted: &Admitted,
+        self,
+        admitted: Admitted,
     ) -> (Command, Option<OwnedSemaphorePermit>) {
         // The semaphore is never closed.
-        let permit = Arc::clone(&self.lookup_permits).acquire_owned().await.ok();
-        let response = match request.header.code {
-            request::QUERY_MESSAGE => self.query(request, origin, admitted).await,
-            request::CONSUME_MESSAGE_DIRECTLY => {
-                self.consume_directly(request, origin, admitted.signer.grant()).await
-            }
-            _ => self.view(request, origin, admitted.signer.grant()).await,
+        let permit = Arc::clone(&self.shared.lookup_permits).acquire_owned().await.ok();
+        let grant = admitted.signer.grant();
+        let response = match self.command.header.code {
+            request::QUERY_MESSAGE => Ok(self.query(&admitted).await),
+            request::CONSUME_MESSAGE_DIRECTLY => self.consume_directly(grant).await,
+            _ => self.view(grant).await,
         };
-        (response, permit)
+        let error_response = |why: String| self.command.reply(response::SYSTEM_ERROR, Some(&why));
+        (response.unwrap_or_else(error_response), permit)
     }
 
     /// Sends a client's request to its broker. If the broker does not respond, neither does the
     /// proxy: an error would claim that the request had no effect.
-    pub(crate) async fn forward(
-        &self,
-        request: Command,
-        origin: &RequestOrigin,
-    ) -> Option<Command> {
-        self.call_broker(origin, &origin.address, request, None, QUERY_TIMEOUT.get()).await
+    pub(crate) async fn forward(&self) -> Option<Command> {
+        self.call_broker(&self.address, self.command.clone(), None, QUERY_TIMEOUT.get()).await
     }
 
     /// Calls a broker on behalf of a client. Returns `None` if there is no response.
     async fn call_broker(
         &self,
-        origin: &RequestOrigin,
         broker: &str,
         request: Command,
         grant: Option<Grant>,
         timeout: Duration,
     ) -> Option<Command> {
+        let pool = &self.shared.parts.pool;
         let call = async {
             let client = match request.header.code {
                 // Use a dedicated connection, because an oversized response closes it.
-                request::QUERY_MESSAGE => self.parts.pool.connect_for_client(broker).await?,
-                _ => origin.admission.connection(&self.parts.pool, broker, &request).await?,
+                request::QUERY_MESSAGE => pool.connect_for_client(broker).await?,
+                _ => self.admission.connection(pool, broker, &request).await?,
             };
             client.call(client.sign(request, grant), timeout).await
         };
         match call.await {
             Ok(response) => Some(response),
             Err(err) => {
-                if let Some(unlogged) = self.log.may_log("ask", self.parts.clock.monotonic()) {
+                if let Some(unlogged) = self.shared.may_log("ask") {
                     tracing::warn!(broker, %err, unlogged, "no response to a forwarded request");
                 }
                 None
             }
         }
-    }
-
-    fn now_ms(&self) -> EpochMs {
-        self.parts.clock.wall_ms()
-    }
-}
-
-// === impl RequestOrigin ===
-
-impl RequestOrigin {
-    fn store_host(&self) -> SocketAddr {
-        SocketAddr::new(self.host, self.port)
     }
 }
 

@@ -38,7 +38,7 @@ use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
-use super::{LocalRequests, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes, ext_number};
+use super::{ClientRequest, LocalRequests, RESPONSE_TIMEOUT, ext_bytes, ext_number};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
@@ -182,6 +182,15 @@ struct Holding {
     named: NamedCommit,
 }
 
+impl ClientRequest {
+    /// Call it before the connection's next request is read, which may be a cancel. The commit is
+    /// pending from the call on, not from the first poll.
+    pub(crate) fn end_transaction(self) -> impl Future<Output = Command> {
+        let pending = self.shared.timers().commits.begin(ext_bytes(&self.command, "msgId"));
+        async move { self.shared.run_commit(&self, pending).await }
+    }
+}
+
 impl LocalRequests {
     /// Whether an END_TRANSACTION request has to be handled here rather than relayed. This applies
     /// to a slave's port too, since that broker may just have been promoted.
@@ -202,18 +211,9 @@ impl LocalRequests {
         self.parts.timers.commits.record_half_message(unique_key, &keys, send.born_ms());
     }
 
-    /// Call it before the connection's next request is read, which may be a cancel.
-    pub(crate) fn announce_commit(&self, request: &Command) -> PendingCommit {
-        self.parts.timers.commits.begin(ext_bytes(request, "msgId"))
-    }
-
-    pub(crate) async fn end_transaction(
-        self: &Arc<Self>,
-        request: &Command,
-        origin: &RequestOrigin,
-        pending: PendingCommit,
-    ) -> Command {
-        let admission = Arc::clone(&origin.admission);
+    async fn run_commit(self: &Arc<Self>, from: &ClientRequest, pending: PendingCommit) -> Command {
+        let request = &from.command;
+        let admission = Arc::clone(&from.admission);
         let key = key_of(request, &admission.broker.name);
         let Ok(_permit) = self.commits.in_flight.try_acquire() else {
             let cause = "too many commits are in flight";
@@ -222,7 +222,7 @@ impl LocalRequests {
         };
         let _lock = self.commits.locks.acquire(key.clone()).await;
         let mut commit = Commit::new(request.clone(), admission, key);
-        match self.attempt(&mut commit, &origin.address, RESPONSE_TIMEOUT.get()).await {
+        match self.attempt(&mut commit, &from.address, RESPONSE_TIMEOUT.get()).await {
             Ok(()) => request.reply(SUCCESS, None),
             Err(CommitError::Final { code, remark }) => {
                 // Clients send commits one-way, so only the log shows this.
@@ -233,16 +233,14 @@ impl LocalRequests {
                 self.log_incomplete(&commit, &cause);
                 let code = if commit.needs_rollback { SUCCESS } else { SYSTEM_BUSY };
                 self.retry_in_background(commit, pending);
-                request.reply(
-                    code,
-                    Some(&format!("the transaction is still open at the broker: {cause}")),
-                )
+                let remark = format!("the transaction is still open at the broker: {cause}");
+                request.reply(code, Some(&remark))
             }
         }
     }
 
     fn log_abandoned(&self, (broker, msg_id): &TransactionKey, cause: &str) {
-        if let Some(unlogged) = self.log.may_log("abandoned", self.parts.clock.monotonic()) {
+        if let Some(unlogged) = self.may_log("abandoned") {
             tracing::error!(
                 broker,
                 msg_id = %msg_id.escape_ascii(),
@@ -254,7 +252,7 @@ impl LocalRequests {
     }
 
     fn log_incomplete(&self, commit: &Commit, cause: &str) {
-        if let Some(unlogged) = self.log.may_log("commit", self.parts.clock.monotonic()) {
+        if let Some(unlogged) = self.may_log("commit") {
             let (broker, msg_id) = (&commit.key.0, commit.key.1.escape_ascii());
             let (client, is_held) = (&commit.admission.client, commit.needs_rollback);
             tracing::warn!(client, broker, %msg_id, is_held, cause, unlogged, "a commit has not completed");
@@ -277,7 +275,7 @@ impl LocalRequests {
         let half = fetch_half(&client, commit, grant, timeout).await?;
         let is_delayed = broker_would_commit(&half, request)
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
-            && has_delay_property(&half, self.now_ms(), &self.parts.policy);
+            && has_delay_property(&half, self.parts.clock.wall_ms(), &self.parts.policy);
         commit.is_delayed = is_delayed;
         // An earlier release may have saved a rollback as an open commit.
         let is_commit = ext_number(request, "commitOrRollback") == Some(COMMIT);
@@ -365,7 +363,7 @@ impl LocalRequests {
             return Ok(Some(holding));
         }
         drop(search);
-        let now_ms = self.now_ms();
+        let now_ms = self.parts.clock.wall_ms();
         let policy = self.policy_for(half, admission)?;
         let expired = self.expired_by_default(half, now_ms, &policy);
         let has_expired = expired.is_some();

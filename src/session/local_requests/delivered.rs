@@ -8,48 +8,29 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::query::{HELD_SEARCH_TIMEOUT, MAX_EXAMINED_MESSAGES, why_unavailable};
-use super::{LocalRequests, QUERY_TIMEOUT, RESPONSE_TIMEOUT, RequestOrigin, ext_bytes};
+use super::{ClientRequest, QUERY_TIMEOUT, RESPONSE_TIMEOUT, ext_bytes};
 use crate::acl::{Grant, is_denial};
 use crate::config::times::stamp;
 use crate::remoting::broker_message::{BrokerMessage, split_first};
 use crate::remoting::code::request::{IMMEDIATE_PULL_FIELDS, PULL_MESSAGE};
-use crate::remoting::code::response::{SUCCESS, SYSTEM_ERROR};
+use crate::remoting::code::response::SUCCESS;
 use crate::remoting::command::Command;
 use crate::remoting::message_id;
 use crate::remoting::properties::name;
 use crate::store::{HistoryQuery, HistoryRecord, TimerId};
-use crate::timers::TimerState;
+use crate::timers::{Timer, TimerState};
 
 const MESSAGE_ID_FIELD: &str = "msgId";
 
-/// A broker's copy of a message that was held.
-pub(super) struct Delivered {
-    /// The address of the broker that returned it.
-    broker: String,
-    message: BrokerMessage,
-}
-
-impl Delivered {
-    /// Encodes the message for a client of `origin`.
-    pub(super) fn encode(mut self, origin: &RequestOrigin) -> Option<Vec<u8>> {
-        // Tools send the log offset to the store host. After a failover, this port leads to a
-        // broker that has another message there.
-        if self.broker == origin.address {
-            self.message.store_host = origin.store_host();
-        }
-        let mut bytes = Vec::new();
-        self.message.write(&mut bytes).map(|()| bytes)
-    }
-}
-
-impl LocalRequests {
+impl ClientRequest {
     /// Pulls a delivered message from its broker, at the queue offset recorded in the history.
+    /// Also returns that broker's address.
     pub(super) async fn fetch_delivered(
         &self,
-        history: &HistoryRecord,
-        origin: &RequestOrigin,
+        timer: &Timer,
         grant: Option<Grant>,
-    ) -> Option<Delivered> {
+    ) -> Option<(String, BrokerMessage)> {
+        let history = timer.history.as_ref()?;
         let details = history.details.as_ref()?;
         let (queue, offset) = (details.queue.to_string(), details.offset?.to_string());
         let text = |name| std::str::from_utf8(name).ok();
@@ -61,28 +42,22 @@ impl LocalRequests {
         ];
         let pull = [&position[..], &IMMEDIATE_PULL_FIELDS].concat();
         let pull = Command::request(PULL_MESSAGE, &pull, Bytes::new());
-        let broker = self.parts.cluster.master(text(&details.broker)?)?;
-        let response =
-            self.call_broker(origin, &broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
+        let broker = self.shared.parts.cluster.master(text(&details.broker)?)?;
+        let response = self.call_broker(&broker, pull, grant, RESPONSE_TIMEOUT.get()).await?;
         let message = BrokerMessage::read(&response.body)?;
         (response.header.code == SUCCESS && is_delivery_of(history, &message))
-            .then_some(Delivered { broker, message })
+            .then_some((broker, message))
     }
 
     /// Gives the proxy's store host to those results of a query by key that this proxy delivered.
-    pub(super) async fn readdress_delivered(
-        &self,
-        query: &Command,
-        results: Bytes,
-        origin: &RequestOrigin,
-    ) -> Bytes {
-        let (topic, key) = (ext_bytes(query, "topic"), ext_bytes(query, "key"));
+    pub(super) async fn readdress_delivered(&self, results: Bytes) -> Bytes {
+        let (topic, key) = (ext_bytes(&self.command, "topic"), ext_bytes(&self.command, "key"));
         let wanted = HistoryQuery::default().or_key(Some(topic), key);
-        let search = self.parts.store.query_history(wanted, MAX_EXAMINED_MESSAGES);
+        let search = self.shared.parts.store.query_history(wanted, MAX_EXAMINED_MESSAGES);
         let Ok(Ok(mut history)) = timeout(HELD_SEARCH_TIMEOUT.get(), search).await else {
             return results;
         };
-        let broker = &origin.admission.broker.name;
+        let broker = &self.admission.broker.name;
         history.retain(|it| it.details.as_ref().is_some_and(|details| details.broker == *broker));
         if history.is_empty() {
             return results;
@@ -92,7 +67,7 @@ impl LocalRequests {
             let readdressed = BrokerMessage::read(&stored)
                 .filter(|message| history.iter().any(|it| is_delivery_of(it, message)))
                 .and_then(|message| {
-                    BrokerMessage { store_host: origin.store_host(), ..message }.write(&mut body)
+                    BrokerMessage { store_host: self.store_host, ..message }.write(&mut body)
                 });
             if readdressed.is_none() {
                 body.extend_from_slice(&stored);
@@ -103,44 +78,28 @@ impl LocalRequests {
     }
 
     /// Pushes a delivered message to a consumer, by replacing its id with the broker's.
-    pub(super) async fn consume_directly(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-        grant: Option<Grant>,
-    ) -> Command {
-        let error_response = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
-        let Some(id) = held_id(request) else { return error_response("not a held message's id") };
-        let timer = match self.parts.timers.find_id(id).await {
-            Ok(timer) => timer,
-            Err(err) => return error_response(&err.to_string()),
-        };
+    pub(super) async fn consume_directly(&self, grant: Option<Grant>) -> Result<Command, String> {
+        let id = held_id(&self.command).ok_or("not a held message's id")?;
+        let timer = self.shared.timers().find_id(id).await.map_err(|err| err.to_string())?;
         if let (TimerState::Held, Some(record)) = (&timer.state, &timer.record) {
-            return error_response(&format!(
+            return Err(format!(
                 "the message is held until {}; reschedule it to deliver it earlier",
                 stamp(record.held.hold.due_ms)
             ));
         }
-        let delivered = match &timer.history {
-            Some(history) => self.fetch_delivered(history, origin, grant).await,
-            None => None,
-        };
-        let Some(Delivered { broker, message }) = delivered else {
-            return error_response(&why_unavailable(&timer));
-        };
-        let (id, mut push) = (message.id(), request.clone());
+        let delivered = self.fetch_delivered(&timer, grant).await;
+        let (broker, message) = delivered.ok_or_else(|| why_unavailable(&timer))?;
+        let (id, mut push) = (message.id(), self.command.clone());
         push.header.ext.set(MESSAGE_ID_FIELD.into(), id.clone().into());
         // Never signed with the proxy's account: the broker passes all fields on to the consumer,
         // which would get that account's signature of values that the client chose.
-        match self.call_broker(origin, &broker, push, None, QUERY_TIMEOUT.get()).await {
-            Some(response) if is_denial(response.header.code, &response.remark()) => {
-                error_response(&format!(
-                    "ACL is enabled, so the request must be signed with the broker's id for the \
+        match self.call_broker(&broker, push, None, QUERY_TIMEOUT.get()).await {
+            Some(response) if is_denial(response.header.code, &response.remark()) => Err(format!(
+                "ACL is enabled, so the request must be signed with the broker's id for the \
                      message: repeat it with {id}"
-                ))
-            }
-            Some(response) => response,
-            None => error_response("the broker did not respond; the consumer may have the message"),
+            )),
+            Some(response) => Ok(response),
+            None => Err("the broker did not respond; the consumer may have the message".into()),
         }
     }
 }

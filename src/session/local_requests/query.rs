@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use tokio::time::timeout;
 
-use super::{LocalRequests, QUERY_TIMEOUT, RequestOrigin, ext_bytes, ext_number, reply_with_ext};
+use super::{ClientRequest, ext_bytes, ext_number, reply_with_ext};
 use crate::acl::Grant;
 use crate::admission::Admitted;
 use crate::clock::EpochMs;
 use crate::config::times::stamp;
 use crate::remoting::broker_message::BrokerMessage;
-use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_BUSY, SYSTEM_ERROR};
+use crate::remoting::code::response::{QUERY_NOT_FOUND, SUCCESS, SYSTEM_BUSY};
 use crate::remoting::command::Command;
 use crate::remoting::message_id::TIMER_BIT;
 use crate::remoting::properties::name;
@@ -35,66 +35,50 @@ const HELD_UNTIL: &str = "HELD_UNTIL";
 /// Admin tools report a message as consumed once a group's offset is greater than its queue offset.
 const HELD_QUEUE_OFFSET: i64 = i64::MAX;
 
-impl LocalRequests {
+impl ClientRequest {
     /// Looks up a message by id: in the store if it is held, or at its broker if it was delivered.
-    pub(super) async fn view(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-        grant: Option<Grant>,
-    ) -> Command {
-        let id = TimerId(ext_number(request, "offset").unwrap_or_default() & !TIMER_BIT);
-        let error_response = |why: &str| request.reply(SYSTEM_ERROR, Some(why));
-        let timer = match self.parts.timers.find_id(id).await {
-            Ok(timer) => timer,
-            Err(err) => return error_response(&err.to_string()),
+    pub(super) async fn view(&self, grant: Option<Grant>) -> Result<Command, String> {
+        let id = TimerId(ext_number(&self.command, "offset").unwrap_or_default() & !TIMER_BIT);
+        let timer = self.shared.timers().find_id(id).await.map_err(|err| err.to_string())?;
+        let body = match timer.history {
+            Some(_) => self.encode_delivered(&timer, grant).await,
+            None => self.encode_held(&timer).await.ok().flatten(),
         };
-        let body = match &timer.history {
-            Some(history) => {
-                self.fetch_delivered(history, origin, grant).await.and_then(|it| it.encode(origin))
-            }
-            None => self.encode_held(&timer, origin).await.ok().flatten(),
-        };
-        match body {
-            Some(body) => Command { body: body.into(), ..reply_with_ext(request, SUCCESS, &[]) },
-            None => error_response(&why_unavailable(&timer)),
+        let body = body.ok_or_else(|| why_unavailable(&timer))?.into();
+        Ok(Command { body, ..self.command.reply(SUCCESS, None) })
+    }
+
+    async fn encode_delivered(&self, timer: &Timer, grant: Option<Grant>) -> Option<Vec<u8>> {
+        let (broker, mut message) = self.fetch_delivered(timer, grant).await?;
+        // Tools send the log offset to the store host. After a failover, this port leads to a
+        // broker that has another message there.
+        if broker == self.address {
+            message.store_host = self.store_host;
         }
+        encode(&message)
     }
 
     /// A held message in a broker's format.
-    async fn encode_held(
-        &self,
-        timer: &Timer,
-        origin: &RequestOrigin,
-    ) -> Result<Option<Vec<u8>>, LookupError> {
+    async fn encode_held(&self, timer: &Timer) -> Result<Option<Vec<u8>>, LookupError> {
         if !timer.state.may_be_held() {
             return Ok(None);
         }
-        let (held, mut bytes) =
-            (self.parts.store.find_with_body(timer.local_id).await?, Vec::new());
-        Ok(held
-            .and_then(|held| to_broker_message(&held, origin)?.write(&mut bytes))
-            .map(|()| bytes))
+        let held = self.shared.store().find_with_body(timer.local_id).await?;
+        Ok(held.and_then(|held| encode(&to_broker_message(&held, self.store_host)?)))
     }
 
     /// Looks up messages by key, and appends the held ones to the broker's results.
-    pub(super) async fn query(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-        admitted: &Admitted,
-    ) -> Command {
-        let held = timeout(HELD_SEARCH_TIMEOUT.get(), self.held_messages(request, origin));
-        let response =
-            self.call_broker(origin, &origin.address, request.clone(), None, QUERY_TIMEOUT.get());
-        let (response, held) = tokio::join!(response, held);
+    pub(super) async fn query(&self, admitted: &Admitted) -> Command {
+        let request = &self.command;
+        let held = timeout(HELD_SEARCH_TIMEOUT.get(), self.held_messages());
+        let (response, held) = tokio::join!(self.forward(), held);
         let busy = |cause: &str| request.reply(SYSTEM_BUSY, Some(&format!("{cause}; retry later")));
         let held = held.ok().and_then(Result::ok);
         // Under ACL, only the broker's response shows that the client may read the topic.
         let is_public = matches!(&admitted.config, ConfigState::Current(it) if it.acl == BrokerAclMode::Disabled);
         let response = match response {
             Some(mut response) if response.header.code == SUCCESS => {
-                response.body = self.readdress_delivered(request, response.body, origin).await;
+                response.body = self.readdress_delivered(response.body).await;
                 response
             }
             Some(response) => response,
@@ -114,43 +98,35 @@ impl LocalRequests {
         if response.header.code == SUCCESS {
             return Command { body: [response.body, held.into()].concat().into(), ..response };
         }
-        let now = self.now_ms().to_string();
+        let now = self.shared.parts.clock.wall_ms().to_string();
         let ext = [("indexLastUpdateTimestamp", &*now), ("indexLastUpdatePhyoffset", "0")];
         Command { body: held.into(), ..reply_with_ext(request, SUCCESS, &ext) }
     }
 
     /// The messages with the key that are held for this broker, encoded and concatenated.
-    async fn held_messages(
-        &self,
-        request: &Command,
-        origin: &RequestOrigin,
-    ) -> Result<Vec<u8>, LookupError> {
+    async fn held_messages(&self) -> Result<Vec<u8>, LookupError> {
+        let request = &self.command;
         let (topic, key) = (ext_bytes(request, "topic"), ext_bytes(request, "key"));
         let is_unique = ext_bytes(request, "_UNIQUE_KEY_QUERY") == b"true";
-        let time = |key, default| {
-            let text = std::str::from_utf8(ext_bytes(request, key)).ok();
-            text.and_then(|text| text.parse::<EpochMs>().ok()).unwrap_or(default)
-        };
+        let time = |key, default: EpochMs| request.number(key).unwrap_or(default);
         let accepted = time("beginTimestamp", 0)..=time("endTimestamp", EpochMs::MAX);
         let limit = ext_number(request, "maxNum")
             .map_or(MAX_RESULTS, |limit| MAX_RESULTS.min(limit as usize));
         let mut records =
-            self.parts.store.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
+            self.shared.parts.store.lookup_key(Some(topic), key, MAX_EXAMINED_MESSAGES).await?;
         records.retain(|record| {
             let hold = &record.held.hold;
-            hold.lane.broker_name() == origin.admission.broker.name
+            hold.lane.broker_name() == self.admission.broker.name
                 && accepted.contains(&hold.accepted_ms)
                 && (hold.unique_key == key) == is_unique
         });
         let (mut timers, mut body) = (Timer::join(records, Vec::new()), Vec::new());
-        self.parts.timers.inspect_or_fail(&mut timers).await?;
+        self.shared.parts.timers.inspect_or_fail(&mut timers).await?;
         for timer in timers.iter().filter(|it| it.state.may_be_held()).take(limit) {
-            // Skip messages that would exceed the size limit.
-            let fitting = self
-                .encode_held(timer, origin)
-                .await?
-                .filter(|one| body.len() + one.len() <= MAX_RESULT_BYTES);
-            body.extend(fitting.unwrap_or_default());
+            let encoded = self.encode_held(timer).await?.unwrap_or_default();
+            if body.len() + encoded.len() <= MAX_RESULT_BYTES {
+                body.extend(encoded);
+            }
         }
         Ok(body)
     }
@@ -171,35 +147,34 @@ pub(super) fn why_unavailable(timer: &Timer) -> String {
 }
 
 /// Converts a held message to the form in which a broker returns stored messages.
-fn to_broker_message(held: &Held, origin: &RequestOrigin) -> Option<BrokerMessage> {
-    let header = stored::decode(&held.hold.header).ok()?;
+fn to_broker_message(held: &Held, store_host: SocketAddr) -> Option<BrokerMessage> {
+    let hold = &held.hold;
+    let header = stored::decode(&hold.header).ok()?;
     let send = Send::of(&header)?;
-    let number =
-        |field| -> Option<i64> { std::str::from_utf8(send.field(field)?).ok()?.parse().ok() };
-    let int =
-        |field| number(field).and_then(|number| i32::try_from(number).ok()).unwrap_or_default();
-    let due_ms = held.hold.due_ms;
+    let int = |field| std::str::from_utf8(send.field(field)?).ok()?.parse::<i32>().ok();
+    let due_ms = hold.due_ms;
     let (until, due) = (stamp(due_ms), due_ms.to_string());
     let properties =
         send.properties().with_entries(&[(HELD_UNTIL, &until), (name::DUE_TIMESTAMP, &due)]);
     Some(BrokerMessage {
-        queue: held.hold.lane.queue.max(0),
-        flag: int(SendField::Flag),
+        queue: hold.lane.queue.max(0),
+        flag: int(SendField::Flag).unwrap_or_default(),
         queue_offset: HELD_QUEUE_OFFSET,
         log_offset: (held.public_id().0 | TIMER_BIT).cast_signed(),
-        sys_flag: int(SendField::SysFlag),
+        sys_flag: int(SendField::SysFlag).unwrap_or_default(),
         is_prepared: false,
-        born_ms: number(SendField::BornTimestamp).unwrap_or(held.hold.accepted_ms),
-        born_host: held
-            .hold
-            .client
-            .parse()
-            .unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0)),
-        stored_ms: held.hold.accepted_ms,
-        store_host: origin.store_host(),
+        born_ms: send.born_ms().unwrap_or(hold.accepted_ms),
+        born_host: hold.client.parse().unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0)),
+        stored_ms: hold.accepted_ms,
+        store_host,
         reconsume_times: 0,
-        topic: held.hold.lane.topic.clone(),
+        topic: hold.lane.topic.clone(),
         properties: properties.into(),
-        body: held.hold.body.clone(),
+        body: hold.body.clone(),
     })
+}
+
+fn encode(message: &BrokerMessage) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    message.write(&mut bytes).map(|()| bytes)
 }

@@ -21,12 +21,8 @@ impl LocalRequests {
     /// Whether this proxy holds a message with the key of a recall or a cancelling send.
     pub(crate) async fn holds_target(&self, request: &Command) -> Result<bool, LookupError> {
         let Ok(Recall { topic, key, .. }) = target_of(request) else { return Ok(false) };
-        Ok(!self
-            .parts
-            .store
-            .lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1)
-            .await?
-            .is_empty())
+        let found = self.parts.store.lookup_key(Some(topic.as_bytes()), key.as_bytes(), 1).await?;
+        Ok(!found.is_empty())
     }
 
     /// Cancels the messages at whichever proxy holds them. `round` is the first attempt, if any.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{LocalRequests, RequestOrigin};
+use super::{ClientRequest, LocalRequests};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope, Rejection, topic_of};
 use crate::intercept::hold::signed_record;
@@ -44,61 +44,52 @@ impl LocalRequests {
     pub(crate) fn delayed_send_back(&self, request: &Command) -> Option<SendBack> {
         SendBack::of(request).filter(|it| self.parts.retry_delays.of(it.group.as_bytes()).is_some())
     }
+}
 
-    pub(crate) async fn send_back(
-        &self,
-        request: Command,
-        send_back: SendBack,
-        origin: &RequestOrigin,
-    ) -> Option<Command> {
-        let admit = self.admit_retry(&request, &send_back, origin);
-        let admitted = timeout(ADMISSION_TIMEOUT.get(), admit).await;
+impl ClientRequest {
+    pub(crate) async fn send_back(self, send_back: SendBack) -> Option<Command> {
+        let admitted = timeout(ADMISSION_TIMEOUT.get(), self.admit_retry(&send_back)).await;
         let timed_out = |_| Err(Rejection::unavailable("the broker or the journal is slow"));
         let held = match admitted.unwrap_or_else(timed_out) {
-            Ok(Some(retry)) => self.hold_retry(retry, &origin.admission).await,
-            Ok(None) => return self.forward(request, origin).await,
+            Ok(Some(retry)) => self.hold_retry(retry).await,
+            Ok(None) => return self.forward().await,
             Err(rejection) => Err(rejection),
         };
         let Err(Rejection { why, remark, .. }) = held else {
-            return Some(request.reply(SUCCESS, None));
+            return Some(self.command.reply(SUCCESS, None));
         };
-        self.parts.metrics.intercept_relayed_retries.get_or_create(&Why { why }).inc();
+        self.shared.parts.metrics.intercept_relayed_retries.get_or_create(&Why { why }).inc();
         if why != why::LEFT_ALONE
-            && let Some(unlogged) = self.log.may_log("retry", self.parts.clock.monotonic())
+            && let Some(unlogged) = self.shared.may_log("retry")
         {
             tracing::warn!(
-                client = origin.admission.client,
+                client = self.admission.client,
                 group = send_back.group,
                 cause = remark,
                 unlogged,
                 "a retry gets the broker's delay"
             );
         }
-        self.forward(request, origin).await
+        self.forward().await
     }
 
     /// `None` if the retries are used up, so that the broker must write the dead letter.
-    async fn admit_retry(
-        &self,
-        request: &Command,
-        send_back: &SendBack,
-        origin: &RequestOrigin,
-    ) -> Result<Option<AdmittedRetry>, Rejection> {
-        let Some(schedule) = self.parts.retry_delays.of(send_back.group.as_bytes()) else {
+    async fn admit_retry(&self, send_back: &SendBack) -> Result<Option<AdmittedRetry>, Rejection> {
+        let Some(schedule) = self.shared.parts.retry_delays.of(send_back.group.as_bytes()) else {
             return Ok(None);
         };
         let illegal = |why, remark: &str| Rejection::new(MESSAGE_ILLEGAL, why, remark);
         let no_limit = || illegal(why::UNREADABLE, "the client gives no maxReconsumeTimes");
         let max_retries = send_back.max_retries.ok_or_else(no_limit)?;
         // The semaphore is never closed.
-        let fetching = self.retry_fetches.acquire().await;
-        let message = self.fetch_failed_message(send_back.offset, request, origin).await?;
+        let fetching = self.shared.retry_fetches.acquire().await;
+        let message = self.fetch_failed_message(send_back.offset).await?;
         if message.reconsume_times >= max_retries {
             return Ok(None);
         }
-        let _budget = self.parts.budget.take(message.body.len()).await;
+        let _budget = self.shared.parts.budget.take(message.body.len()).await;
         drop(fetching);
-        let (send, admission) = (send_back.retry_of(&message), &origin.admission);
+        let (send, admission) = (send_back.retry_of(&message), &self.admission);
         if admission.scope(original_topic(&message)) != HoldScope::Held
             || admission.adoption.skipped.matches(topic_of(&send))
         {
@@ -107,9 +98,9 @@ impl LocalRequests {
         let size = validate::check(&send, &admission.broker.cluster);
         let size = size.map_err(|fault| illegal(why::ILLEGAL, &fault))?;
         let action = AdmissionAction::Retry { send: &send, size };
-        let signer = admission.admit(request, action).await?.signer;
-        self.check_quota(topic_of(&send))?;
-        if let Some(journal) = &self.parts.journal {
+        let signer = admission.admit(&self.command, action).await?.signer;
+        self.shared.check_quota(topic_of(&send))?;
+        if let Some(journal) = &self.shared.parts.journal {
             journal.await_lease(&admission.broker.name).await.ok();
             journal.check_writable(&admission.broker.name).map_err(Rejection::unavailable)?;
         }
@@ -117,16 +108,11 @@ impl LocalRequests {
         Ok(Some(AdmittedRetry { send, signer, delay_ms, _budget }))
     }
 
-    async fn fetch_failed_message(
-        &self,
-        offset: i64,
-        request: &Command,
-        origin: &RequestOrigin,
-    ) -> Result<BrokerMessage, Rejection> {
+    async fn fetch_failed_message(&self, offset: i64) -> Result<BrokerMessage, Rejection> {
         let fields = [("offset", &*offset.to_string())];
         let view = Command::request(VIEW_MESSAGE_BY_ID, &fields, Bytes::new());
-        let (grant, timeout) = (origin.admission.read_grant(request), ADMISSION_TIMEOUT.get());
-        let response = self.call_broker(origin, &origin.address, view, grant, timeout).await;
+        let (grant, timeout) = (self.admission.read_grant(&self.command), ADMISSION_TIMEOUT.get());
+        let response = self.call_broker(&self.address, view, grant, timeout).await;
         let response = response.ok_or_else(|| Rejection::unavailable("the broker is silent"))?;
         let message = BrokerMessage::read(&response.body).filter(|it| it.log_offset == offset);
         message.ok_or_else(|| {
@@ -136,18 +122,14 @@ impl LocalRequests {
     }
 
     /// After an error the retry may be held anyway, and is then duplicated.
-    async fn hold_retry(
-        &self,
-        retry: AdmittedRetry,
-        admission: &Admission,
-    ) -> Result<(), Rejection> {
-        let (parts, Admission { broker, client, .. }) = (&self.parts, admission);
+    async fn hold_retry(&self, retry: AdmittedRetry) -> Result<(), Rejection> {
+        let (parts, Admission { broker, client, .. }) = (&self.shared.parts, &*self.admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(Rejection::unavailable(cause));
         }
         let AdmittedRetry { send, signer, delay_ms, _budget } = retry;
         let ordered = is_ordered(&send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
-        let now_ms = self.now_ms();
+        let now_ms = parts.clock.wall_ms();
         let due_ms = now_ms.saturating_add(delay_ms);
         let hold =
             signed_record(&send, signer, &broker.name, due_ms, now_ms, client.clone(), ordered);

@@ -111,7 +111,7 @@ impl LocalRequests {
         commit: &Commit,
         cause: String,
     ) -> Result<Holding, CommitError> {
-        let now_ms = self.now_ms();
+        let now_ms = self.parts.clock.wall_ms();
         if now_ms < set_aside_at_ms(half, *commit.undecided_since_ms.get_or_init(|| now_ms)) {
             return Err(CommitError::Retry(cause));
         }
@@ -153,7 +153,7 @@ impl LocalRequests {
         let Some(gap) = gap.filter(|gap| !is_first && gap.until_ms >= earliest_ms) else {
             return Ok(None);
         };
-        if self.now_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
+        if self.parts.clock.wall_ms() < half.stored_ms.saturating_add(RESTORE_TIMEOUT_MS) {
             return Err(LookupError::Io(gap.to_string()));
         }
         tracing::error!(
@@ -186,7 +186,7 @@ impl LocalRequests {
                 key_hash: key_hash(half),
                 born_ms: half.born_ms,
             };
-            if ask_peers(&mut peers, &query, self.now_ms()).await? {
+            if ask_peers(&mut peers, &query, self.parts.clock.wall_ms()).await? {
                 return Ok(true);
             }
         }
