@@ -11,8 +11,7 @@
 //! here, also after a restart, because brokers stop checking back after about 15 minutes.
 
 mod commit_file;
-mod end_half;
-mod fetch_half;
+mod half_client;
 mod locks;
 mod pending_retries;
 mod repetition;
@@ -32,8 +31,7 @@ use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
 use self::commit_file::CommitFile;
-use self::end_half::{forward, roll_back};
-use self::fetch_half::{broker_would_commit, fetch_half};
+use self::half_client::{HalfClient, broker_would_commit};
 use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
@@ -259,20 +257,17 @@ impl LocalRequests {
         }
     }
 
-    /// Uses one connection throughout: on another, the offset could belong to a different message.
     async fn attempt(
         &self,
         commit: &mut Commit,
         address: &str,
         timeout: Duration,
     ) -> Result<(), CommitError> {
-        let request = &commit.request;
-        let admission = &commit.admission;
+        let (request, admission, key) = (&commit.request, &commit.admission, &commit.key);
         let client = admission.connection(&self.parts.pool, address, request).await;
-        let client = client.map_err(CommitError::retry)?;
-        let key = &commit.key;
-        let grant = admission.read_grant(request);
-        let half = fetch_half(&client, commit, grant, timeout).await?;
+        let client = &client.map_err(CommitError::retry)?;
+        let broker = HalfClient { client, request, grant: admission.read_grant(request), timeout };
+        let half = broker.fetch_half(commit).await?;
         let is_delayed = broker_would_commit(&half, request)
             && (commit.is_delayed || admission.scope(real_topic(&half)) == HoldScope::Held)
             && has_delay_property(&half, self.parts.clock.wall_ms(), &self.parts.policy);
@@ -301,9 +296,9 @@ impl LocalRequests {
                 let finish = self.parts.names.finish_commit(name, commit.named);
                 Box::pin(finish).await.map_err(CommitError::Retry)?;
             }
-            roll_back(&client, request, grant, timeout).await?;
+            broker.roll_back().await?;
         } else {
-            forward(&client, request, grant.filter(|_| is_delayed), timeout).await?;
+            broker.forward(is_delayed).await?;
         }
         self.resolve(key, request, commit.identity);
         Ok(())
