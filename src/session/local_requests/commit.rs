@@ -36,7 +36,9 @@ use self::locks::TransactionLocks;
 use self::pending_retries::OpenCommits;
 use self::saved_commit::Progress;
 use self::set_aside::SetAsideCommits;
-use super::{ClientRequest, LocalRequests, RESPONSE_TIMEOUT, ext_bytes, ext_number};
+use super::{
+    ClientRequest, LocalRequestParts, LocalRequests, RESPONSE_TIMEOUT, ext_bytes, ext_number,
+};
 use crate::acl::Signer;
 use crate::admission::{Admission, AdmissionAction, HoldScope};
 use crate::clock::EpochMs;
@@ -169,6 +171,11 @@ impl Commit {
             Progress::Received
         }
     }
+
+    /// Whether this is the producer's original commit, not a check-back or a resumed commit.
+    fn is_first(&self) -> bool {
+        !is_check_back(&self.request) && !self.is_resumed
+    }
 }
 
 /// A committed message that the broker must not deliver. Either it is or was held (here, at another
@@ -285,13 +292,19 @@ impl LocalRequests {
                 commit.all_keys =
                     Some(self.parts.timers.commits.begin_with_keys(unique_key, &keys));
             }
-            let holding = self.hold_once(&half, marks, commit).await?;
+            let Self { parts, commits, .. } = self;
+            let attempt = HoldAttempt { parts, commits, commit, half: &half, marks };
+            let holding = attempt.hold_once().await?;
             commit.needs_rollback = holding.is_some();
             Holding { record: commit.unreplicated, named: commit.named } =
                 holding.unwrap_or_default();
         }
         if commit.needs_rollback {
-            self.await_journal(&mut commit.unreplicated).await?;
+            // The half message is the only replicated copy until the journal has the record.
+            if let (Some(journal), Some(record)) = (&self.parts.journal, &commit.unreplicated) {
+                journal.confirm_pending(record).await.map_err(CommitError::Retry)?;
+            }
+            commit.unreplicated = None;
             if let Some(name) = stamped_name(&half) {
                 let finish = self.parts.names.finish_commit(name, commit.named);
                 Box::pin(finish).await.map_err(CommitError::Retry)?;
@@ -317,28 +330,23 @@ impl LocalRequests {
             }
         }
     }
+}
 
-    /// The half message is the only replicated copy until the journal has the record.
-    async fn await_journal(
-        &self,
-        unreplicated: &mut Option<Box<Found>>,
-    ) -> Result<(), CommitError> {
-        if let Some((journal, record)) = self.parts.journal.as_ref().zip(unreplicated.as_ref()) {
-            journal.confirm_pending(record).await.map_err(CommitError::Retry)?;
-        }
-        *unreplicated = None;
-        Ok(())
-    }
+/// One attempt to hold the message of a commit, after its half message has been fetched.
+struct HoldAttempt<'a> {
+    parts: &'a LocalRequestParts,
+    commits: &'a Commits,
+    commit: &'a Commit,
+    half: &'a BrokerMessage,
+    marks: TransactionMarks,
+}
 
+impl HoldAttempt<'_> {
     /// Holds the message unless an earlier commit did. Returns `None` if the message is due and the
     /// broker can commit it.
-    async fn hold_once(
-        &self,
-        half: &BrokerMessage,
-        marks: TransactionMarks,
-        commit: &Commit,
-    ) -> Result<Option<Holding>, CommitError> {
-        let Commit { request, admission, open_since, .. } = commit;
+    async fn hold_once(&self) -> Result<Option<Holding>, CommitError> {
+        let Commit { request, admission, open_since, .. } = self.commit;
+        let half = self.half;
         let admitted = match admission.admit(request, AdmissionAction::Commit).await {
             Err(rejection) if rejection.is_denial() => {
                 return Err(CommitError::Final { code: rejection.code, remark: rejection.remark });
@@ -349,18 +357,21 @@ impl LocalRequests {
             // The store has failed, so a record found now may be missing after a restart.
             return Err(CommitError::Retry(cause));
         }
-        self.record_if_check_back(half, commit);
-        let search = self.search_permit(half, commit).await?;
+        if !self.commit.is_first() {
+            // A check-back may overtake the first commit, which then needs a search too.
+            self.parts.timers.commits.record_check_back(self.key_hash());
+        }
+        let search = self.search_permit().await?;
         // Register before the search, so that two proxies that ask each other cannot both hold it.
-        let _holding = self.parts.timers.commits.begin_hold(&marks.written);
-        let may_be_repeated = self.may_be_repeated(half, commit);
-        if let Some(holding) = self.find_earlier(half, &marks, commit, may_be_repeated).await? {
+        let _holding = self.parts.timers.commits.begin_hold(&self.marks.written);
+        let may_be_repeated = self.may_be_repeated();
+        if let Some(holding) = self.find_earlier(may_be_repeated).await? {
             return Ok(Some(holding));
         }
         drop(search);
         let now_ms = self.parts.clock.wall_ms();
-        let policy = self.policy_for(half, admission)?;
-        let expired = self.expired_by_default(half, now_ms, &policy);
+        let policy = self.policy()?;
+        let expired = self.expired_by_default(now_ms, &policy);
         let has_expired = expired.is_some();
         let message = expired.or_else(|| committed_message(half, now_ms, &policy));
         let is_due_at_broker = message.is_none();
@@ -375,27 +386,20 @@ impl LocalRequests {
             journal.check_not_recovering(&admission.broker.name).map_err(CommitError::Retry)?;
         }
         let needs_proxy = has_expired || !message.schedule.is_empty();
-        match admitted {
-            Ok(it) => {
-                let held = self.hold(&message, marks, it.signer, now_ms, commit, may_be_repeated);
-                match held.await? {
-                    Ok(holding) => Ok(Some(holding)),
-                    Err(_) if is_due_at_broker => Ok(None),
-                    Err(refusal) => Err(CommitError::Retry(refusal)),
-                }
-            }
-            Err(_) if message.due_ms <= now_ms && !needs_proxy => Ok(None),
-            Err(rejection) => Err(CommitError::Retry(rejection.remark)),
+        let signer = match admitted {
+            Ok(admitted) => admitted.signer,
+            Err(_) if message.due_ms <= now_ms && !needs_proxy => return Ok(None),
+            Err(rejection) => return Err(CommitError::Retry(rejection.remark)),
+        };
+        match self.hold(&message, signer, now_ms, may_be_repeated).await? {
+            Err(_) if is_due_at_broker => Ok(None),
+            held => held.map(Some).map_err(CommitError::Retry),
         }
     }
 
     /// The message with its original due time, if the commit is too late for `--expire-after`.
-    fn expired_by_default(
-        &self,
-        half: &BrokerMessage,
-        now_ms: EpochMs,
-        policy: &Policy,
-    ) -> Option<CommittedMessage> {
+    fn expired_by_default(&self, now_ms: EpochMs, policy: &Policy) -> Option<CommittedMessage> {
+        let half = self.half;
         let lateness_ms = self.parts.timers.default_expiry_ms(real_topic(half))?;
         let message = committed_message(half, half.born_ms, policy)?;
         let is_late = message.due_ms.saturating_add_unsigned(lateness_ms) < now_ms;
@@ -406,13 +410,9 @@ impl LocalRequests {
     }
 
     /// A message with a delay level needs its broker's table.
-    fn policy_for(
-        &self,
-        half: &BrokerMessage,
-        admission: &Admission,
-    ) -> Result<Cow<'_, Policy>, CommitError> {
-        match admission.policy(&self.parts.policy) {
-            Err(unknown) if has_level(half.properties()) => Err(CommitError::Retry(unknown.remark)),
+    fn policy(&self) -> Result<Cow<'_, Policy>, CommitError> {
+        match self.commit.admission.policy(&self.parts.policy) {
+            Err(err) if has_level(self.half.properties()) => Err(CommitError::Retry(err.remark)),
             known => Ok(known.unwrap_or(Cow::Borrowed(&self.parts.policy))),
         }
     }
@@ -421,14 +421,12 @@ impl LocalRequests {
     async fn hold(
         &self,
         message: &CommittedMessage,
-        marks: TransactionMarks,
         signer: Signer,
         now_ms: EpochMs,
-        commit: &Commit,
         may_be_repeated: bool,
     ) -> Result<Result<Holding, String>, CommitError> {
         let CommittedMessage { send, due_ms, kind, schedule, name } = message;
-        let (parts, Admission { broker, client, .. }) = (&self.parts, &*commit.admission);
+        let (parts, Admission { broker, client, .. }) = (self.parts, &*self.commit.admission);
         if let Some(cause) = parts.bound.borrow().refusal(&broker.cluster) {
             return Err(CommitError::Retry(cause));
         }
@@ -436,7 +434,7 @@ impl LocalRequests {
         let ordered = is_ordered(send, &parts.policy.ordered_topics, &parts.order_topics.borrow());
         let mut hold =
             signed_record(send, signer, &broker.name, *due_ms, now_ms, client.clone(), ordered);
-        hold.keys = marks.append_to(&hold.keys);
+        hold.keys = self.marks.append_to(&hold.keys);
         if may_be_repeated && *due_ms <= now_ms && schedule.is_empty() {
             // An earlier commit may have gone to the broker, which leaves no record here.
             hold.set_maybe_sent();
@@ -463,9 +461,9 @@ impl LocalRequests {
                 Ok(Ok(Holding { record: record.map(found), named }))
             }
             Some(Outcome::Unconfirmed { why, .. }) => {
-                for mark in marks.written {
-                    let holding = parts.timers.commits.begin_hold(std::slice::from_ref(&mark));
-                    self.commits.unconfirmed.insert(mark, holding);
+                for mark in &self.marks.written {
+                    let holding = parts.timers.commits.begin_hold(std::slice::from_ref(mark));
+                    self.commits.unconfirmed.insert(mark.clone(), holding);
                 }
                 Err(CommitError::retry(why))
             }

@@ -8,7 +8,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use super::set_aside::set_aside_at_ms;
-use super::{Commit, CommitError, Holding, is_check_back, real_topic};
+use super::{CommitError, HoldAttempt, Holding, real_topic};
 use crate::api::client::Request;
 use crate::api::messages::{KeyQuery, Messages};
 use crate::api::path;
@@ -18,9 +18,7 @@ use crate::clock::EpochMs;
 use crate::config::units::parse_duration;
 use crate::intercept::transaction_marks::TransactionMarks;
 use crate::peers::{Extent, FanOut};
-use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::properties::name;
-use crate::session::local_requests::LocalRequests;
 use crate::store::{LookupError, LookupHashes};
 use crate::timers::{PendingCommits, TransactionLookup, TransactionSearch, text};
 use crate::util::slowdown::RequestTimeout;
@@ -32,36 +30,22 @@ const RESTORE_TIMEOUT_MS: i64 = 3_600_000;
 /// The born time comes from the producer's clock.
 const CLOCK_TOLERANCE_MS: i64 = 600_000;
 
-impl Commit {
-    /// Whether this is the producer's original commit, not a check-back or a resumed commit.
-    fn is_first(&self) -> bool {
-        !is_check_back(&self.request) && !self.is_resumed
-    }
-}
-
-impl LocalRequests {
-    /// A check-back may overtake the first commit, which then needs a search too.
-    pub(super) fn record_if_check_back(&self, half: &BrokerMessage, commit: &Commit) {
-        if !commit.is_first() {
-            self.parts.timers.commits.record_check_back(key_hash(half));
-        }
+impl HoldAttempt<'_> {
+    pub(super) fn key_hash(&self) -> u64 {
+        PendingCommits::hash_of(self.half.properties().get(name::UNIQ_KEY).unwrap_or_default())
     }
 
-    pub(super) fn may_be_repeated(&self, half: &BrokerMessage, commit: &Commit) -> bool {
+    pub(super) fn may_be_repeated(&self) -> bool {
         let commits = &self.parts.timers.commits;
-        !commit.is_first()
-            || commit.open_since.is_some()
-            || !commits.is_before_check_back(key_hash(half), half.born_ms)
+        !self.commit.is_first()
+            || self.commit.open_since.is_some()
+            || !commits.is_before_check_back(self.key_hash(), self.half.born_ms)
     }
 
     /// Limits concurrent searches, so that a backlog of commits does not overload the peers. Waits
     /// only briefly, because the transaction is locked meanwhile.
-    pub(super) async fn search_permit(
-        &self,
-        half: &BrokerMessage,
-        commit: &Commit,
-    ) -> Result<Option<SemaphorePermit<'_>>, CommitError> {
-        if !self.may_be_repeated(half, commit) {
+    pub(super) async fn search_permit(&self) -> Result<Option<SemaphorePermit<'_>>, CommitError> {
+        if !self.may_be_repeated() {
             return Ok(None);
         }
         let permit = timeout(SEARCH_WAIT.get(), self.commits.searches.acquire()).await;
@@ -72,52 +56,45 @@ impl LocalRequests {
     /// Searches for a message held by an earlier commit of the same transaction.
     pub(super) async fn find_earlier(
         &self,
-        half: &BrokerMessage,
-        marks: &TransactionMarks,
-        commit: &Commit,
         may_be_repeated: bool,
     ) -> Result<Option<Holding>, CommitError> {
-        let broker = &commit.admission.broker.name;
+        let broker = &self.commit.admission.broker.name;
         // Search the journal first, because a takeover moves messages from there into the store.
         if let Some(journal) = self.parts.journal.as_ref().filter(|_| may_be_repeated) {
-            let found = journal.has_transaction(broker, real_topic(half), &marks.searched);
+            let found =
+                journal.has_transaction(broker, real_topic(self.half), &self.marks.searched);
             if found.await.map_err(CommitError::Retry)? {
                 return Ok(Some(Holding::default()));
             }
         }
         let unconfirmed = &self.commits.unconfirmed;
-        let found = self.find_held(half, marks, commit.is_first()).await;
-        if let Some(holding) = found.map_err(CommitError::retry)? {
-            marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
+        if let Some(holding) = self.find_held().await.map_err(CommitError::retry)? {
+            self.marks.written.iter().for_each(|mark| drop(unconfirmed.remove(mark)));
             return Ok(Some(holding));
         }
-        if marks.searched.iter().any(|mark| unconfirmed.contains_key(mark)) {
+        if self.marks.searched.iter().any(|mark| unconfirmed.contains_key(mark)) {
             return Err(CommitError::retry("the disk has not confirmed the write yet"));
         }
         if !may_be_repeated {
             return Ok(None);
         }
-        match Box::pin(self.is_withdrawn_or_at_peer(half, broker)).await {
+        match Box::pin(self.is_withdrawn_or_at_peer()).await {
             Ok(is_found) => Ok(is_found.then(Holding::default)),
-            Err(cause) => self.wait_or_set_aside(half, commit, cause).await.map(Some),
+            Err(cause) => self.wait_or_set_aside(cause).await.map(Some),
         }
     }
 
     /// Handles a message that may have been cancelled: retries until a deadline, and then sets the
     /// message aside.
-    async fn wait_or_set_aside(
-        &self,
-        half: &BrokerMessage,
-        commit: &Commit,
-        cause: String,
-    ) -> Result<Holding, CommitError> {
+    async fn wait_or_set_aside(&self, cause: String) -> Result<Holding, CommitError> {
         let now_ms = self.parts.clock.wall_ms();
-        if now_ms < set_aside_at_ms(half, *commit.undecided_since_ms.get_or_init(|| now_ms)) {
+        let since_ms = *self.commit.undecided_since_ms.get_or_init(|| now_ms);
+        if now_ms < set_aside_at_ms(self.half, since_ms) {
             return Err(CommitError::Retry(cause));
         }
-        let broker = &commit.admission.broker.name;
-        let policy = self.policy_for(half, &commit.admission)?;
-        let saved = self.commits.set_aside.save(half, broker, &policy).await;
+        let broker = &self.commit.admission.broker.name;
+        let policy = self.policy()?;
+        let saved = self.commits.set_aside.save(self.half, broker, &policy).await;
         let unsaved = |err| CommitError::Retry(format!("{cause}; cannot set it aside: {err}"));
         let file = saved.map_err(unsaved)?;
         tracing::error!(
@@ -130,20 +107,13 @@ impl LocalRequests {
     }
 
     /// Searches the records and the history. A gap in the history does not delay a first commit.
-    async fn find_held(
-        &self,
-        half: &BrokerMessage,
-        marks: &TransactionMarks,
-        is_first: bool,
-    ) -> Result<Option<Holding>, LookupError> {
+    async fn find_held(&self) -> Result<Option<Holding>, LookupError> {
+        let (half, is_first) = (self.half, self.commit.is_first());
         if !is_first {
-            let names = || LookupHashes::new([], marks.searched.iter().map(String::as_bytes));
+            let names = || LookupHashes::new([], self.marks.searched.iter().map(String::as_bytes));
             self.parts.timers.store.load_matches(names).await;
         }
-        let service = &self.parts.timers;
-        let lookup = TransactionLookup { service, topic: real_topic(half), marks: &marks.searched };
-        let found = lookup.find().await?;
-        let gap = match found {
+        let gap = match self.lookup(&self.marks.searched).find().await? {
             TransactionSearch::Held(record) => {
                 return Ok(Some(Holding { record, ..Holding::default() }));
             }
@@ -165,26 +135,21 @@ impl LocalRequests {
     }
 
     /// Whether this proxy has cancelled or transferred the message, or a peer has held it.
-    async fn is_withdrawn_or_at_peer(
-        &self,
-        half: &BrokerMessage,
-        broker: &str,
-    ) -> Result<bool, String> {
+    async fn is_withdrawn_or_at_peer(&self) -> Result<bool, String> {
         // A cancel record has only the mark that a check-back searches for.
-        let marks = TransactionMarks::of(half, broker, true).searched;
-        let topic = real_topic(half);
-        let lookup = TransactionLookup { service: &self.parts.timers, topic, marks: &marks };
-        let local = lookup.is_withdrawn(half.born_ms).await;
+        let marks =
+            TransactionMarks::of(self.half, &self.commit.admission.broker.name, true).searched;
+        let local = self.lookup(&marks).is_withdrawn(self.half.born_ms).await;
         if local == Ok(true) {
             return Ok(true);
         }
         let mut peers = self.parts.peers.fan_out().for_messages(Extent::Cancels);
         if peers.has_peers() {
             let query = TransactionQuery {
-                topic: text(topic),
+                topic: text(real_topic(self.half)),
                 marks: marks.join(" "),
-                key_hash: key_hash(half),
-                born_ms: half.born_ms,
+                key_hash: self.key_hash(),
+                born_ms: self.half.born_ms,
             };
             if ask_peers(&mut peers, &query, self.parts.clock.wall_ms()).await? {
                 return Ok(true);
@@ -192,10 +157,10 @@ impl LocalRequests {
         }
         local.map_err(|err| err.to_string())
     }
-}
 
-fn key_hash(half: &BrokerMessage) -> u64 {
-    PendingCommits::hash_of(half.properties().get(name::UNIQ_KEY).unwrap_or_default())
+    fn lookup<'a>(&'a self, marks: &'a [String]) -> TransactionLookup<'a> {
+        TransactionLookup { service: &self.parts.timers, topic: real_topic(self.half), marks }
+    }
 }
 
 /// Returns whether a peer has held the message. Fails if none has, but some result is missing.
