@@ -45,17 +45,6 @@ struct HalfMessage {
     skip_search_until: Option<Instant>,
 }
 
-impl Default for State {
-    fn default() -> Self {
-        Self {
-            half_messages: LruCache::unbounded(),
-            key_count: 0,
-            pending: BTreeSet::new(),
-            next_number: 0,
-        }
-    }
-}
-
 impl State {
     fn has_pending_before(&self, key: u64, number: u64) -> bool {
         self.pending.range((key, 0)..(key, number)).next().is_some()
@@ -74,7 +63,9 @@ impl PendingCommits {
     /// about check-backs.
     pub(crate) fn new(lease: Option<Duration>) -> Self {
         let no_search_period = lease.map_or(EARLIEST_CHECK_BACK, |it| it.min(EARLIEST_CHECK_BACK));
-        Self { state: Mutex::default(), no_search_period }
+        let half_messages = LruCache::unbounded();
+        let state = State { half_messages, key_count: 0, pending: BTreeSet::new(), next_number: 0 };
+        Self { state: Mutex::new(state), no_search_period }
     }
 
     /// Remembers the keys of a delayed half message, because its commit names only the unique key.
@@ -144,12 +135,8 @@ impl PendingCommits {
         marks.iter().any(|mark| state.has_pending_before(xxh3_64(mark.as_bytes()), u64::MAX))
     }
 
-    /// Like [`Self::begin`], with the [`PendingCommit::key_hashes`] of an earlier run.
-    pub(crate) fn resume(self: &Arc<Self>, key_hashes: &[u64]) -> PendingCommit {
-        self.register(key_hashes.into())
-    }
-
-    fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
+    /// Like [`Self::begin`], with the hashes of the keys, such as those saved by an earlier run.
+    pub(crate) fn register(self: &Arc<Self>, keys: Arc<[u64]>) -> PendingCommit {
         let mut state = self.state.lock();
         let number = state.next_number;
         state.next_number += 1;

@@ -98,12 +98,8 @@ impl OpenCommits {
     }
 
     fn push(&self, all: &mut Entries, key: &TransactionKey, retry: Retry) {
-        let first = || {
-            self.gauge.inc();
-            Vec::new()
-        };
-        all.entry(key.clone()).or_insert_with(first).push(retry);
-        self.record_change();
+        all.entry(key.clone()).or_default().push(retry);
+        self.record_change(all);
     }
 
     /// Reports that this proxy handles delayed transactions. The first call counts as a change.
@@ -132,7 +128,8 @@ impl OpenCommits {
         self.entries.lock().keys().cloned().collect()
     }
 
-    fn record_change(&self) {
+    fn record_change(&self, all: &Entries) {
+        self.gauge.set(all.len().try_into().unwrap_or(i64::MAX));
         self.version.fetch_add(1, Ordering::Relaxed);
         self.changed.notify_one();
     }
@@ -157,10 +154,9 @@ impl OpenCommits {
         let removed: Vec<_> = entries.extract_if(.., |retry| !keep(retry)).collect();
         if entries.is_empty() {
             all.remove(key);
-            self.gauge.dec();
         }
         if !removed.is_empty() {
-            self.record_change();
+            self.record_change(all);
         }
         removed
     }
@@ -178,7 +174,7 @@ impl OpenCommit {
             commit.all_keys.take().or(retry.pending.take()).filter(|_| !commit.needs_rollback);
         if retry.saved.progress != progress {
             Arc::make_mut(&mut retry.saved).progress = progress;
-            self.registry.record_change();
+            self.registry.record_change(&all);
         }
     }
 

@@ -39,7 +39,7 @@ impl LocalRequests {
             tracing::info!(commits = saved.len(), "resuming the open commits of the last run");
         }
         for saved in saved {
-            let pending = self.parts.timers.commits.resume(saved.key_hashes());
+            let pending = self.parts.timers.commits.register(saved.key_hashes.as_slice().into());
             self.retry_in_background(saved.into_commit(&admission)?, pending);
         }
         Ok(())
@@ -80,13 +80,8 @@ impl LocalRequests {
             _ => return self.log_abandoned(&commit.key, "the request is too large to keep"),
         }
         let pending = (!commit.needs_rollback).then_some(pending);
-        match self.commits.open.insert(
-            &commit.key,
-            &commit.request,
-            saved,
-            pending,
-            commit.identity,
-        ) {
+        let Commit { key, request, identity, .. } = &commit;
+        match self.commits.open.insert(key, request, saved, pending, *identity) {
             Some(open) => drop(self.commits.retries.spawn(Arc::clone(self).retry(commit, open))),
             None => self.log_abandoned(&commit.key, "too many commits are open"),
         }

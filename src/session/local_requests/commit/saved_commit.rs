@@ -34,7 +34,7 @@ pub(super) struct SavedCommit {
     /// The stored form of the request's header, and its body, in Base64.
     header: String,
     body: String,
-    key_hashes: Vec<u64>,
+    pub(super) key_hashes: Vec<u64>,
     pub(super) progress: Progress,
 }
 
@@ -89,10 +89,6 @@ impl SavedCommit {
             header: stored::decode(&decode(&self.header)?).map_err(io::Error::other)?,
             body: decode(&self.body)?,
         })
-    }
-
-    pub(super) fn key_hashes(&self) -> &[u64] {
-        &self.key_hashes
     }
 
     /// The size of the request, to within a few bytes.
