@@ -1,7 +1,6 @@
 //! Finds and changes the local copies of a message that were left by a producer's retries.
 
 mod compat;
-mod content;
 mod everywhere;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -10,8 +9,8 @@ use std::sync::LazyLock;
 
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::content::hash_of_record;
 pub(crate) use self::everywhere::{CopyRound, Originals};
 use super::change::{CHANGE_TIMEOUT, UNSTORED_TIMEOUT};
 use super::describe::text;
@@ -24,7 +23,7 @@ use crate::api::copies::{ChangeCopies, SendIdentity};
 use crate::clock::EpochMs;
 use crate::config::Policy;
 use crate::intercept::delay::{Kind, RequestedDelay};
-use crate::remoting::properties::Properties;
+use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::Send;
 use crate::remoting::{message_id, stored};
 use crate::store::{BulkQuery, Found, HistoryQuery, HistoryRecord, LookupError, unique_key_hash};
@@ -213,7 +212,10 @@ impl TimerService {
 
     async fn read_content_hash(&self, timer: &mut Timer) -> Result<(), LookupError> {
         let held = self.store.find_with_body(timer.local_id).await?;
-        timer.content_hash = held.map(|held| hash_of_record(&held.hold));
+        timer.content_hash = held.map(|held| {
+            let header = stored::decode(&held.hold.header).ok();
+            content_hash(&held.hold.body, |name| header.as_ref()?.properties().get(name).map(text))
+        });
         Ok(())
     }
 
@@ -295,6 +297,14 @@ impl Copies {
         let timers = order.iter().map(|at| candidates[*at].clone()).collect();
         Ok(Self { timers, indexes_by_send, proven: order.partition_point(|at| is_proven[at]) })
     }
+}
+
+/// The Java client keeps the unique key when an application reuses a `Message` object with a new
+/// body. Only the content distinguishes such a send from a retry.
+fn content_hash(body: &[u8], property: impl Fn(&str) -> Option<String>) -> u64 {
+    let [keys, tag] = [name::KEYS, name::TAGS].map(|name| property(name).unwrap_or_default());
+    let parts = [body, keys.as_bytes(), tag.as_bytes()];
+    parts.into_iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash))
 }
 
 #[cfg(test)]

@@ -2,10 +2,12 @@
 
 use std::future::{Ready, ready};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use tokio::time::Instant;
 
-use super::content::hash_of_message;
+use super::content_hash;
 use super::everywhere::CopyRound;
 use crate::api::changes::{Changed, MessageResult, Reschedule, Time};
 use crate::api::client::Request;
@@ -17,7 +19,7 @@ use crate::clock::EpochMs;
 use crate::config::times::parse_time;
 use crate::remoting::message_id;
 use crate::remoting::properties::Properties;
-use crate::timers::TimerError;
+use crate::timers::{MAX_UNCONFIRMED, TimerError};
 
 const NO_UNIQUE_KEY: &str = "its unique key is not known, so a peer of an earlier release cannot \
     be checked for copies; repeat the request with the unique key";
@@ -103,6 +105,19 @@ impl CopyRound<'_> {
         }
         results
     }
+
+    /// Looks up the messages of `results` that come from peers of earlier releases.
+    pub(in crate::timers) async fn identify_at_older_peers(
+        mut self,
+        results: Vec<MessageResult>,
+    ) -> Vec<SendIdentity> {
+        let mut sends = Vec::new();
+        for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
+            self.identify_at_older_peer(&result.id.clone(), &mut result).await;
+            sends.extend(result.send.map(|it| *it));
+        }
+        sends
+    }
 }
 
 fn not_here<T>() -> Ready<Result<T, Problem>> {
@@ -127,4 +142,14 @@ pub(super) fn identity(message: &Message) -> Option<SendIdentity> {
         send.set_requested_delay(Properties::new(&Properties::new(&[]).with_entries(&entries)));
     }
     Some(send)
+}
+
+/// `None` if the lookup has returned no body.
+fn hash_of_message(message: &Message) -> Option<u64> {
+    let properties = message.properties.as_ref()?;
+    let body = match &message.body {
+        Some(text) => text.as_bytes().to_vec(),
+        None => STANDARD.decode(message.body_base64.as_ref()?).ok()?,
+    };
+    Some(content_hash(&body, |name| properties.get(name).cloned()))
 }

@@ -64,19 +64,6 @@ impl<'a> CopyRound<'a> {
         self.missing
     }
 
-    /// Looks up the messages of `results` that come from peers of earlier releases.
-    pub(in crate::timers) async fn identify_at_older_peers(
-        mut self,
-        results: Vec<MessageResult>,
-    ) -> Vec<SendIdentity> {
-        let mut sends = Vec::new();
-        for mut result in results.into_iter().take(MAX_UNCONFIRMED) {
-            self.identify_at_older_peer(&result.id.clone(), &mut result).await;
-            sends.extend(result.send.map(|it| *it));
-        }
-        sends
-    }
-
     /// The results for the copies of each of `sends`.
     async fn change(&mut self, sends: &[SendIdentity]) -> Vec<LineResult> {
         // A relative time is a little different at each proxy, so the owner's is used.

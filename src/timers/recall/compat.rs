@@ -1,0 +1,51 @@
+//! Recalls with peers of earlier releases, which cancel at once instead of reporting candidates.
+
+use super::{RecallRequest, fit_of};
+use crate::api::Merged;
+use crate::api::changes::{MessageResult, Recalled};
+use crate::api::copies::SendIdentity;
+use crate::api::recall::{CandidateState, Fit, RecallCandidate};
+use crate::peers::FanOut;
+use crate::timers::{CopyRound, Operation};
+
+pub(super) const AMBIGUOUS_WITH_OLDER_PEER: &str = "messages with different content have this \
+    unique key and due time, and a peer of an earlier release may have cancelled its own; look \
+    them up, and cancel by id with the HTTP API";
+
+impl RecallRequest<'_> {
+    /// Converts the results from older peers into candidates, and treats those as pending.
+    pub(super) async fn candidates_at_older_peers(
+        &self,
+        peers: &mut FanOut,
+        results: Vec<MessageResult>,
+    ) -> Vec<RecallCandidate> {
+        let round = CopyRound::new(self.service, peers, Operation::Inspect);
+        let sends = round.identify_at_older_peers(results).await;
+        let candidates = sends.into_iter().map(|send| RecallCandidate {
+            fit: fit_of(self.recall, &send),
+            state: CandidateState::Pending,
+            send: SendIdentity { unique_key: None, ..send },
+        });
+        candidates.filter(|it| it.fit >= Fit::CurrentDue).collect()
+    }
+
+    /// An older peer does not recognize a copy with the same delay and another due time.
+    pub(super) async fn cancel_copies_at_older_peers(
+        &self,
+        peers: &mut FanOut,
+        chosen: RecallCandidate,
+        merged: &mut Merged<Recalled>,
+    ) {
+        if !merged.body.has_mismatch || chosen.fit < Fit::CurrentDue {
+            return;
+        }
+        let mut results = merged.body.results.messages.iter_mut();
+        let Some(original) = results.find(|it| it.id == chosen.send.id) else { return };
+        let unique_key = Some(self.recall.key.clone());
+        original.send = Some(Box::new(SendIdentity { unique_key, ..chosen.send }));
+        let originals = vec![(original.id.clone(), original)];
+        let missing =
+            CopyRound::new(self.service, peers, Operation::Cancel).extend(originals).await;
+        merged.add_missing(missing);
+    }
+}
