@@ -6,7 +6,6 @@
 mod admin_commands;
 mod in_flight;
 mod lane_state;
-mod missing_topics;
 mod results;
 mod route_lookup;
 mod routing;

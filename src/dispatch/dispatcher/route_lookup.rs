@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::missing_topics::MissingTopics;
 use crate::dispatch::failover::Route;
 use crate::remoting::code::response;
 use crate::store::LaneId;
@@ -19,6 +18,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 8;
 /// Maximum number of cached topics without a lane.
 const MAX_IDLE_TOPICS: usize = 1_024;
 
+#[derive(Default)]
 pub(super) struct RouteCache {
     topics: HashMap<Bytes, TopicRoute>,
     /// Topics queued for a lookup.
@@ -29,7 +29,19 @@ pub(super) struct RouteCache {
     idle: usize,
     /// Number of lookups started, used as their sequence number.
     last_seq: u64,
-    missing: MissingTopics,
+    /// By topic and broker name.
+    missing: HashMap<Bytes, HashMap<String, MissingReport>>,
+}
+
+/// A broker's report that it lacks a topic.
+///
+/// A route alone does not prove that a topic was removed from a broker, because routes also omit
+/// brokers that are down. The proof is the broker's report plus a route requested after it.
+struct MissingReport {
+    /// Sequence number of the last lookup started before the report.
+    after_seq: u64,
+    /// A later route still lists the broker.
+    refuted: bool,
 }
 
 #[derive(Default)]
@@ -56,15 +68,7 @@ enum LookupState {
 
 impl RouteCache {
     pub(super) fn new(refresh: Duration) -> Self {
-        Self {
-            topics: HashMap::new(),
-            waiting: VecDeque::new(),
-            in_flight: 0,
-            refresh,
-            idle: 0,
-            last_seq: 0,
-            missing: MissingTopics::default(),
-        }
+        Self { refresh, ..Self::default() }
     }
 
     pub(super) fn add_lane(&mut self, topic: &Bytes, lane: LaneId) {
@@ -91,7 +95,7 @@ impl RouteCache {
                 matches!(topic.lookup, LookupState::InFlight | LookupState::InFlightStale)
             };
             self.topics.retain(|_, topic| !topic.lanes.is_empty() || is_in_flight(topic));
-            self.missing.retain(|name| self.topics.contains_key(name));
+            self.missing.retain(|name, _| self.topics.contains_key(name));
             self.waiting.retain(|name| self.topics.contains_key(name));
             self.idle = self.topics.values().filter(|topic| topic.lanes.is_empty()).count();
         }
@@ -127,9 +131,16 @@ impl RouteCache {
     /// Records that a broker reported the topic as missing. Only a lookup started after this can
     /// confirm the report.
     pub(super) fn on_topic_missing(&mut self, name: &Bytes, broker: &str) {
-        if !self.missing.add(name, broker, self.last_seq) {
+        let report = MissingReport { after_seq: self.last_seq, refuted: false };
+        let reports = self.missing.entry(name.clone()).or_default();
+        if let Some(earlier) = reports.get_mut(broker) {
+            if earlier.refuted {
+                *earlier = report;
+            }
+            // Name servers can lag behind brokers, so wait for the next periodic lookup.
             return;
         }
+        reports.insert(broker.to_owned(), report);
         match self.topics.get_mut(name) {
             Some(topic) if topic.lookup == LookupState::InFlight => {
                 topic.lookup = LookupState::InFlightStale
@@ -140,20 +151,23 @@ impl RouteCache {
 
     /// Records that a broker stored a message of the topic.
     pub(super) fn on_stored(&mut self, name: &Bytes, broker: &str) {
-        self.missing.remove(name, broker);
+        let Some(reports) = self.missing.get_mut(name) else { return };
+        reports.remove(broker);
+        if reports.is_empty() {
+            self.missing.remove(name);
+        }
     }
 
     pub(super) fn is_missing(&self, name: &Bytes, broker: &str) -> bool {
-        self.missing.contains(name, broker)
+        self.missing.get(name).is_some_and(|reports| reports.contains_key(broker))
     }
 
     /// Whether the topic now exists only on other brokers, according to both this broker and a
     /// later route.
     pub(super) fn has_moved(&self, name: &Bytes, broker: &str) -> bool {
-        self.topics.get(name).is_some_and(|topic| {
-            let known = topic.route.as_ref();
-            known.is_some_and(|r| self.missing.is_confirmed(name, broker, r, topic.route_seq))
-        })
+        let report = self.missing.get(name).and_then(|reports| reports.get(broker));
+        let Some((report, topic)) = report.zip(self.topics.get(name)) else { return false };
+        report.after_seq < topic.route_seq && topic.route.iter().any(|it| it.has_moved_from(broker))
     }
 
     /// Returns the next topic to look up, within the concurrency limit.
@@ -191,7 +205,10 @@ impl RouteCache {
         }
         match route {
             Some(route) => {
-                self.missing.on_route(name, &route, topic.lookup_seq);
+                for (broker, report) in self.missing.get_mut(name).into_iter().flatten() {
+                    report.refuted |=
+                        report.after_seq < topic.lookup_seq && route.has_broker(broker);
+                }
                 topic.route_seq = topic.lookup_seq;
                 topic.route = Some(Arc::new(route));
                 topic.fresh_until = now + self.refresh;
