@@ -1,9 +1,10 @@
 //! The dispatcher's per-broker state: ready lanes, flow control and failures.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use lru::LruCache;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::admin_handle;
@@ -26,8 +27,8 @@ pub(super) struct DispatchBroker {
     pub(super) in_flight: usize,
     /// Lanes that may be able to send, in round-robin order.
     pub(super) ready: VecDeque<LaneId>,
-    /// Lanes that are backing off after a failure at this broker.
-    pub(super) backing_off: BackoffQueue,
+    /// Lanes that began to back off at this broker, in that order. Some may have recovered since.
+    pub(super) backing_off: LruCache<LaneId, ()>,
     pub(super) flow: FlowControl,
     /// Whether a health probe is running.
     pub(super) probing: bool,
@@ -39,27 +40,7 @@ pub(super) struct DispatchBroker {
     last_logged: Option<Duration>,
 }
 
-/// Lanes in order of failure, without duplicates. Some may have recovered since.
-#[derive(Debug, Default)]
-pub(super) struct BackoffQueue {
-    order: VecDeque<LaneId>,
-    members: HashSet<LaneId>,
-}
-
-impl BackoffQueue {
-    pub(super) fn push(&mut self, lane: LaneId) {
-        if self.members.insert(lane) {
-            self.order.push_back(lane);
-        }
-    }
-
-    pub(super) fn pop(&mut self) -> Option<LaneId> {
-        let lane = self.order.pop_front()?;
-        self.members.remove(&lane);
-        Some(lane)
-    }
-}
-
+#[derive(Default)]
 struct Outage {
     since: Duration,
     /// The last attempt's error.
@@ -78,7 +59,7 @@ impl DispatchBroker {
             jobs,
             in_flight: 0,
             ready: VecDeque::new(),
-            backing_off: BackoffQueue::default(),
+            backing_off: LruCache::unbounded(),
             flow: FlowControl::default(),
             probing: false,
             probe_delay: None,
@@ -100,6 +81,13 @@ impl DispatchBroker {
         drop(self.jobs.send(jobs));
     }
 
+    /// A lane that is already backing off keeps its position.
+    pub(super) fn back_off(&mut self, lane: LaneId) {
+        if !self.backing_off.contains(&lane) {
+            self.backing_off.put(lane, ());
+        }
+    }
+
     /// Remembers when a closing lane began to fail, so that it need not wait for the failover delay
     /// again if it reopens.
     pub(super) fn remember_failure(&mut self, lane: &Arc<LaneKey>, since: Duration) {
@@ -110,13 +98,7 @@ impl DispatchBroker {
 
     /// Records a failure that the message did not cause. Logs the first failure of an outage.
     pub(super) fn on_failure(&mut self, unreachable: bool, error: &str, now: Duration) {
-        let outage = self.outage.get_or_insert(Outage {
-            since: now,
-            error: String::new(),
-            attempts: 0,
-            unreachable: false,
-            logged: false,
-        });
+        let outage = self.outage.get_or_insert(Outage { since: now, ..Outage::default() });
         outage.attempts += 1;
         error.clone_into(&mut outage.error);
         outage.unreachable |= unreachable;

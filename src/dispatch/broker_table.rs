@@ -6,7 +6,7 @@ use std::ops::{Index, IndexMut};
 use super::broker_state::DispatchBroker;
 
 /// A position in the [`BrokerTable`]. Brokers are never removed, so it is always valid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct BrokerIndex(usize);
 
 #[derive(Default)]

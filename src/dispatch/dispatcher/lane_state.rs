@@ -67,7 +67,7 @@ impl RejectionStreak {
 }
 
 /// A lane's failover state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LaneRouting {
     /// The broker that the producer chose.
     pub(super) home: BrokerIndex,
@@ -184,20 +184,7 @@ impl LaneRouting {
         after: Option<Duration>,
         failing_since: Option<Duration>,
     ) -> Self {
-        Self {
-            home,
-            after,
-            failing_since,
-            on_trial: false,
-            target: None,
-            is_redirected: false,
-            topic_missing: false,
-            write_rejected: false,
-            unwritable: false,
-            round: 0,
-            recheck_at: None,
-            fresh_until: Duration::ZERO,
-        }
+        Self { home, after, failing_since, ..Self::default() }
     }
 
     /// How long the home broker has been failing.

@@ -250,7 +250,7 @@ impl<S: Source> Dispatcher<S> {
             let busy = busy || why == "timeout";
             state.lane.failed(attempt, busy, now, &self.parts.pace, jitter);
             state.routing.on_failure(index, state.broker, now);
-            self.brokers[state.broker].backing_off.push(id);
+            self.brokers[state.broker].back_off(id);
         }
         self.reroute(id);
     }

@@ -2,7 +2,6 @@
 //!
 //! Route lookups and health probes run in background tasks. The dispatcher never waits for them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use crate::dispatch::lane::{Attempt, Parked};
 use crate::dispatch::source::Source;
 use crate::remoting::code::response::TOPIC_NOT_EXIST;
 use crate::store::{LaneId, LaneKey};
+use crate::util::log_limit::LogLimiter;
 
 /// Interval and number of name server polls while waiting for a new master.
 const MASTER_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,36 +75,31 @@ impl<S: Source> Dispatcher<S> {
 
     /// `permanent` means that the topic was removed from the home broker.
     fn apply_choice(&mut self, id: LaneId, choice: Choice, permanent: bool, now: Duration) {
-        let other = match &choice {
-            Choice::Other { broker, .. } => Some(self.index_of(broker)),
-            Choice::Home | Choice::Nobody => None,
-        };
-        let jitter = self.rng.random();
-        let Some(state) = self.lanes.get_mut(&id) else {
-            return;
-        };
-        let home = state.routing.home;
-        let broker = other.unwrap_or(home);
         // A broker that the route lists as not writable may still accept sends. So block the lane
         // only after the broker has rejected one.
         let is_listed_unwritable = choice == Choice::Nobody;
-        let unwritable = is_listed_unwritable && state.routing.write_rejected;
-        let changed = state.routing.unwritable != unwritable;
-        let moved = state.broker != broker;
-        state.broker = broker;
-        state.routing.unwritable = unwritable;
-        state.routing.target = match choice {
+        let target = match choice {
             Choice::Other { broker, queue } => {
                 Some(FailoverTarget { broker, queue, failed: false })
             }
             Choice::Home | Choice::Nobody => None,
         };
+        let other = target.as_ref().map(|target| self.index_of(&target.broker));
+        let Some(state) = self.lanes.get_mut(&id) else { return };
+        let home = state.routing.home;
+        let broker = other.unwrap_or(home);
+        let unwritable = is_listed_unwritable && state.routing.write_rejected;
+        let changed = state.routing.unwritable != unwritable;
+        let moved = state.broker != broker;
+        state.broker = broker;
+        state.routing.unwritable = unwritable;
+        state.routing.target = target;
         state.routing.recheck_at = next_recheck(&state.routing, now);
         let needs_probe = state.routing.target.is_some() && state.routing.failing_since.is_some();
         if moved {
             state.is_ready = false;
             // Send one trial message immediately, before the rest.
-            state.lane.stall(now, &self.parts.pace, jitter);
+            state.lane.stall(now, &self.parts.pace, self.rng.random());
             state.lane.hurry(now);
             // The new broker may have the topic. After a permanent switch, retry all rejections.
             let parked = state.lane.requeue_rejected(|cause| match cause {
@@ -123,10 +118,11 @@ impl<S: Source> Dispatcher<S> {
             if !is_listed_unwritable {
                 state.lane.hurry(now);
             }
-            self.report_unwritable(id, unwritable, now);
+            self.parts.metrics.dispatch_unwritable.inc_by(if unwritable { 1 } else { -1 });
+            warn_if_unwritable(state, &self.log, now);
         }
         if moved {
-            self.log_move(id, now);
+            log_move(state, &self.log, now);
             self.update_lane(id);
         }
         if moved || changed {
@@ -135,50 +131,6 @@ impl<S: Source> Dispatcher<S> {
         }
         if needs_probe {
             self.probe(home);
-        }
-    }
-
-    /// Updates the gauge of lanes without a writable broker, and warns about new ones.
-    fn report_unwritable(&self, id: LaneId, unwritable: bool, now: Duration) {
-        if !unwritable {
-            self.parts.metrics.dispatch_unwritable.dec();
-            return;
-        }
-        self.parts.metrics.dispatch_unwritable.inc();
-        if let Some(state) = self.lanes.get(&id)
-            && let Some(unlogged) = self.log.may_log("unwritable", now)
-        {
-            tracing::warn!(
-                broker = state.key.broker_name(),
-                topic = %state.key.topic.escape_ascii(),
-                queue = state.key.queue,
-                unlogged,
-                "deliveries are blocked: the topic is not writable on this broker; check its \
-                 write permission and queue count"
-            );
-        }
-    }
-
-    fn log_move(&self, id: LaneId, now: Duration) {
-        let Some(state) = self.lanes.get(&id) else {
-            return;
-        };
-        let (kind, to) = match &state.routing.target {
-            Some(target) => ("failover", target.broker.as_str()),
-            None => ("home", state.key.broker_name()),
-        };
-        if let Some(unlogged) = self.log.may_log(kind, now) {
-            tracing::warn!(
-                broker = state.key.broker_name(),
-                to,
-                topic = %state.key.topic.escape_ascii(),
-                queue = state.key.queue,
-                failing = ?state.routing.failing_for(now),
-                topic_missing = state.routing.target.is_some() && state.routing.topic_missing,
-                unlogged,
-                "deliveries switched to {}",
-                if state.routing.target.is_some() { "another broker" } else { "the original broker" }
-            );
         }
     }
 
@@ -199,10 +151,7 @@ impl<S: Source> Dispatcher<S> {
 
     /// Records that `broker` responded to one of the lane's messages.
     pub(super) fn on_lane_response(&mut self, id: LaneId, broker: BrokerIndex) {
-        let Some(state) = self.lanes.get_mut(&id) else {
-            return;
-        };
-        if state.routing.on_response(broker) {
+        if self.lanes.get_mut(&id).is_some_and(|state| state.routing.on_response(broker)) {
             self.brokers[broker].probe_delay = None;
             self.reroute(id);
         }
@@ -221,10 +170,9 @@ impl<S: Source> Dispatcher<S> {
     /// parked, however long the maintenance takes.
     pub(super) fn on_write_rejection(&mut self, attempt: Attempt, now: Duration) {
         let id = attempt.due.lane;
-        let jitter = self.rng.random();
         if let Some(state) = self.lanes.get_mut(&id) {
             state.routing.write_rejected = true;
-            state.lane.failed(attempt, false, now, &self.parts.pace, jitter);
+            state.lane.failed(attempt, false, now, &self.parts.pace, self.rng.random());
         }
         self.reroute(id);
     }
@@ -346,18 +294,14 @@ impl<S: Source> Dispatcher<S> {
 
     /// Applies the route that [`Dispatcher::on_invalid_queue`] requested.
     fn remap_queue(&mut self, id: LaneId, route: &Result<Route, String>, now: Duration) {
-        let jitter = self.rng.random();
         let Some(state) = self.lanes.get_mut(&id) else {
             return;
         };
-        let key = Arc::clone(&state.key);
+        let key = &state.key;
         let topic = key.topic.escape_ascii();
-        let queue_count = match route {
-            Ok(route) => {
-                route.write_queues(key.broker_name()).ok_or("the topic is not on this broker")
-            }
-            Err(why) => Err(why.as_str()),
-        };
+        let queue_count = route.as_ref().map_err(String::as_str).and_then(|route| {
+            route.write_queues(key.broker_name()).ok_or("the topic is not on this broker")
+        });
         match queue_count {
             Ok(count) if count > 0 => {
                 let queue = key.queue.rem_euclid(count);
@@ -372,7 +316,7 @@ impl<S: Source> Dispatcher<S> {
                 tracing::debug!(broker = key.broker_name(), %topic, why, "cannot get the queue count");
                 state.queue = QueueChoice::Original;
                 state.routing.write_rejected = other == Ok(0);
-                state.lane.stall(now, &self.parts.pace, jitter);
+                state.lane.stall(now, &self.parts.pace, self.rng.random());
             }
         }
         self.changed_brokers.insert(state.broker);
@@ -390,6 +334,39 @@ fn next_recheck(routing: &LaneRouting, now: Duration) -> Option<Duration> {
     let failover_at = routing.failing_since.zip(routing.after).map(|(since, after)| since + after);
     let failover_at = failover_at.filter(|at| *at > now && !routing.on_trial);
     failover_at.into_iter().chain([routing.fresh_until]).min()
+}
+
+fn warn_if_unwritable(state: &LaneState, log: &LogLimiter, now: Duration) {
+    if state.routing.unwritable
+        && let Some(unlogged) = log.may_log("unwritable", now)
+    {
+        tracing::warn!(
+            broker = state.key.broker_name(),
+            topic = %state.key.topic.escape_ascii(),
+            queue = state.key.queue,
+            unlogged,
+            "deliveries are blocked: the topic is not writable on this broker; check its write \
+             permission and queue count"
+        );
+    }
+}
+
+fn log_move(state: &LaneState, log: &LogLimiter, now: Duration) {
+    let (kind, to, description) = match &state.routing.target {
+        Some(target) => ("failover", target.broker.as_str(), "another broker"),
+        None => ("home", state.key.broker_name(), "the original broker"),
+    };
+    let Some(unlogged) = log.may_log(kind, now) else { return };
+    tracing::warn!(
+        broker = state.key.broker_name(),
+        to,
+        topic = %state.key.topic.escape_ascii(),
+        queue = state.key.queue,
+        failing = ?state.routing.failing_for(now),
+        topic_missing = state.routing.target.is_some() && state.routing.topic_missing,
+        unlogged,
+        "deliveries switched to {description}"
+    );
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ impl<S: Source> Dispatcher<S> {
     pub(super) fn wake_some_lanes(&mut self, index: BrokerIndex, now: Duration) {
         let mut woken = 0;
         while woken < WAKEUPS_PER_RESPONSE
-            && let Some(id) = self.brokers[index].backing_off.pop()
+            && let Some((id, ())) = self.brokers[index].backing_off.pop_lru()
         {
             let wall = self.parts.clock.wall_ms();
             if let Some(state) = self.lanes.get_mut(&id)
@@ -67,14 +67,13 @@ impl<S: Source> Dispatcher<S> {
     pub(super) fn fail_waiting(&mut self, index: BrokerIndex) {
         let now = self.parts.clock.monotonic();
         for id in self.brokers[index].ready.clone() {
-            let jitter = self.rng.random();
             if let Some(state) = self.lanes.get_mut(&id)
                 && state.broker == index
                 && !state.lane.is_paused()
             {
-                state.lane.stall(now, &self.parts.pace, jitter);
+                state.lane.stall(now, &self.parts.pace, self.rng.random());
                 state.routing.on_failure(index, index, now);
-                self.brokers[index].backing_off.push(id);
+                self.brokers[index].back_off(id);
                 self.reroute(id);
                 self.mark_ready(id);
             }
