@@ -85,7 +85,7 @@ pub(super) fn admin_channel() -> (Controls, mpsc::Receiver<DispatchCommand>) {
 impl Controls {
     /// Returns all parked messages, or none if the dispatcher has stopped.
     pub async fn parked(&self) -> Vec<ParkedMessage> {
-        self.request(DispatchCommand::Parked).await.unwrap_or_default()
+        self.request(DispatchCommand::Parked).await
     }
 
     /// Retries all parked messages and returns their number.
@@ -95,11 +95,11 @@ impl Controls {
 
     /// Like [`Controls::redrive`], optionally limited to one topic.
     pub(crate) async fn redrive_topic(&self, topic: Option<Bytes>) -> usize {
-        self.request(|reply| DispatchCommand::Redrive(topic, reply)).await.unwrap_or_default()
+        self.request(|reply| DispatchCommand::Redrive(topic, reply)).await
     }
 
     pub(crate) async fn overview(&self) -> Overview {
-        self.request(DispatchCommand::Overview).await.unwrap_or_default()
+        self.request(DispatchCommand::Overview).await
     }
 
     /// Returns the status of these messages, omitting those that the dispatcher does not own.
@@ -107,30 +107,28 @@ impl Controls {
         &self,
         messages: Vec<Lsn>,
     ) -> BTreeMap<Lsn, DeliveryStatus> {
-        self.request(|reply| DispatchCommand::DeliveryStatuses(messages, reply))
-            .await
-            .unwrap_or_default()
+        self.request(|reply| DispatchCommand::DeliveryStatuses(messages, reply)).await
     }
 
     /// Returns the messages whose delivery attempt has not finished.
     pub(crate) async fn in_flight(&self) -> Vec<Due> {
-        self.request(DispatchCommand::InFlight).await.unwrap_or_default()
+        self.request(DispatchCommand::InFlight).await
     }
 
     /// Replaces the active overrides.
     pub(crate) async fn set_overrides(&self, overrides: Overrides) {
-        // A stopped dispatcher needs no overrides.
-        let _applied: Option<()> =
-            self.request(|reply| DispatchCommand::SetOverrides(Box::new(overrides), reply)).await;
+        self.request(|reply| DispatchCommand::SetOverrides(Box::new(overrides), reply)).await;
     }
 
-    async fn request<T>(
+    /// Returns the default if the dispatcher has stopped.
+    async fn request<T: Default>(
         &self,
         command: impl FnOnce(oneshot::Sender<T>) -> DispatchCommand,
-    ) -> Option<T> {
+    ) -> T {
         let (reply, response) = oneshot::channel();
-        self.0.send(command(reply)).await.ok()?;
-        response.await.ok()
+        // A failed send drops `reply`.
+        drop(self.0.send(command(reply)).await);
+        response.await.unwrap_or_default()
     }
 }
 

@@ -21,7 +21,7 @@ use crate::remoting::batch::put_entry;
 use crate::remoting::code::request::SEND_BATCH_MESSAGE;
 use crate::remoting::command::Command;
 use crate::remoting::header::{ExtFields, Header};
-use crate::remoting::properties::{NAME_END, PROPERTY_END, Properties, name};
+use crate::remoting::properties::{NAME_END, PROPERTY_END, name};
 use crate::remoting::send::{HELD_UNTIL_DUE, SIGNATURE, Send, SendField};
 use crate::store::split_keys;
 use crate::upstream::capabilities::Capability;
@@ -104,12 +104,7 @@ pub(super) fn pack(
             group.sends.push(send);
             group.entries.extend(entry);
         } else {
-            groups.push_back(SendGroup {
-                jobs: vec![job],
-                sends: vec![send],
-                entries: entry.into_iter().collect(),
-                is_batch_fallback: false,
-            });
+            groups.push_back(SendGroup::single(job, send, entry));
         }
     }
     groups
@@ -137,7 +132,7 @@ fn entry_fields(header: &Header) -> Option<EntryFields> {
         send_fields.any(|name| key == name) || IGNORED_FIELDS.iter().any(|name| key == name)
     };
     let flags = i32::try_from(number(SendField::SysFlag)?).ok()?;
-    let properties = send.field(SendField::Properties).map_or(&[][..], |text| text);
+    let properties = send.properties();
     let needs_plain = send.is_batch()
         || flags & TRANSACTION_FLAGS != 0
         // Brokers apply the retry limit of a %RETRY% topic only to plain sends.
@@ -145,9 +140,9 @@ fn entry_fields(header: &Header) -> Option<EntryFields> {
         // An unknown field, such as a signature, which batching could invalidate.
         || !send.ext().iter().all(|(key, _)| is_known(key))
         || properties.len() > MAX_PROPERTIES_BYTES
-        || PLAIN_ONLY_PROPERTIES.iter().any(|name| Properties::new(properties).get(name).is_some());
+        || PLAIN_ONLY_PROPERTIES.iter().any(|name| properties.get(name).is_some());
     let entry = EntryFields {
-        born_ms: number(SendField::BornTimestamp)?,
+        born_ms: send.born_ms()?,
         flag: i32::try_from(number(SendField::Flag)?).ok()?,
         shared: SharedFields {
             queue: send.queue_id(),
@@ -176,6 +171,11 @@ pub(super) fn unsign(send: &mut Command, credentials: &mut Credentials) {
 }
 
 impl SendGroup {
+    fn single(job: SendJob, send: Command, entry: Option<EntryFields>) -> Self {
+        let entries = Vec::from_iter(entry);
+        Self { jobs: vec![job], sends: vec![send], entries, is_batch_fallback: false }
+    }
+
     fn can_add(&self, entry: Option<EntryFields>, combine: Combine) -> bool {
         let Some((first, entry)) = self.entries.first().zip(entry) else { return false };
         first.shared == entry.shared
@@ -219,12 +219,8 @@ impl SendGroup {
 
     /// Splits the group into plain sends, for a broker without batch support.
     pub(super) fn into_plain(self) -> impl Iterator<Item = Self> {
-        self.into_messages().map(|(job, send)| Self {
-            jobs: vec![job],
-            sends: vec![send],
-            entries: Vec::new(),
-            is_batch_fallback: true,
-        })
+        let plain = |(job, send)| Self { is_batch_fallback: true, ..Self::single(job, send, None) };
+        self.into_messages().map(plain)
     }
 
     /// Builds the request. Returns `None` if a message cannot be encoded as a batch entry.
@@ -258,12 +254,8 @@ impl SendGroup {
         let mut body = Vec::with_capacity(self.jobs.iter().map(SendJob::bytes).sum());
         for (send, entry) in self.sends.iter().zip(&self.entries) {
             let born_ms = (self.entries.len() > 1).then_some(entry.born_ms);
-            put_entry(
-                &mut body,
-                entry.flag,
-                &send.body,
-                &properties(&send.header, born_ms, target),
-            )?;
+            let properties = properties(&send.header, born_ms, target);
+            put_entry(&mut body, entry.flag, &send.body, &properties)?;
         }
         let header = Header { code: SEND_BATCH_MESSAGE, ext, ..first.clone() };
         Some(Command { header, body: body.into(), ..*self.sends.first()? })

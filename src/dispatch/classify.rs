@@ -55,10 +55,7 @@ pub fn judge(outcome: &Result<Command, UpstreamError>) -> Judgement {
         }
     };
     let code = response.header.code;
-    let remark = || {
-        let remark = response.header.remark.as_deref().unwrap_or_default();
-        String::from_utf8_lossy(remark).into_owned()
-    };
+    let remark = || response.remark();
     let retry =
         |why, busy| Judgement::RetryLane { why, busy, words: format!("code {code}: {}", remark()) };
     match code {

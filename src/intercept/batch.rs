@@ -2,8 +2,6 @@
 //!
 //! Does no I/O. Used for batches that [`super::decide`] decides to hold.
 
-use bytes::Bytes;
-
 use super::delay::RequestedDelay;
 use super::schedule::Schedule;
 use crate::acl::signature::remove_credentials;
@@ -77,13 +75,9 @@ pub(crate) fn split_batch(
             delay => (schedule.past_due_ms(delay, own).unwrap_or(arrival_ms), None),
         };
         let mut header = batch.header.clone();
-        let code = header.code;
-        let mut set = |field: SendField, value: Bytes| {
-            header.ext.set(Bytes::from_static(field.key(code).as_bytes()), value);
-        };
-        set(SendField::Batch, Bytes::from_static(b"false"));
-        set(SendField::Flag, entry.flag.to_string().into());
-        set(SendField::Properties, properties.into());
+        header.set_field(SendField::Batch, "false");
+        header.set_field(SendField::Flag, entry.flag.to_string());
+        header.set_field(SendField::Properties, properties);
         // The signature covers the whole batch, not this message.
         remove_credentials(&mut header);
         if header.code == SEND_BATCH_MESSAGE {

@@ -114,16 +114,8 @@ pub enum Fault {
 impl<'a> RequestedDelay<'a> {
     /// Parses the properties of a message whose frame was fully read at `arrival_ms` (P9).
     pub fn of(properties: Properties<'a>, arrival_ms: EpochMs, policy: &Policy) -> Self {
-        let mut found = [None; Kind::ALL.len()];
-        for (name, value) in properties.iter() {
-            let slot = Kind::ALL.iter().zip(&mut found);
-            if let Some((_, slot)) =
-                slot.into_iter().find(|(kind, _)| kind.property().as_bytes() == name)
-            {
-                // For a duplicate property the last value wins, as on the broker.
-                *slot = Some(value);
-            }
-        }
+        // For a duplicate property the last value wins, as on the broker.
+        let found = properties.find(Kind::ALL.map(Kind::property));
         let mut delays = Kind::ALL.into_iter().zip(found).filter_map(|(kind, value)| {
             let delay = parse_value(kind, value?, arrival_ms, policy);
             (delay != Self::Nothing).then_some((kind, delay))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::delay::Kind;
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use crate::clock::since_boot;
 use crate::remoting::batch::Entries;
 use crate::remoting::command::Command;
@@ -30,12 +30,9 @@ impl EarlyDates {
         let entries = Entries::new(if send.is_batch() { &request.body } else { &[] });
         let all = entries.flatten().map(|it| it.properties).chain([send.properties()]);
         let names = [Kind::StartDeliverTime, Kind::DeliverMs].map(Kind::property);
-        let mut values = all.flat_map(|properties| names.map(|name| (name, properties.get(name))));
-        let early = values.find_map(|(name, value)| match java_number::parse_long(value?) {
-            ParsedLong::Valid(ms) if EARLY_MS.contains(&ms) => Some((name, ms)),
-            _ => None,
-        });
-        let Some((name, ms)) = early else { return };
+        let values = all.flat_map(|properties| names.map(|name| (name, properties.get(name))));
+        let mut times = values.filter_map(|(name, it)| Some((name, java_number::valid_long(it?)?)));
+        let Some((name, ms)) = times.find(|(_, ms)| EARLY_MS.contains(ms)) else { return };
         let mut latest = self.0.lock();
         if latest.len() < MAX_TOPICS || latest.contains_key(topic) {
             let description = format!("client {client} sent {name}={ms}");

@@ -5,8 +5,6 @@
 //! it, even after a restart. This module does no I/O. It is called by [`crate::session`] for half
 //! messages and by [`crate::session::local_requests`] for commits.
 
-use bytes::Bytes;
-
 use super::delay::{Kind, RequestedDelay};
 use super::schedule::Schedule;
 use crate::api::names::{Stamp, TopicAndName};
@@ -65,8 +63,7 @@ pub(crate) fn rewrite_half(
         return None;
     }
     let mut forwarded = send.clone();
-    let key = SendField::Properties.key(send.header.code).as_bytes();
-    forwarded.header.ext.set(Bytes::from_static(key), properties.into());
+    forwarded.header.set_field(SendField::Properties, properties);
     Some(forwarded)
 }
 
@@ -152,6 +149,8 @@ pub(crate) fn committed_message(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::remoting::broker_message::tests::sample;
 

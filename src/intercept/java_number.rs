@@ -39,12 +39,15 @@ pub(super) fn parse_long(text: &[u8]) -> ParsedLong {
     }
 }
 
+/// Like [`parse_long`], without the cause of a failure.
+pub(super) fn valid_long(text: &[u8]) -> Option<i64> {
+    let ParsedLong::Valid(number) = parse_long(text) else { return None };
+    Some(number)
+}
+
 /// Parses like `Integer.parseInt`.
 pub(super) fn parse_int(text: &[u8]) -> Option<i32> {
-    match parse_long(text) {
-        ParsedLong::Valid(number) => i32::try_from(number).ok(),
-        ParsedLong::TooLarge | ParsedLong::TooSmall | ParsedLong::Invalid => None,
-    }
+    valid_long(text)?.try_into().ok()
 }
 
 /// `Character.digit(c, 10)` of one UTF-16 unit.

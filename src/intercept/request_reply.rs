@@ -1,7 +1,7 @@
 //! Request-reply messages, whose sender waits for a reply until a timeout. Used by
 //! [`super::decide`].
 
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use crate::remoting::properties::{Properties, name};
 
 /// A message whose sender waits for a reply.
@@ -17,10 +17,7 @@ impl ReplyExpectation {
         let names = [name::REPLY_TO_CLIENT, name::CORRELATION_ID, name::TTL];
         let [reply_to, correlation, ttl] = properties.find(names);
         let is_request = reply_to.is_some() || (correlation.is_some() && ttl.is_some());
-        let timeout = match ttl.map(java_number::parse_long) {
-            Some(ParsedLong::Valid(timeout)) => Some(timeout),
-            _ => None,
-        };
+        let timeout = ttl.and_then(java_number::valid_long);
         // The Go client writes seconds, all others milliseconds.
         let unit = if language == b"GO" { 1_000 } else { 1 };
         is_request.then(|| Self { timeout_ms: timeout.map(|timeout| timeout.saturating_mul(unit)) })

@@ -1,6 +1,6 @@
 //! Turns a consumer's send-back into the send that retries its message (policy P20). Does no I/O.
 
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use crate::remoting::broker_message::BrokerMessage;
 use crate::remoting::code::request::CONSUMER_SEND_MSG_BACK;
 use crate::remoting::command::Command;
@@ -39,9 +39,7 @@ impl SendBack {
             return None;
         }
         let int = |key| java_number::parse_int(header.ext.get(key)?);
-        let ParsedLong::Valid(offset) = java_number::parse_long(header.ext.get("offset")?) else {
-            return None;
-        };
+        let offset = java_number::valid_long(header.ext.get("offset")?)?;
         let group = std::str::from_utf8(header.ext.get("group")?).ok()?.to_owned();
         let max_retries =
             int("maxReconsumeTimes").filter(|_| header.version >= FIRST_VERSION_WITH_LIMIT);

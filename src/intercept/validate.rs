@@ -5,7 +5,7 @@
 //! (topics, maximum message size) come from [`crate::upstream`].
 
 use super::hold;
-use super::java_number::{self, ParsedLong};
+use super::java_number;
 use crate::remoting::command::Command;
 use crate::remoting::properties::{Properties, name};
 use crate::remoting::send::{Send, SendField};
@@ -53,13 +53,9 @@ pub(crate) fn check(send: &Command, cluster: &str) -> Result<StoredSize, String>
     let view = Send::of(&send.header).ok_or("not a send request")?;
     for field in REQUIRED_NUMERIC_FIELDS {
         let key = field.key(send.header.code);
-        let Some(value) = view.field(field) else {
-            return Err(format!("the field {key} is missing"));
-        };
+        let value = view.field(field).ok_or_else(|| format!("the field {key} is missing"))?;
         let is_number = match field {
-            SendField::BornTimestamp => {
-                matches!(java_number::parse_long(value), ParsedLong::Valid(_))
-            }
+            SendField::BornTimestamp => java_number::valid_long(value).is_some(),
             _ => java_number::parse_int(value).is_some(),
         };
         if !is_number {

@@ -69,8 +69,7 @@ impl RequestContext {
         }
         let mut announced = Vec::new();
         for command in messages.held(request) {
-            let Some(send) = Send::of(&command.header) else { continue };
-            let [unique_key, keys] = send.properties().find([name::UNIQ_KEY, name::KEYS]);
+            let [unique_key, keys] = command.header.properties().find([name::UNIQ_KEY, name::KEYS]);
             let Some(unique_key @ [_, ..]) = unique_key else { continue };
             let keys = without_marks(keys.unwrap_or_default());
             // A change takes these two steps in the other order, so one side sees the other.
