@@ -318,6 +318,11 @@ impl SessionShared {
         self.tasks.close();
         self.tasks.wait().await;
     }
+
+    /// Rate-limits log lines that a peer can trigger, to one per second for each kind.
+    fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.log.may_log(kind, self.clock.monotonic())
+    }
 }
 
 /// A listener's advertised address and the broker that it relays to.

@@ -62,7 +62,7 @@ impl BrokerPort {
     pub(super) async fn wait_until_refused(&self) {
         loop {
             self.probe_requested.notified().await;
-            if is_connection_refused(&self.probe().await) {
+            if self.probe().await.is_err_and(|err| err.kind() == io::ErrorKind::ConnectionRefused) {
                 return;
             }
             self.state.send_modify(|state| state.probe_count += 1);
@@ -85,7 +85,7 @@ impl BrokerPort {
     async fn probe(&self) -> io::Result<()> {
         let address = self.target.borrow().clone();
         let address = address.ok_or(io::ErrorKind::ConnectionRefused)?;
-        with_connect_timeout(open(&address, self.vip)).await.map(drop)
+        timeout(CONNECT_TIMEOUT, open(&address, self.vip)).await?.map(drop)
     }
 }
 
@@ -96,10 +96,6 @@ impl Deref for BrokerPort {
     }
 }
 
-fn is_connection_refused(result: &io::Result<()>) -> bool {
-    result.as_ref().is_err_and(|err| err.kind() == io::ErrorKind::ConnectionRefused)
-}
-
 /// Opens the upstream connection for a client.
 /// `target` is `address`, or one of the IP addresses of its host.
 pub(super) async fn connect(
@@ -108,35 +104,26 @@ pub(super) async fn connect(
     vip: bool,
     connector: Option<&UpstreamConnector>,
 ) -> io::Result<MaybeTlsStream> {
-    with_connect_timeout(async {
+    let connecting = async {
         let socket = open(target, vip).await?;
+        socket.set_nodelay(true)?;
         match connector {
             Some(connector) => connector.handshake(address, socket).await,
             None => Ok(socket.into()),
         }
-    })
-    .await
-}
-
-async fn with_connect_timeout<T>(connecting: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    timeout(CONNECT_TIMEOUT, connecting)
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+    };
+    timeout(CONNECT_TIMEOUT, connecting).await?
 }
 
 /// Connects to the broker. With `vip`, tries its VIP port first and falls back to the main port.
 async fn open(address: &str, vip: bool) -> io::Result<TcpStream> {
-    let socket = match vip.then(|| vip_address(address)).flatten() {
-        Some(vip) => match dns::connect(&vip).await {
-            Err(err) if err.kind() == io::ErrorKind::ConnectionRefused => {
-                dns::connect(address).await?
-            }
-            other => other?,
-        },
-        None => dns::connect(address).await?,
+    let Some(vip) = vip.then(|| vip_address(address)).flatten() else {
+        return dns::connect(address).await;
     };
-    socket.set_nodelay(true)?;
-    Ok(socket)
+    match dns::connect(&vip).await {
+        Err(err) if err.kind() == io::ErrorKind::ConnectionRefused => dns::connect(address).await,
+        other => other,
+    }
 }
 
 fn vip_address(address: &str) -> Option<String> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -20,7 +21,6 @@ use super::frame_tracker::RawHeader;
 use super::in_flight::InFlightRequests;
 use super::producer_clock::ProducerClock;
 use super::response_queue::ResponseQueue;
-use crate::clock::EpochMs;
 use crate::remoting::code::{request, response};
 use crate::remoting::header::Header;
 use crate::remoting::header_peek::HeaderPeek;
@@ -61,8 +61,8 @@ pub(super) enum CloseReason {
     VipUpstreamClosed,
     /// There is no broker, or it cannot be reached.
     BrokerDown,
-    /// The client sent invalid data.
-    Rejected(ProtocolError),
+    /// The client sent invalid data. The metric label is the detected protocol or kind of error.
+    Rejected { label: &'static str, detail: String },
     /// A frame that had reserved memory budget was not received in time.
     Stalled,
     /// Graceful shutdown: every accepted request has its response.
@@ -175,15 +175,6 @@ impl Session {
         self.halt.cancelled().await;
     }
 
-    pub(super) fn wall_ms(&self) -> EpochMs {
-        self.shared.clock.wall_ms()
-    }
-
-    /// Rate-limits log lines that a peer can trigger, to one per second for each kind.
-    pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.shared.log.may_log(kind, self.shared.clock.monotonic())
-    }
-
     fn now_ms(&self) -> u64 {
         u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -209,9 +200,11 @@ impl Session {
         let mut stopping = self.shared.stopping.clone();
         let should_move =
             self.failover.as_ref().map(|it| Box::pin(it.consumer_should_move(stopping.clone())));
+        let has_moved = |now: &Option<String>| now.as_deref() != Some(address);
         tokio::select! {
             Some(()) = OptionFuture::from(should_move) => CloseReason::ConsumerMoved,
-            () = address_changed(&mut target, address) => CloseReason::BrokerMoved,
+            // It fails if the endpoint table is dropped.
+            Ok(()) = target.wait_for(has_moved).map_ok(drop) => CloseReason::BrokerMoved,
             () = self.idle_timeout() => CloseReason::Idle,
             () = revoked.cancelled() => CloseReason::Shed,
             () = stopping.reached(Stage::Draining) => CloseReason::Drained,
@@ -226,21 +219,5 @@ impl Session {
             Stage::Draining | Stage::Cut => pending().await,
             _ => sleep(CLOSE_GRACE).await,
         }
-    }
-}
-
-/// Why a client's bytes cannot be relayed.
-#[derive(Debug)]
-pub(super) struct ProtocolError {
-    /// A metric label: the detected protocol, or the kind of error.
-    pub(super) label: &'static str,
-    /// The error message for the log.
-    pub(super) detail: String,
-}
-
-/// Waits until the target differs from `address`. Never returns if the endpoint table is dropped.
-async fn address_changed(target: &mut watch::Receiver<Option<String>>, address: &str) {
-    if target.wait_for(|now| now.as_deref() != Some(address)).await.is_err() {
-        pending().await
     }
 }

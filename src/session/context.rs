@@ -64,7 +64,7 @@ impl RequestContext {
         reservation: Reservation,
     ) {
         let Rejection { code, why, remark } = rejection;
-        let SessionShared { metrics, log, clock, .. } = &*self.shared;
+        let metrics = &self.shared.metrics;
         let (counter, message) = match request.is_oneway() {
             _ if crate::session::local_requests::CODES.contains(&request.header.code) => {
                 (None, "request rejected")
@@ -79,7 +79,7 @@ impl RequestContext {
                 self.shared.record_failed_send(why, remark.clone());
             }
         }
-        if let Some(unlogged) = log.may_log(why, clock.monotonic()) {
+        if let Some(unlogged) = self.shared.may_log(why) {
             tracing::warn!(client = self.admission.client, code, remark, unlogged, "{message}");
         }
         let response = if is_send(request) {

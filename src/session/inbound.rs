@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::delay_candidate::{DelayCandidate, body_has_delay, delay_candidate};
 use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
-use super::connection::{CloseReason, ProtocolError, Session};
+use super::connection::{CloseReason, Session};
 use super::handler::Forward;
 use super::response_queue::Reservation;
 use crate::admission::Rejection;
@@ -183,7 +183,8 @@ impl<'a> Inbound<'a> {
                 }
                 InboundStep::Decode(prefix) => {
                     let len = prefix.frame_len();
-                    let arrival = *arrival.get_or_insert_with(|| self.session.wall_ms());
+                    let arrival =
+                        *arrival.get_or_insert_with(|| self.session.shared.clock.wall_ms());
                     let reservation = self.reserve_or_flush(len, chunk, &mut relayed).await?;
                     let frame_bytes = BytesMut::from(chunk.get(at..at + len).unwrap_or_default());
                     match self.handle_frame(frame_bytes, arrival, reservation) {
@@ -308,7 +309,7 @@ impl<'a> Inbound<'a> {
         };
         bytes.reserve(len - bytes.len());
         self.read_up_to(&mut bytes, len, deadline).await?;
-        let arrival = self.session.wall_ms();
+        let arrival = self.session.shared.clock.wall_ms();
         if candidate == DelayCandidate::Body && !body_has_delay(&bytes, header_end, len) {
             let header = bytes.get(PREFIX_LEN..header_end).unwrap_or_default();
             self.session.track_relayed(peek, header);
@@ -427,7 +428,7 @@ impl<'a> Inbound<'a> {
             FrameError::HeaderTooLong { .. } => "header longer than its frame",
             FrameError::SerializeType(_) => "unknown serialize type",
         });
-        CloseReason::Rejected(ProtocolError { label, detail: err.to_string() })
+        CloseReason::Rejected { label, detail: err.to_string() }
     }
 }
 
@@ -465,10 +466,7 @@ async fn reserve(session: &Session, len: usize) -> Reservation {
 
 /// The close reason for a possibly delayed send that can be neither decoded nor responded to.
 fn unreadable_error(why: impl ToString) -> CloseReason {
-    CloseReason::Rejected(ProtocolError {
-        label: "unreadable delayed send",
-        detail: why.to_string(),
-    })
+    CloseReason::Rejected { label: "unreadable delayed send", detail: why.to_string() }
 }
 
 fn check_client_read(read: io::Result<usize>) -> Result<usize, CloseReason> {

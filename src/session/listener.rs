@@ -82,7 +82,7 @@ async fn serve(mut listener: TcpListener, port: &Arc<BrokerPort>, shared: &Arc<S
 
 async fn accept(listener: &TcpListener, port: &Arc<BrokerPort>, shared: &Arc<SessionShared>) {
     let on_error = |err| {
-        if let Some(unlogged) = shared.log.may_log("accept", shared.clock.monotonic()) {
+        if let Some(unlogged) = shared.may_log("accept") {
             tracing::error!(port = port.port, %err, unlogged, "cannot accept connections");
         }
     };
@@ -123,7 +123,7 @@ fn report_rejection(
 ) {
     let Some(kind) = why.kind() else { return };
     shared.metrics.session_rejected.get_or_create(&Why { why: kind }).inc();
-    if let Some(unlogged) = shared.log.may_log(kind, shared.clock.monotonic()) {
+    if let Some(unlogged) = shared.may_log(kind) {
         let broker = &port.broker.name;
         tracing::warn!(%peer, %broker, %why, unlogged, "client rejected during the handshake");
     }

@@ -151,9 +151,7 @@ impl RequestContext {
             while let Some((result, recall)) = results.next().await {
                 let Err(rejection) = result else { continue };
                 let cause = &rejection.remark;
-                if let Some(unlogged) =
-                    this.shared.log.may_log("cancel", this.shared.clock.monotonic())
-                {
+                if let Some(unlogged) = this.shared.may_log("cancel") {
                     let client = &this.admission.client;
                     tracing::warn!(client, cause, unlogged, "a cancel in a batch failed");
                 }

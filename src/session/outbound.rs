@@ -3,9 +3,7 @@
 //! Broker frames are only parsed far enough to find their boundaries and match them to requests.
 //! Owns the broker's read half and the client's write half.
 
-use std::future::pending;
-use std::time::Duration;
-
+use futures_util::future::OptionFuture;
 use tokio::time::sleep;
 
 use super::buffer_pool::{Chunk, read_now};
@@ -68,7 +66,7 @@ impl<'a> Outbound<'a> {
                         tokio::task::yield_now().await;
                     }
                 }
-                () = sleep_or_pending(wait_limit) => {}
+                Some(()) = OptionFuture::from(wait_limit.map(sleep)) => {}
             }
             if self.session.responses.has_queued()
                 && self.tracker.is_at_boundary()
@@ -145,7 +143,7 @@ impl<'a> Outbound<'a> {
             let why = "not held";
             let dropped = &self.session.shared.metrics.intercept_dropped;
             dropped.get_or_create(&Why { why }).inc();
-            if let Some(unlogged) = self.session.may_log(why) {
+            if let Some(unlogged) = self.session.shared.may_log(why) {
                 let client = &self.session.client;
                 tracing::warn!(client, %err, unlogged, "one-way delayed send dropped");
             }
@@ -154,12 +152,5 @@ impl<'a> Outbound<'a> {
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
         self.client.write_all(bytes).await.map_err(|err| CloseReason::Client(Some(err)))
-    }
-}
-
-async fn sleep_or_pending(duration: Option<Duration>) {
-    match duration {
-        Some(duration) => sleep(duration).await,
-        None => pending().await,
     }
 }

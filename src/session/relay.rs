@@ -78,15 +78,12 @@ async fn connect_and_relay(
     };
     let mut interrupted = pin!(session.interrupted(target, &address, revoked));
     let opened = async {
-        if is_reconnect {
-            match client.wait_for_data().await {
-                Ok(true) => {}
-                Ok(false) => return Err(CloseReason::Client(None)),
-                Err(err) => return Err(CloseReason::Client(Some(err))),
-            }
+        let failed = |err| CloseReason::Client(Some(err));
+        if is_reconnect && !client.wait_for_data().await.map_err(failed)? {
+            return Err(CloseReason::Client(None));
         }
         Box::pin(connect_and_identify(session, &address)).await.map_err(|err| {
-            if let Some(unlogged) = session.may_log("unreachable") {
+            if let Some(unlogged) = session.shared.may_log("unreachable") {
                 let broker = &session.port.broker.name;
                 tracing::warn!(%broker, address, %err, unlogged, "cannot reach broker; closing client");
             }
@@ -215,17 +212,15 @@ fn report_close(session: &Session, reason: &CloseReason) {
     let client = session.client.as_str();
     let broker = session.port.broker.name.as_str();
     match reason {
-        CloseReason::Rejected(rejection) => {
-            let why = rejection.label;
+        CloseReason::Rejected { label: why, detail } => {
             let rejected = &session.shared.metrics.session_rejected;
             rejected.get_or_create(&Why { why }).inc();
-            if let Some(unlogged) = session.may_log(why) {
-                let detail = &rejection.detail;
+            if let Some(unlogged) = session.shared.may_log(why) {
                 tracing::warn!(client, broker, detail, unlogged, "connection closed: {why}");
             }
         }
         CloseReason::Stalled | CloseReason::Idle => {
-            if let Some(unlogged) = session.may_log("silent") {
+            if let Some(unlogged) = session.shared.may_log("silent") {
                 tracing::info!(client, broker, unlogged, "connection closed: {reason:?}");
             }
         }

@@ -120,9 +120,9 @@ impl ResponseQueue {
             outcomes: Mutex::new(outcomes),
             _budget: budget,
         });
-        let callback = |at| -> HoldCallback {
+        let callback = |at: usize| -> HoldCallback {
             let responder = Arc::clone(&responder);
-            Box::new(move |outcome| responder.record(at, outcome))
+            Box::new(move |outcome| responder.outcomes.lock()[at] = outcome)
         };
         (0..count).map(callback).collect()
     }
@@ -138,8 +138,7 @@ impl ResponseQueue {
     /// Removes and returns all queued responses.
     pub(super) fn take(&self) -> Vec<QueuedResponse> {
         self.has_queued.store(false, Ordering::Release);
-        let mut responses = self.responses.lock();
-        std::mem::take(&mut *responses)
+        std::mem::take(&mut *self.responses.lock())
     }
 
     /// A lock-free hint that responses are queued.
@@ -187,19 +186,9 @@ struct BatchResponder {
     _budget: BudgetPermit,
 }
 
-impl BatchResponder {
-    fn record(&self, at: usize, outcome: Outcome) {
-        let mut outcomes = self.outcomes.lock();
-        if let Some(slot) = outcomes.get_mut(at) {
-            *slot = outcome;
-        }
-    }
-}
-
 impl Drop for BatchResponder {
     fn drop(&mut self) {
-        let outcomes = self.outcomes.get_mut();
-        let outcomes = std::mem::take(outcomes);
+        let outcomes = std::mem::take(self.outcomes.get_mut());
         if let Some((pending, permit)) = self.unsent.take() {
             self.queue.push(ResponseContent::BatchHeld { pending, outcomes }, permit);
         }
