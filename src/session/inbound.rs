@@ -162,66 +162,53 @@ impl<'a> Inbound<'a> {
         let mut relayed = 0;
         let mut at = 0;
         let mut arrival = None;
-        loop {
+        let result = loop {
             let rest = chunk.get(at..filled).unwrap_or_default();
-            let step = match self.next_step(rest) {
-                Ok(step) => step,
-                Err(rejected) => {
-                    self.flush(chunk, &mut relayed).await?;
-                    return Err(rejected);
-                }
-            };
-            let len = match step {
-                InboundStep::NeedMore => {
+            let (len, is_relayed) = match self.next_step(rest) {
+                Err(rejected) => break Err(rejected),
+                Ok(InboundStep::Relay(len)) => (len, true),
+                Ok(InboundStep::Discard(len)) => (len, false),
+                Ok(InboundStep::NeedMore) => {
                     self.partial = rest.to_vec();
-                    return self.flush(chunk, &mut relayed).await;
+                    break Ok(());
                 }
-                InboundStep::Buffer(prefix) => {
+                Ok(InboundStep::Buffer(prefix)) => {
                     self.flush(chunk, &mut relayed).await?;
-                    let partial = chunk.get(at..filled).unwrap_or_default();
-                    return self.buffer_frame(prefix, partial).await;
+                    return self.buffer_frame(prefix, rest).await;
                 }
-                InboundStep::Decode(prefix) => {
+                Ok(InboundStep::Decode(prefix)) => {
                     let len = prefix.frame_len();
                     let arrival =
                         *arrival.get_or_insert_with(|| self.session.shared.clock.wall_ms());
                     let reservation = self.reserve_or_flush(len, chunk, &mut relayed).await?;
-                    let frame_bytes = BytesMut::from(chunk.get(at..at + len).unwrap_or_default());
+                    let frame_bytes = BytesMut::from(rest.get(..len).unwrap_or_default());
                     match self.handle_frame(frame_bytes, arrival, reservation) {
-                        Ok(FrameOutcome::Relay(_)) => len,
-                        Ok(FrameOutcome::Intercepted) => {
-                            at += len;
-                            continue;
-                        }
+                        Err(rejected) => break Err(rejected),
+                        Ok(FrameOutcome::Relay(_)) => (len, true),
+                        Ok(FrameOutcome::Intercepted) => (len, false),
                         Ok(FrameOutcome::Replaced(frame)) => {
                             self.flush(chunk, &mut relayed).await?;
                             self.write(&frame).await?;
-                            at += len;
-                            continue;
-                        }
-                        Err(reason) => {
-                            self.flush(chunk, &mut relayed).await?;
-                            return Err(reason);
+                            (len, false)
                         }
                     }
                 }
-                InboundStep::Reject(prefix, peek) => {
+                Ok(InboundStep::Reject(prefix, peek)) => {
                     let reservation = self.reserve_or_flush(0, chunk, &mut relayed).await?;
                     self.reject_oversized(prefix, peek, reservation);
                     continue;
                 }
-                InboundStep::Discard(len) => {
-                    at += len;
-                    continue;
-                }
-                InboundStep::Relay(len) => len,
             };
-            if at > relayed {
-                chunk.copy_within(at..at + len, relayed);
+            if is_relayed {
+                if at > relayed {
+                    chunk.copy_within(at..at + len, relayed);
+                }
+                relayed += len;
             }
             at += len;
-            relayed += len;
-        }
+        };
+        self.flush(chunk, &mut relayed).await?;
+        result
     }
 
     fn next_step(&mut self, bytes: &[u8]) -> Result<InboundStep, CloseReason> {
@@ -345,29 +332,19 @@ impl<'a> Inbound<'a> {
         arrival: EpochMs,
         reservation: Reservation,
     ) -> Result<FrameOutcome, CloseReason> {
-        let frame = match Frame::take(&mut bytes) {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Err(unreadable_error("incomplete frame")),
-            Err(err) => return Err(unreadable_error(err)),
-        };
+        let frame = Frame::take(&mut bytes).map_err(unreadable_error)?;
+        let frame = frame.ok_or_else(|| unreadable_error("incomplete frame"))?;
         let peek = HeaderPeek::parse(frame.serialize(), frame.header());
-        let command = match Command::decode(&frame) {
-            Ok(command) => command,
-            Err(_) if peek.is_some_and(|peek| local_requests::is_safe_to_relay(peek.code)) => {
-                self.session.track_relayed(peek, frame.header());
-                return Ok(FrameOutcome::Relay(frame));
+        let context = &self.session.context;
+        let is_safe = |peek: HeaderPeek| local_requests::is_safe_to_relay(peek.code);
+        let forward = match Command::decode(&frame) {
+            Ok(command) => context.handle(command, arrival, reservation),
+            Err(_) if peek.is_some_and(is_safe) || context.admission.is_observe_mode() => {
+                Some(Forward::Unchanged)
             }
-            Err(_) if self.session.context.admission.is_observe_mode() => {
-                self.session.track_relayed(peek, frame.header());
-                return Ok(FrameOutcome::Relay(frame));
-            }
-            Err(err) => {
-                return self
-                    .reject_unreadable(&frame, &err, reservation)
-                    .map(|()| FrameOutcome::Intercepted);
-            }
+            Err(err) => self.reject_unreadable(&frame, &err, reservation).map(|()| None)?,
         };
-        Ok(match self.session.context.handle(command, arrival, reservation) {
+        Ok(match forward {
             None => FrameOutcome::Intercepted,
             Some(Forward::Unchanged) => {
                 self.session.track_relayed(peek, frame.header());
