@@ -34,6 +34,12 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(PURGED_RETENTION.as_secs() 
 #[derive(Default)]
 pub(super) struct Previews(Mutex<VecDeque<PreviewedSet>>);
 
+impl Previews {
+    fn confirmed_by(&self, query: &CancelRangeQuery) -> Option<PreviewedSet> {
+        self.0.lock().iter().find(|set| set.is_confirmed_by(query)).cloned()
+    }
+}
+
 #[derive(Clone)]
 struct PreviewedSet {
     token: String,
@@ -60,15 +66,7 @@ impl RangeCancel<'_> {
     /// `filter` is the query's range as of now.
     pub(crate) async fn run(&self, filter: &Filter) -> Result<Changed, TimerError> {
         let mut targets = [Target::due_times(self.query.topic.as_bytes(), filter.due_ms.clone())];
-        let previewed = self
-            .service
-            .previews
-            .0
-            .lock()
-            .iter()
-            .find(|set| set.is_confirmed_by(self.query))
-            .cloned();
-        if let Some(set) = previewed {
+        if let Some(set) = self.service.previews.confirmed_by(self.query) {
             let mut timers = self.service.by_local_ids(&set.ids).await?;
             self.service.replace_reassigned(&mut timers).await;
             return self.save_and_cancel(timers, targets, set).await;
@@ -96,17 +94,12 @@ impl RangeCancel<'_> {
         let ids = timers.iter().map(|it| it.local_id).collect::<Vec<_>>();
         let mut hash = Xxh3::new();
         ids.iter().for_each(|id| hash.update(&id.0.to_le_bytes()));
-        let set = PreviewedSet {
-            token: format!("{:016x}", hash.digest()),
-            query: self.query.clone(),
-            ids,
-            more,
-        };
+        let confirm = format!("{:016x}", hash.digest());
+        let set = PreviewedSet { token: confirm.clone(), query: self.query.clone(), ids, more };
         if set.is_confirmed_by(self.query) {
             return self.save_and_cancel(timers, targets, set).await;
         }
         let count = timers.len();
-        let confirm = set.token.clone();
         let mut previews = self.service.previews.0.lock();
         previews.push_front(set);
         previews.truncate(MAX_PREVIEWS);
