@@ -18,7 +18,6 @@ mod classify;
 mod compat;
 mod connection;
 mod context;
-mod failed_sends;
 mod failover;
 mod frame_tracker;
 #[cfg(any(test, fuzzing))]
@@ -48,14 +47,14 @@ use tokio_util::task::TaskTracker;
 pub use self::compat::{Door, Parts, Shared};
 use crate::acl::Acl;
 use crate::admission::{Admission, PrivateConnection};
-use crate::clock::{Clock, EpochMs};
+use crate::clock::{Clock, EpochMs, since_boot};
 use crate::config::Policy;
 use crate::config::adoption::Adoption;
 use crate::intercept::early_dates::EarlyDates;
 use crate::intercept::observe_mode::ObservationRecorder;
 use crate::journal::Journal;
-use crate::metrics::Metrics;
 use crate::metrics::health::FailedSend;
+use crate::metrics::{Metrics, Why, why};
 use crate::namesrv::endpoints::Lease;
 use crate::net::connection_gate::{ClientPort, ConnectionGate};
 use crate::net::descriptor_budget::DescriptorBudget;
@@ -322,6 +321,30 @@ impl SessionShared {
     /// Rate-limits log lines that a peer can trigger, to one per second for each kind.
     fn may_log(&self, kind: &'static str) -> Option<u64> {
         self.log.may_log(kind, self.clock.monotonic())
+    }
+
+    pub(crate) fn last_failed_send(&self) -> watch::Receiver<Option<FailedSend>> {
+        self.last_failed_send.subscribe()
+    }
+
+    fn record_failed_send(&self, why: &'static str, remark: String) {
+        self.last_failed_send.send_replace(Some(FailedSend { at: since_boot(), why, remark }));
+    }
+
+    fn record_store_error(&self, error: &HoldError) {
+        let why = match error {
+            HoldError::Full { .. } => why::MEMORY,
+            HoldError::NoSpace(_) | HoldError::LowSpace { .. } => why::DISK_SPACE,
+            HoldError::Stalled(_) | HoldError::Poisoned(_) => why::DISK_ERROR,
+            HoldError::Recovering | HoldError::Closed => why::UNAVAILABLE,
+            HoldError::OtherCluster(_) => why::OTHER_CLUSTER,
+            HoldError::TooLong { .. } | HoldError::TooLarge { .. } => why::ILLEGAL,
+        };
+        self.metrics.store_failed_sends.get_or_create(&Why { why }).inc();
+        // Illegal sends are the producer's fault, and unavailability is normal during a restart.
+        if !matches!(why, why::ILLEGAL | why::UNAVAILABLE) {
+            self.record_failed_send(why, error.to_string());
+        }
     }
 }
 

@@ -16,7 +16,6 @@ mod range_cancel;
 mod recall;
 mod recent_changes;
 mod resolve;
-mod round_steps;
 mod rounds;
 mod select;
 mod selector;

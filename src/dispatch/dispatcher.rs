@@ -10,7 +10,6 @@ mod results;
 mod route_lookup;
 mod routing;
 mod wake_queue;
-mod wakeup;
 mod withdrawals;
 
 use std::collections::{BTreeSet, HashMap, HashSet};

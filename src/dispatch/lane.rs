@@ -9,14 +9,9 @@
 //! batch pipelines several requests. An ordered lane sends only its earliest message, and later
 //! ones wait even while it is being rejected. Driven by [`super::dispatcher`].
 
-mod backoff;
-mod config;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::backoff::LaneBackoff;
-pub use self::config::LaneConfig;
 use crate::clock::EpochMs;
 use crate::store::{Due, Lsn, Place};
 
@@ -32,6 +27,34 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// How long a lane stops batching after a batch got no response. A fault that blocks large frames
 /// may let small ones pass.
 const BATCH_SUSPENSION: Duration = Duration::from_secs(10);
+
+/// Window, backoff and batching settings of a lane.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LaneConfig {
+    /// Initial and maximum number of messages in flight.
+    pub window: (usize, usize),
+    /// Initial and maximum backoff after a lane failure. Doubles with each failure.
+    pub pause: (Duration, Duration),
+    /// Initial and maximum retry delay of a rejected message. Doubles with each rejection.
+    pub slow: (Duration, Duration),
+    /// How long a rejected message is retried before it is parked.
+    pub park_after: Duration,
+    /// How late a lane must be to send batches; `None` disables batching.
+    pub batches_after: Option<Duration>,
+}
+
+impl LaneConfig {
+    /// Returns the default settings with the given `park_after`.
+    pub fn new(park_after: Duration) -> Self {
+        Self {
+            window: (64, 256),
+            pause: (Duration::from_millis(10), Duration::from_secs(30)),
+            slow: (Duration::from_secs(1), Duration::from_secs(60)),
+            park_after,
+            batches_after: Some(Duration::ZERO),
+        }
+    }
+}
 
 /// An in-flight message. Not `Clone`: exactly one [`Lane`] method must consume it, so that the
 /// message is neither lost nor sent twice concurrently.
@@ -85,6 +108,15 @@ pub(crate) struct DeliveryStatus {
     /// The cause of the latest rejection.
     pub(crate) cause: Option<Parked>,
     pub(crate) is_parked: bool,
+}
+
+/// No attempt starts before `until`. Then one trial message goes first.
+#[derive(Debug, Clone, Copy)]
+struct LaneBackoff {
+    until: Duration,
+    wait: Duration,
+    /// Allows one trial message before `until`.
+    early_trial: bool,
 }
 
 /// The due messages of one queue, with their retry state.
@@ -403,6 +435,64 @@ impl Lane {
         if attempt.rejections.is_some() {
             self.rejected_in_flight = self.rejected_in_flight.saturating_sub(1);
         }
+    }
+
+    // === Backoff ===
+
+    /// Starts a backoff, twice as long as the previous one unless the broker has responded since.
+    /// If an early trial failed, the current backoff continues unchanged.
+    pub fn stall(&mut self, now: Duration, config: &LaneConfig, jitter: f64) {
+        self.epoch = self.epoch.wrapping_add(1);
+        self.epoch_in_flight = 0;
+        if let Some(backoff) =
+            self.backoff.as_mut().filter(|backoff| backoff.early_trial && now < backoff.until)
+        {
+            backoff.early_trial = false;
+            return;
+        }
+        let wait = match self.backoff {
+            Some(last) => last.wait.saturating_mul(2).clamp(config.pause.0, config.pause.1),
+            None => config.pause.0,
+        };
+        let jittered = wait.mul_f64(0.75 + 0.25 * jitter.clamp(0.0, 1.0));
+        self.backoff =
+            Some(LaneBackoff { until: now.saturating_add(jittered), wait, early_trial: false });
+    }
+
+    /// Ends the backoff delay because the broker has probably recovered. If the next attempt still
+    /// fails, for example during broker startup, the backoff restarts at its initial value.
+    pub fn hurry(&mut self, now: Duration) {
+        if let Some(backoff) = &mut self.backoff {
+            *backoff = LaneBackoff {
+                until: backoff.until.min(now),
+                wait: Duration::ZERO,
+                early_trial: false,
+            };
+        }
+    }
+
+    /// Allows one early trial because the broker handled another lane's message. Returns whether a
+    /// message can start now.
+    pub(super) fn allow_early_trial(&mut self, now: Duration, wall: EpochMs) -> bool {
+        let Some(backoff) = self.backoff.as_mut().filter(|backoff| !backoff.early_trial) else {
+            return false;
+        };
+        backoff.early_trial = true;
+        let can_start = self.wake(now, wall).is_some_and(|at| at <= now);
+        if let Some(backoff) = &mut self.backoff {
+            backoff.early_trial = can_start;
+        }
+        can_start
+    }
+
+    /// Undoes [`Lane::go_singly`].
+    pub(super) fn resume_batches(&mut self) {
+        self.unbatched_until = Duration::ZERO;
+    }
+
+    /// Whether the lane is backing off. This is unrelated to an operator's topic pause.
+    pub fn is_paused(&self) -> bool {
+        self.backoff.is_some()
     }
 
     // === Lane state ===

@@ -4,8 +4,6 @@
 //! go out in one write. A frame that may request a delay is buffered under the memory budget and
 //! classified by [`crate::intercept`]. Owns the client's read half and the broker's write half.
 
-mod delay_candidate;
-
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -15,7 +13,6 @@ use futures_util::future::poll_immediate;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
 
-use self::delay_candidate::{DelayCandidate, body_has_delay, delay_candidate};
 use super::buffer_pool::{CHUNK_BYTES, Chunk, read_now};
 use super::connection::{CloseReason, Session};
 use super::handler::Forward;
@@ -31,6 +28,7 @@ use crate::remoting::frame::{
 };
 use crate::remoting::header::{FLAG_ONEWAY, HeaderError};
 use crate::remoting::header_peek::HeaderPeek;
+use crate::remoting::scan;
 use crate::session::local_requests;
 
 /// The total time limit for receiving a frame that has reserved memory budget. By then its client
@@ -452,4 +450,33 @@ fn check_client_read(read: io::Result<usize>) -> Result<usize, CloseReason> {
         Ok(n) => Ok(n),
         Err(err) => Err(CloseReason::Client(Some(err))),
     }
+}
+
+/// The part of a frame that may request a delay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum DelayCandidate {
+    Header,
+    Body,
+}
+
+/// The part of the frame that may request a delay or refer to held messages. `None` means that the
+/// frame is certainly safe to relay.
+fn delay_candidate(
+    serialize: SerializeType,
+    header: &[u8],
+    peek: Option<HeaderPeek>,
+) -> Option<DelayCandidate> {
+    let is_local_request = match peek {
+        Some(peek) => local_requests::CODES.contains(&peek.code) && !peek.is_response(),
+        None => scan::may_end_transaction(header),
+    };
+    if is_local_request || scan::may_ask_for_delay(serialize, header) {
+        Some(DelayCandidate::Header)
+    } else {
+        scan::may_be_batch(serialize, header).then_some(DelayCandidate::Body)
+    }
+}
+
+fn body_has_delay(frame: &[u8], header_end: usize, len: usize) -> bool {
+    scan::body_names_a_delay(frame.get(header_end..len).unwrap_or_default())
 }
