@@ -22,9 +22,10 @@ const MAX_BUCKETS: usize = 100_000;
 pub(crate) struct DueHistogram {
     /// Index into [`BUCKET_WIDTHS_MS`].
     width: usize,
-    topics: HashMap<Bytes, u32>,
-    /// Keyed by topic id and bucket start. May be negative until the baseline is added.
-    counts: HashMap<(u32, EpochMs), i64>,
+    /// The nonzero counts by topic and bucket start. May be negative until the baseline is added.
+    topics: HashMap<Bytes, HashMap<EpochMs, i64>>,
+    /// The number of buckets of all topics.
+    buckets: usize,
 }
 
 /// The pending messages of one topic.
@@ -42,33 +43,30 @@ pub(crate) struct TopicCount {
 
 impl DueHistogram {
     pub(crate) fn add(&mut self, topic: &[u8], due_ms: EpochMs, count: i64) {
-        let topic = match self.topics.get(topic) {
-            Some(known) => *known,
-            None => {
-                let next = u32::try_from(self.topics.len()).unwrap_or(u32::MAX);
-                self.topics.insert(Bytes::copy_from_slice(topic), next);
-                next
-            }
+        let start_ms = due_ms - due_ms.rem_euclid(self.width_ms());
+        let counts = match self.topics.get_mut(topic) {
+            Some(counts) => counts,
+            None => self.topics.entry(Bytes::copy_from_slice(topic)).or_default(),
         };
-        self.add_at((topic, due_ms), count);
-        if self.counts.len() > MAX_BUCKETS && self.width + 1 < BUCKET_WIDTHS_MS.len() {
+        self.buckets -= counts.len();
+        let sum = counts.entry(start_ms).or_default();
+        *sum += count;
+        if *sum == 0 {
+            counts.remove(&start_ms);
+            counts.shrink_to(2 * counts.len());
+        }
+        self.buckets += counts.len();
+        if counts.is_empty() {
+            self.topics.remove(topic);
+        }
+        if self.buckets > MAX_BUCKETS && self.width + 1 < BUCKET_WIDTHS_MS.len() {
             self.widen(self.width + 1);
         }
     }
 
     fn widen(&mut self, width: usize) {
-        self.width = width;
-        let fine = std::mem::take(&mut self.counts);
-        fine.into_iter().for_each(|(bucket, count)| self.add_at(bucket, count));
-    }
-
-    fn add_at(&mut self, (topic, due_ms): (u32, EpochMs), count: i64) {
-        let bucket = (topic, due_ms - due_ms.rem_euclid(self.width_ms()));
-        let sum = self.counts.entry(bucket).or_default();
-        *sum += count;
-        if *sum == 0 {
-            self.counts.remove(&bucket);
-        }
+        let fine = std::mem::replace(self, Self { width, ..Self::default() });
+        self.merge(&fine);
     }
 
     /// The current bucket width.
@@ -77,38 +75,35 @@ impl DueHistogram {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        self.widen(self.width.max(other.width));
-        let topics: HashMap<_, _> = other.topics.iter().map(|(topic, id)| (*id, topic)).collect();
-        for ((id, due_ms), count) in &other.counts {
-            if let Some(topic) = topics.get(id) {
+        if other.width > self.width {
+            self.widen(other.width);
+        }
+        for (topic, counts) in &other.topics {
+            for (due_ms, count) in counts {
                 self.add(topic, *due_ms, *count);
             }
         }
     }
 
     pub(crate) fn total(&self) -> u64 {
-        u64::try_from(self.counts.values().sum::<i64>()).unwrap_or_default()
+        u64::try_from(self.topics.values().flat_map(HashMap::values).sum::<i64>())
+            .unwrap_or_default()
     }
 
     /// Returns the counts of all topics with pending messages.
     pub(crate) fn topics(&self, now_ms: EpochMs) -> Vec<TopicCount> {
-        let mut found = vec![(0, 0, None::<EpochMs>); self.topics.len()];
-        for ((topic, due_ms), count) in &self.counts {
-            let Some((pending, overdue, next_ms)) = found.get_mut(*topic as usize) else {
-                continue;
-            };
-            *pending += count;
-            if due_ms + self.width_ms() <= now_ms {
-                *overdue += count;
-            } else {
-                let due_ms = (*due_ms).max(now_ms);
-                *next_ms = Some(next_ms.map_or(due_ms, |next| next.min(due_ms)));
+        let topics = self.topics.iter().filter_map(|(topic, counts)| {
+            let (mut pending, mut overdue, mut next_ms) = (0, 0, None::<EpochMs>);
+            for (due_ms, count) in counts {
+                pending += count;
+                if due_ms + self.width_ms() <= now_ms {
+                    overdue += count;
+                } else {
+                    let due_ms = (*due_ms).max(now_ms);
+                    next_ms = Some(next_ms.map_or(due_ms, |next| next.min(due_ms)));
+                }
             }
-        }
-        let count = |count: i64| u64::try_from(count).unwrap_or_default();
-        let topics = self.topics.iter().filter_map(|(topic, number)| {
-            let (pending, overdue, next_ms) = *found.get(*number as usize)?;
-            let [pending, overdue] = [pending, overdue].map(count);
+            let [pending, overdue] = [pending, overdue].map(|it: i64| it.max(0).cast_unsigned());
             (pending > 0).then(|| TopicCount { topic: topic.clone(), pending, overdue, next_ms })
         });
         topics.collect()
@@ -116,12 +111,11 @@ impl DueHistogram {
 
     /// Counts the messages due in each of the consecutive ranges, for one topic or for all.
     pub(crate) fn forecast(&self, topic: Option<&[u8]>, times: &[Range<EpochMs>]) -> Vec<u64> {
-        let topic_id = topic.map(|topic| self.topics.get(topic).copied().unwrap_or(u32::MAX));
+        let selected = self.topics.iter().filter(|(name, _)| topic.is_none_or(|it| it == *name));
         let mut sums = vec![0i64; times.len()];
-        for ((topic, due_ms), count) in &self.counts {
+        for (due_ms, count) in selected.flat_map(|(_, counts)| counts) {
             let at = times.partition_point(|time| time.end <= *due_ms);
-            let in_range = times.get(at).is_some_and(|time| time.start < due_ms + self.width_ms());
-            if in_range && topic_id.is_none_or(|topic_id| topic_id == *topic) {
+            if times.get(at).is_some_and(|time| time.start < due_ms + self.width_ms()) {
                 sums[at] += count;
             }
         }
@@ -159,9 +153,13 @@ impl TopicCounter {
     }
 
     fn add_total(&self, topic: &[u8], count: i64) {
-        match self.totals.get_mut(topic) {
-            Some(mut total) => *total += count,
-            None => *self.totals.entry(Bytes::copy_from_slice(topic)).or_default() += count,
+        let insert = || self.totals.entry(Bytes::copy_from_slice(topic)).or_default();
+        let mut total = self.totals.get_mut(topic).unwrap_or_else(insert);
+        *total += count;
+        if *total == 0 {
+            // The caller holds the state's lock, so the total cannot change in between.
+            drop(total);
+            self.totals.remove(topic);
         }
     }
 
@@ -240,12 +238,23 @@ mod tests {
     }
 
     #[test]
+    fn forgets_a_topic_after_its_last_message() {
+        let counter = TopicCounter::default();
+        let sizes = || (counter.totals.len(), counter.state.lock().histogram.topics.len());
+        counter.add(&topic("a"), [5 * S, 95 * S].into_iter(), 1);
+        counter.add(&topic("a"), [5 * S].into_iter(), -1);
+        assert_eq!(sizes(), (1, 1));
+        counter.add(&topic("a"), [95 * S].into_iter(), -1);
+        assert_eq!(sizes(), (0, 0));
+    }
+
+    #[test]
     fn a_wider_baseline_also_widens_the_earlier_counts() {
         let mut histogram = DueHistogram::default();
         histogram.add(&topic("a"), 15 * S, 1);
         histogram.merge(&DueHistogram { width: 1, ..DueHistogram::default() });
         histogram.add(&topic("a"), 15 * S, -1);
-        assert_eq!(histogram.counts, HashMap::new());
+        assert_eq!(histogram.topics, HashMap::new());
     }
 
     #[test]
@@ -254,9 +263,9 @@ mod tests {
         let all = 2 * MAX_BUCKETS as i64;
         (0..all).for_each(|i| histogram.add(&topic("a"), i * 10 * S, 1));
         assert_eq!(histogram.width_ms(), 60 * S);
-        assert!(histogram.counts.len() <= MAX_BUCKETS);
+        assert!(histogram.buckets <= MAX_BUCKETS);
         assert_eq!(histogram.topics(0)[0].pending, all as u64);
         (0..all).for_each(|i| histogram.add(&topic("a"), i * 10 * S, -1));
-        assert_eq!((histogram.counts.len(), histogram.topics(0).len()), (0, 0));
+        assert_eq!((histogram.buckets, histogram.topics(0).len()), (0, 0));
     }
 }
