@@ -25,6 +25,9 @@ const CLOCK_MARGIN_MS: i64 = 3_600_000;
 /// After the proxy's clock has been corrected, how far a producer's may be ahead of it.
 const PRODUCER_CLOCK_MARGIN_MS: i64 = 60_000;
 
+/// A page takes about 72 MiB. Smaller ones would be slower, because each reads its files in full.
+const MAX_PAGE_RECORDS: usize = 1 << 20;
+
 pub(super) const ALL_TIMES: Range<EpochMs> = EpochMs::MIN..EpochMs::MAX;
 
 /// The result of a search by key.
@@ -56,6 +59,36 @@ pub(crate) struct UniqueKeyCancels {
     pub(crate) lost_until_ms: EpochMs,
     /// For imported messages, records before this time may be missing.
     pub(crate) imported_from_ms: EpochMs,
+}
+
+/// Collects the records with the earliest due times. The cursor is a time, so the records of one
+/// millisecond stay together even if they exceed the limit.
+struct CancelPage {
+    records: Vec<CancelRecord>,
+    limit: usize,
+    /// The due time from which records are left to the next page.
+    next_ms: Option<EpochMs>,
+}
+
+impl CancelPage {
+    fn add(&mut self, record: CancelRecord) {
+        if self.next_ms.is_some_and(|next_ms| record.latest_due_ms >= next_ms) {
+            return;
+        }
+        self.records.push(record);
+        if self.records.len() >= self.limit {
+            let kept = self.limit / 4 * 3;
+            let (_, last, _) =
+                self.records.select_nth_unstable_by_key(kept - 1, |it| it.latest_due_ms);
+            let next_ms = last.latest_due_ms.saturating_add(1);
+            self.records.retain(|it| it.latest_due_ms < next_ms);
+            self.next_ms = Some(next_ms);
+            if self.records.len() > kept.midpoint(self.limit) {
+                // Too many records have one due time.
+                self.limit *= 2;
+            }
+        }
+    }
 }
 
 impl Store {
@@ -205,7 +238,9 @@ impl Store {
             record.is_propagated() && has_broker.as_ref().is_none_or(|test| test(record))
         };
         let due_ms = from_ms..next_ms.unwrap_or(EpochMs::MAX);
-        let (mut records, horizon) = self.scan_cancels(None, due_ms, select).await?;
+        let (page, horizon) = self.read_cancel_page(None, due_ms, MAX_PAGE_RECORDS, select).await?;
+        let next_ms = page.next_ms.or(next_ms);
+        let mut records = page.records;
         records.extend(self.own_unrecorded_marker()?.filter(|_| next_ms.is_none()));
         // Each load of a journal adds its cancels again.
         records.sort_unstable_by_key(|record| (record.key, Reverse(record.latest_due_ms)));
@@ -237,10 +272,21 @@ impl Store {
     /// `searches` must cover all of them. If it is `None`, the files in the range are read in full.
     pub(super) async fn scan_cancels(
         &self,
-        mut searches: Option<Vec<CancelSearch>>,
+        searches: Option<Vec<CancelSearch>>,
         due_ms: Range<EpochMs>,
         select: impl Fn(&CancelRecord) -> bool + Send + 'static,
     ) -> Result<(Vec<CancelRecord>, CancelHorizon), LookupError> {
+        let (page, horizon) = self.read_cancel_page(searches, due_ms, usize::MAX, select).await?;
+        Ok((page.records, horizon))
+    }
+
+    async fn read_cancel_page(
+        &self,
+        mut searches: Option<Vec<CancelSearch>>,
+        due_ms: Range<EpochMs>,
+        limit: usize,
+        select: impl Fn(&CancelRecord) -> bool + Send + 'static,
+    ) -> Result<(CancelPage, CancelHorizon), LookupError> {
         let far = self.shared.far.upgrade().ok_or(LookupError::Busy)?;
         if let Some(searches) = &mut searches {
             searches.push(CancelSearch::Gaps);
@@ -254,11 +300,11 @@ impl Store {
             // Read memory first, because a record enters the checkpoint before it leaves memory.
             let recent = far.cancels.all();
             let checkpoint = finder.key_index.latest()?;
-            let mut records = Vec::new();
+            let mut page = CancelPage { records: Vec::new(), limit, next_ms: None };
             let mut collect = |record: &CancelRecord| {
                 let is_message = record.cause != CancelCause::Replaced;
                 if is_message && due_ms.contains(&record.latest_due_ms) && select(record) {
-                    records.push(*record);
+                    page.add(*record);
                 }
             };
             let wants_transient =
@@ -271,7 +317,7 @@ impl Store {
                 .cancels
                 .scan(&files.far_dir, &files.format, &recent, due_ms.clone(), &blocks, &mut collect)
                 .map_err(|err| lookup_io_error(&err))?;
-            Ok((records, horizon))
+            Ok((page, horizon))
         };
         match is_indexed {
             true => self.shared.finder.run_lookup(scan).await,
@@ -315,5 +361,39 @@ impl Store {
             tombstones::find(&finder.files().far_dir, &wanted).map_err(|err| lookup_io_error(&err))
         };
         self.shared.finder.run_history_query(find).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The due times in each page, with a limit of 16 records.
+    fn pages(due_times: &[EpochMs]) -> Vec<Vec<EpochMs>> {
+        let (mut pages, mut cursor) = (Vec::new(), Some(0));
+        while let Some(from_ms) = cursor {
+            let mut page = CancelPage { records: Vec::new(), limit: 16, next_ms: None };
+            for due_ms in due_times.iter().filter(|it| **it >= from_ms) {
+                page.add(CancelRecord::forgotten(*due_ms));
+            }
+            page.records.sort_by_key(|it| it.latest_due_ms);
+            pages.push(page.records.iter().map(|it| it.latest_due_ms).collect());
+            cursor = page.next_ms;
+        }
+        pages
+    }
+
+    #[test]
+    fn pages_are_limited_and_have_each_record_once() {
+        for step in [1, 37, 99] {
+            let pages = pages(&Vec::from_iter((0..100).map(|it| it * step % 100)));
+            assert!(pages.iter().all(|page| page.len() < 16), "{pages:?}");
+            assert_eq!(pages.concat(), Vec::from_iter(0..100));
+        }
+    }
+
+    #[test]
+    fn records_with_one_due_time_share_a_page() {
+        assert_eq!(pages(&[vec![9], vec![5; 100]].concat()), [vec![5; 100], vec![9]]);
     }
 }

@@ -108,9 +108,12 @@ impl Reassigner {
         let target = reassignment.target();
         let mut cursor = Some(self.timers.now_ms());
         while let Some(from_ms) = cursor {
-            let (records, next_ms) =
+            let (mut records, next_ms) =
                 store.list_cancels(Some(reassignment.source()), from_ms).await?;
-            let (known, _) = store.list_cancels(Some(target), from_ms).await?;
+            let (known, known_until_ms) = store.list_cancels(Some(target), from_ms).await?;
+            // The two pages may end at different times.
+            cursor = next_ms.into_iter().chain(known_until_ms).min();
+            records.retain(|it| cursor.is_none_or(|end_ms| it.latest_due_ms < end_ms));
             let known: HashSet<_> = known.iter().map(|it| (it.key, it.floor_time())).collect();
             let missing = records.iter().filter(|it| !known.contains(&(it.key, it.floor_time())));
             let missing: Vec<_> = missing.map(|record| record.for_broker(target)).collect();
@@ -125,7 +128,6 @@ impl Reassigner {
                 store.add_cancels(batch.to_vec()).await?;
                 append().await?;
             }
-            cursor = next_ms;
         }
         Ok(())
     }
