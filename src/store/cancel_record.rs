@@ -11,16 +11,18 @@
 //! A floor has cause 7, and the time of its stamp at offset 48. Release bbe34d13 accepts it as the
 //! record of an unknown transaction.
 
+mod compat;
+
 use std::collections::HashSet;
 use std::num::NonZeroU64;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::compat::UNRECORDED_UNTIL_MS;
 use super::completion::Completion;
 use super::encoding::{PutFields, i64_at, u32_at, u64_at};
 use super::key_hash::unique_key_hash;
-use super::key_request::KEY_REQUEST_RETENTION_MS;
-use super::marks::{Mark, Origin, kind};
+use super::marks::{Mark, kind};
 use super::message::{Hold, Lsn, Place, TimerId};
 use super::message_key::{KeyFields, MessageKey};
 use crate::api::messages::EndedAs;
@@ -34,8 +36,6 @@ pub(super) const CANCEL_RECORD_LEN: usize = 56;
 /// other.
 pub(crate) const CHECK_BACK_WINDOWS_MS: [i64; 2] = [3_600_000, 72 * 3_600_000];
 
-/// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
-const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
 /// The lane hash of a record that belongs in every journal queue of its store.
 const ANY_LANE: u32 = 0;
 
@@ -199,12 +199,6 @@ impl CancelRecord {
         self
     }
 
-    /// When the request was made, for a record of [`CancelCause::KeyRequest`].
-    pub(crate) fn key_request_ms(&self) -> Option<EpochMs> {
-        let made_ms = self.latest_due_ms.saturating_sub(KEY_REQUEST_RETENTION_MS);
-        (self.cause == CancelCause::KeyRequest).then_some(made_ms)
-    }
-
     /// Builds the transaction record of a committed message. It uses the last transaction mark
     /// without a suffix. One is enough, because a check-back searches for all such marks.
     pub(super) fn of_transaction(
@@ -274,12 +268,6 @@ impl CancelRecord {
         Self { key: ANY_TRANSACTION, ..Self::without_key(until_ms, CancelCause::Transaction) }
     }
 
-    /// A gap marker for transactions that an earlier release cancelled before `upgraded_ms`.
-    pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
-        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
-        Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
-    }
-
     pub(super) fn is_transaction_gap(&self) -> bool {
         self.key == ANY_TRANSACTION
     }
@@ -290,28 +278,6 @@ impl CancelRecord {
 
     pub(crate) fn forgotten(until_ms: EpochMs) -> Self {
         Self::without_key(until_ms, CancelCause::Forgotten)
-    }
-
-    /// A gap marker for one store's ids below `end`.
-    pub(super) fn unrecorded_ids(end: TimerId) -> Self {
-        Self::unrecorded(MessageKey { id: end, ..NO_KEY })
-    }
-
-    /// A gap marker for messages accepted before `accepted_ms`, in a store whose ids are unknown.
-    pub(crate) fn unrecorded_before(accepted_ms: EpochMs) -> Self {
-        Self::unrecorded(MessageKey { hash: accepted_ms.cast_unsigned(), ..NO_KEY })
-    }
-
-    fn unrecorded(key: MessageKey) -> Self {
-        Self { key, ..Self::without_key(UNRECORDED_UNTIL_MS, CancelCause::Unrecorded) }
-    }
-
-    /// Whether this record of [`CancelCause::Unrecorded`] applies to a message.
-    pub(super) fn covers(&self, origin: &Origin) -> bool {
-        match self.key.id == NO_KEY.id {
-            true => origin.accepted_ms < self.key.hash.cast_signed(),
-            false => origin.id.may_precede(self.key.id),
-        }
     }
 
     pub(super) fn replaced(place: Place) -> Self {

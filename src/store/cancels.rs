@@ -9,7 +9,6 @@ use super::cancel_record::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, Can
 use super::completion::Completion;
 use super::error::HoldError;
 use super::far::CancelHorizon;
-use super::far::tombstones::{self, Tombstone};
 use super::handle::Store;
 use super::marks::Origin;
 use super::message::{Lsn, TimerId};
@@ -148,13 +147,6 @@ impl Store {
         Ok(names.iter().map(|name| highest(key_of(name)).unwrap_or(0)).collect())
     }
 
-    /// The gap marker for the ids that an earlier release issued in this store, if there are any.
-    fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
-        let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
-        let ids = self.shared.finder.files().format.ids_before(end);
-        Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
-    }
-
     /// Finds how these records were withdrawn, by their position.
     pub(crate) async fn find_cancelled(
         &self,
@@ -177,11 +169,6 @@ impl Store {
         // A result replaces the unconfirmed cancel.
         records.sort_by_key(|record| !record.is_unconfirmed());
         Ok(records.iter().map(|record| (record.place.1, record.cause)).collect())
-    }
-
-    /// Whether a release without cancel records may have held messages in this store.
-    pub(crate) fn has_unrecorded_ids(&self) -> bool {
-        !matches!(self.own_unrecorded_marker(), Ok(None))
     }
 
     /// Whether a message with one of these transaction marks was cancelled or transferred. `None`:
@@ -344,23 +331,6 @@ impl Store {
     /// Whether this store may have issued the id.
     pub(crate) fn has_issued(&self, id: TimerId) -> bool {
         self.shared.finder.files().format.ids_before(self.log_end()).contains(&id)
-    }
-
-    /// Whether a release without cancel records has issued the id in this store.
-    pub(crate) fn predates_cancel_records(&self, id: TimerId) -> bool {
-        let checkpoint = self.shared.finder.key_index.latest();
-        self.has_issued(id) && checkpoint.is_ok_and(|it| id.0 < it.cancels.recorded_from.0)
-    }
-
-    /// Returns the `wanted` tombstones that exist. An earlier release wrote them during compaction.
-    pub(crate) async fn find_tombstones(
-        &self,
-        wanted: Vec<Tombstone>,
-    ) -> Result<HashSet<Tombstone>, LookupError> {
-        let find = move |finder: &Finder| {
-            tombstones::find(&finder.files().far_dir, &wanted).map_err(|err| lookup_io_error(&err))
-        };
-        self.shared.finder.run_history_query(find).await
     }
 }
 

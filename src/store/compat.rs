@@ -1,17 +1,62 @@
-//! Converts results for the released API: an unconfirmed hold is an error, and a transfer is a
-//! cancel.
+//! Adapters for the released API, and for the data that earlier releases have left.
+//!
+//! In the released API, an unconfirmed hold is an error, and a transfer is a cancel.
 
+use std::collections::HashSet;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::cancel_record::CancelRecord;
 use super::completion::Completion;
 use super::error::HoldError;
+use super::far::compat::{Tombstone, find_tombstones};
 use super::handle::Store;
 use super::hold_outcome::Outcome;
+use super::key_request::KeyRequest;
 use super::message::{Hold, Receipt, TimerId};
 use super::query::history::{Completed, End, Ending};
+use super::query::{Finder, LookupError, lookup_io_error};
 
 impl Store {
     /// Like [`Store::submit`], but an error does not tell whether the message may be stored.
     pub fn hold(&self, hold: Hold, receipt: Receipt) {
         self.submit(hold, Box::new(move |outcome| receipt(outcome.into())));
+    }
+
+    /// The gap marker for the ids that an earlier release issued in this store, if there are any.
+    pub(super) fn own_unrecorded_marker(&self) -> Result<Option<CancelRecord>, LookupError> {
+        let end = self.shared.finder.key_index.latest()?.cancels.recorded_from;
+        let ids = self.shared.finder.files().format.ids_before(end);
+        Ok((!ids.is_empty()).then(|| CancelRecord::unrecorded_ids(ids.end)))
+    }
+
+    /// Whether a release without cancel records may have held messages in this store.
+    pub(crate) fn has_unrecorded_ids(&self) -> bool {
+        !matches!(self.own_unrecorded_marker(), Ok(None))
+    }
+
+    /// Whether a release without cancel records has issued the id in this store.
+    pub(crate) fn predates_cancel_records(&self, id: TimerId) -> bool {
+        let checkpoint = self.shared.finder.key_index.latest();
+        self.has_issued(id) && checkpoint.is_ok_and(|it| id.0 < it.cancels.recorded_from.0)
+    }
+
+    /// Returns the `wanted` tombstones that exist. An earlier release wrote them during compaction.
+    pub(crate) async fn find_tombstones(
+        &self,
+        wanted: Vec<Tombstone>,
+    ) -> Result<HashSet<Tombstone>, LookupError> {
+        let find = move |finder: &Finder| {
+            find_tombstones(&finder.files().far_dir, &wanted).map_err(|err| lookup_io_error(&err))
+        };
+        self.shared.finder.run_history_query(find).await
+    }
+}
+
+impl KeyRequest {
+    /// The request as release bbe34d13 recorded it when the proxy of `journal` missed it.
+    pub(crate) fn missed_by(self, journal: &str) -> Self {
+        Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }
 }
 

@@ -7,9 +7,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::key_hash::unique_key_hash;
 
-/// How long release bbe34d13 kept a request's record. Used to derive the time of the request.
-pub(crate) const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyRequest {
     /// The hash of the key alone, used to search for records.
@@ -50,11 +47,6 @@ impl KeyRequest {
     pub(crate) fn any() -> Self {
         // No key has a space.
         Self::new(None, b"any key", None)
-    }
-
-    /// The request as release bbe34d13 recorded it when the proxy of `journal` missed it.
-    pub(crate) fn missed_by(self, journal: &str) -> Self {
-        Self { selector_hash: xxh3_64_with_seed(journal.as_bytes(), self.selector_hash), ..self }
     }
 
     /// The requests that select a message. Its keys are separated by spaces.

@@ -8,9 +8,9 @@ use std::io;
 use std::ops::Range;
 
 use super::checkpoint::FileState;
+use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
 use super::slot_file::{BlockBuilder, HEADER_LEN, SlotFile, slot_path};
-use super::tombstones;
 use super::{Far, MAX_ROUND_DELAY_MS};
 use crate::clock::EpochMs;
 use crate::disk::failure::is_temporary;
@@ -219,7 +219,7 @@ impl Far {
             self.compactor.last_cleanup_ms = now;
             self.compactor.skipped.clear();
             // A failure only postpones it to the next cleanup.
-            drop(tombstones::remove_expired(&self.ctx.disk, &self.ctx.dir, now));
+            drop(compat::remove_expired_tombstones(&self.ctx.disk, &self.ctx.dir, now));
         }
     }
 

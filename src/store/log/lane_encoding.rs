@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::super::encoding::{u16_at, u32_at};
 use super::super::message::LaneKey;
 
-/// Flag bit for an ordered lane. Records that predate flags have it clear.
+/// Flag bit for an ordered lane.
 pub(crate) const ORDERED: u16 = 1;
 
 pub(crate) fn encode_lane(lane: &LaneKey, out: &mut Vec<u8>) {

@@ -39,7 +39,7 @@ pub(crate) const ALIGN: usize = 8;
 const VERSION: u8 = 1;
 /// Size of a HOLD record without its variable-length fields.
 const HOLD_FIXED_LEN: usize = HEADER_LEN + 48;
-/// Position of the two level bits in a HOLD's flags. Records that predate levels decode as near.
+/// Position of the two level bits in a HOLD's flags.
 const LEVEL_SHIFT: u32 = 1;
 /// Size of a BATCH record.
 pub(crate) const BATCH_LEN: usize = HEADER_LEN + 16;

@@ -15,6 +15,7 @@
 //! a power failure the last 30 seconds. The files are the first to go when disk space is low.
 
 mod bloom;
+mod compat;
 mod file_filters;
 mod file_reader;
 mod files;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use prometheus_client::metrics::counter::Counter;
 
 use super::bloom;
+use super::compat::read_v1;
 use super::file_filters::{filter_path, history_path, list_files};
 use super::file_reader::{self, FileScan};
 use super::record::{self, HistoryRecord, RecordPredicate};
@@ -63,7 +64,7 @@ impl HistoryFiles {
         let mut on_block = |base_ms, block: &[u8]| {
             match base_ms {
                 Some(base_ms) => record::read(block, base_ms, is_wanted, visit),
-                None => record::read_v1(block, is_wanted, visit),
+                None => read_v1(block, is_wanted, visit),
             };
         };
         let scanned = file_reader::scan(&self.dir, number, self.store_id, &mut on_block);

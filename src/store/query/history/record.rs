@@ -8,8 +8,6 @@
 //!     │ topic, client, broker: string table indexes │ queue │ offset + 1 │ rejections
 //!     │ key count │ u64 hash of each key
 //!     │ from version 4, if 4 is added to the state: length and bytes of the `labels`
-//! version 1 (read-only), each record:
-//!   u64 id │ u48 epoch ms, u15 key count, u1 cancelled │ u64 hash of each key
 //! ```
 //!
 //! Times are in milliseconds. Varints are as in Protocol Buffers; signed ones use zigzag encoding.
@@ -332,35 +330,10 @@ pub(super) fn read(
     Some(())
 }
 
-/// Like [`read`], for version 1 blocks.
-pub(super) fn read_v1(
-    mut rest: &[u8],
-    matches: RecordPredicate<'_>,
-    visit: &mut dyn FnMut(HistoryRecord),
-) -> Option<()> {
-    while !rest.is_empty() {
-        let (id, packed) = (TimerId(u64_at(rest, 0)?), u64_at(rest, 8)?);
-        let completion =
-            if packed & 1 == 0 { Completion::Delivered } else { Completion::Cancelled };
-        let at_ms = EpochMs::try_from(packed >> 16).ok()?;
-        let keys = (packed >> 1 & 0x7FFF) as usize * 8;
-        let (message, tail) = rest.split_at_checked(16 + keys)?;
-        rest = tail;
-        if matches(id, &message[16..]) {
-            let keys = decode_hashes(&message[16..]);
-            visit(HistoryRecord {
-                ending: Completed { id, at_ms, completion },
-                keys,
-                details: None,
-            });
-        }
-    }
-    Some(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::query::history::compat::read_v1;
 
     fn sample_records() -> Vec<HistoryRecord> {
         let details = HistoryDetails {

@@ -59,14 +59,18 @@ fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
     }
 }
 
-pub(super) fn remove_expired(disk: &Disk, far_dir: &Path, now_ms: EpochMs) -> io::Result<()> {
+pub(super) fn remove_expired_tombstones(
+    disk: &Disk,
+    far_dir: &Path,
+    now_ms: EpochMs,
+) -> io::Result<()> {
     let mut expired = list(far_dir)?.into_iter().filter(|end_ms| *end_ms < now_ms);
     expired.try_for_each(|end_ms| disk.unlink(&path_of(far_dir, end_ms)))
 }
 
 /// Returns those of `wanted` that exist. Searches all slots, because a message may have been
 /// rescheduled before it was cancelled.
-pub(in crate::store) fn find(
+pub(in crate::store) fn find_tombstones(
     far_dir: &Path,
     wanted: &[Tombstone],
 ) -> io::Result<HashSet<Tombstone>> {
@@ -91,10 +95,12 @@ mod tests {
             bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
             fs::write(path_of(dir.path(), end_ms), bytes).unwrap();
         }
-        assert_eq!(find(dir.path(), &[a, c, Tombstone(3)]).unwrap(), [a, c].into());
-        remove_expired(&disk, dir.path(), 101).unwrap();
-        assert_eq!(find(dir.path(), &[a, b, c]).unwrap(), [c].into());
+        assert_eq!(find_tombstones(dir.path(), &[a, c, Tombstone(3)]).unwrap(), [a, c].into());
+        remove_expired_tombstones(&disk, dir.path(), 101).unwrap();
+        assert_eq!(find_tombstones(dir.path(), &[a, b, c]).unwrap(), [c].into());
         fs::write(path_of(dir.path(), 200), [1; 12]).unwrap();
-        assert!(find(dir.path(), &[c]).unwrap_err().to_string().contains("200.tombstones"));
+        assert!(
+            find_tombstones(dir.path(), &[c]).unwrap_err().to_string().contains("200.tombstones")
+        );
     }
 }

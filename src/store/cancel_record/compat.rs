@@ -1,0 +1,49 @@
+//! The cancel records that stand for what earlier releases have done.
+
+use super::{CHECK_BACK_WINDOWS_MS, CancelCause, CancelRecord, NO_KEY};
+use crate::clock::EpochMs;
+use crate::store::marks::Origin;
+use crate::store::message::TimerId;
+use crate::store::message_key::MessageKey;
+
+/// When [`CancelCause::Unrecorded`] records expire: in 2100. A fixed time keeps them in one file.
+/// It is part of the journal's format, whose tombstones have no field for the cause.
+pub(super) const UNRECORDED_UNTIL_MS: EpochMs = 4_102_444_800_000;
+/// How long release bbe34d13 kept a request's record. Used to derive the time of the request.
+const KEY_REQUEST_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+
+impl CancelRecord {
+    /// When the request was made, for a record of [`CancelCause::KeyRequest`].
+    pub(crate) fn key_request_ms(&self) -> Option<EpochMs> {
+        let made_ms = self.latest_due_ms.saturating_sub(KEY_REQUEST_RETENTION_MS);
+        (self.cause == CancelCause::KeyRequest).then_some(made_ms)
+    }
+
+    /// A gap marker for transactions that an earlier release cancelled before `upgraded_ms`.
+    pub(crate) fn unrecorded_transactions(upgraded_ms: EpochMs) -> Self {
+        let [_, longest_ms] = CHECK_BACK_WINDOWS_MS;
+        Self::lost_transactions(upgraded_ms.saturating_add(longest_ms))
+    }
+
+    /// A gap marker for one store's ids below `end`.
+    pub(in crate::store) fn unrecorded_ids(end: TimerId) -> Self {
+        Self::unrecorded(MessageKey { id: end, ..NO_KEY })
+    }
+
+    /// A gap marker for messages accepted before `accepted_ms`, in a store whose ids are unknown.
+    pub(crate) fn unrecorded_before(accepted_ms: EpochMs) -> Self {
+        Self::unrecorded(MessageKey { hash: accepted_ms.cast_unsigned(), ..NO_KEY })
+    }
+
+    pub(super) fn unrecorded(key: MessageKey) -> Self {
+        Self { key, ..Self::without_key(UNRECORDED_UNTIL_MS, CancelCause::Unrecorded) }
+    }
+
+    /// Whether this record of [`CancelCause::Unrecorded`] applies to a message.
+    pub(in crate::store) fn covers(&self, origin: &Origin) -> bool {
+        match self.key.id == NO_KEY.id {
+            true => origin.accepted_ms < self.key.hash.cast_signed(),
+            false => origin.id.may_precede(self.key.id),
+        }
+    }
+}
