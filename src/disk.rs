@@ -231,10 +231,7 @@ impl Disk {
     /// Removes a file. A missing file is not an error.
     pub fn unlink(&self, path: &Path) -> io::Result<()> {
         self.fault.before(DiskOp::Unlink, path)?;
-        match std::fs::remove_file(path) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(()),
-            outcome => outcome,
-        }
+        access::if_exists(std::fs::remove_file(path)).map(drop)
     }
 }
 

@@ -43,6 +43,14 @@ pub(crate) fn wait_during_shortages(is_stopping: impl Fn() -> bool + 'static) ->
     ShortageWait(())
 }
 
+/// Turns the error for a missing file or directory into `None`.
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     access(path, || File::open(path))
 }

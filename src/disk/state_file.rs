@@ -190,10 +190,7 @@ impl UntypedFile {
 
 /// Lists the state files in `dir`. A missing file is included if its version file exists.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = access::if_exists(std::fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let mut paths = Vec::new();
     for entry in entries {
         let mut path = entry?.path();

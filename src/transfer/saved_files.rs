@@ -5,7 +5,7 @@ mod compat;
 mod moves;
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -61,9 +61,8 @@ fn stem_of(name: &str) -> Option<&str> {
 fn list(root: &Path) -> io::Result<BTreeSet<SavedFile>> {
     let mut files = BTreeSet::new();
     for kind in KINDS {
-        let entries = match access::read_dir(&root.join(dir_of(kind))) {
-            Err(err) if err.kind() == ErrorKind::NotFound => continue,
-            entries => entries?,
+        let Some(entries) = access::if_exists(access::read_dir(&root.join(dir_of(kind))))? else {
+            continue;
         };
         for entry in entries {
             let name = entry?.file_name().to_string_lossy().into_owned();

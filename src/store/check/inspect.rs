@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
+use crate::disk::access::if_exists;
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
 use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
@@ -287,11 +288,9 @@ impl Inspector {
         let mut corrupt = Vec::new();
         let mut on_corruption =
             |path: &Path, why: &str| corrupt.push((path.to_path_buf(), why.to_owned()));
-        let checkpoint = match Checkpoint::read(&self.far_dir, &self.format, &mut on_corruption) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map_err(OpenError::io("cannot read the checkpoints in", &self.far_dir)),
-        };
-        self.checkpoint = checkpoint?.unwrap_or_default();
+        let read = if_exists(Checkpoint::read(&self.far_dir, &self.format, &mut on_corruption));
+        let read = read.map_err(OpenError::io("cannot read the checkpoints in", &self.far_dir))?;
+        self.checkpoint = read.flatten().unwrap_or_default();
         for (path, why) in corrupt {
             self.report_corrupt(path, 0, 0, &why);
         }
@@ -318,15 +317,12 @@ impl Inspector {
         }
         let uncovered =
             far::find_uncovered_file(&self.far_dir, &self.checkpoint, &self.format, oldest);
-        match uncovered {
-            Ok(Some(path)) => {
-                let why = "has messages unknown to the checkpoints, which are from an older copy";
-                self.report_corrupt(path, 0, 0, why);
-                self.report.refused = true;
-            }
-            Ok(None) => {}
-            Err(err) if err.kind() == io::ErrorKind::NotFound => {}
-            Err(err) => return Err(OpenError::io("cannot read", &self.far_dir)(err)),
+        let uncovered =
+            if_exists(uncovered).map_err(OpenError::io("cannot read", &self.far_dir))?;
+        if let Some(path) = uncovered.flatten() {
+            let why = "has messages unknown to the checkpoints, which are from an older copy";
+            self.report_corrupt(path, 0, 0, why);
+            self.report.refused = true;
         }
         Ok(())
     }
@@ -397,12 +393,10 @@ impl Inspector {
         for (file, loss) in far::dropped_losses(far_dir).unwrap_or_default() {
             report.damaged.push(whole_file_problem(&file, &loss.to_string()));
         }
-        let unreferenced = match far::unreferenced_files(far_dir, checkpoint) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => Vec::new(),
-            listed => listed.map_err(OpenError::io("cannot list", far_dir))?,
-        };
+        let unreferenced = if_exists(far::unreferenced_files(far_dir, checkpoint));
+        let unreferenced = unreferenced.map_err(OpenError::io("cannot list", far_dir))?;
         let has_checkpoint = checkpoint.generation > 0;
-        for file in unreferenced {
+        for file in unreferenced.unwrap_or_default() {
             match has_checkpoint {
                 true => report
                     .notes

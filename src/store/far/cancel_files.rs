@@ -196,12 +196,10 @@ impl CancelFiles {
             |index: &usize| !is_transient || self.files[*index].len < TRANSIENT_FILE_BYTES;
         if let Some(index) = last.filter(has_room) {
             let path = cancel_file_path(context.dir, self.files[index].number);
-            match access::open_to_write(&path) {
-                Ok(file) if file.metadata()?.len() >= self.files[index].len => {
-                    return Ok((file, &mut self.files[index]));
-                }
-                Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
-                _ => {}
+            if let Some(file) = access::if_exists(access::open_to_write(&path))?
+                && file.metadata()?.len() >= self.files[index].len
+            {
+                return Ok((file, &mut self.files[index]));
             }
         }
         let number = *next_number;

@@ -22,6 +22,7 @@ use super::unsealed_slots::UnsealedSlots;
 use super::{FarContext, loss_markers};
 use crate::clock::EpochMs;
 use crate::disk::Disk;
+use crate::disk::access::if_exists;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
 use crate::store::corruption::Corruption;
 use crate::store::level::{Level, Slot};
@@ -232,16 +233,14 @@ impl Catalog {
         state: &FileState,
         on_corruption: &mut dyn FnMut(&Path, Corruption),
     ) -> io::Result<SlotIndex> {
-        let file = match SlotFile::open_to_read(&self.dir, state.number, &self.format) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                let why = "slot file is missing; restore it and restart to deliver its messages";
-                on_corruption(
-                    &slot_path(&self.dir, state.number),
-                    Corruption { offset: 0, len: 0, reason: why },
-                );
-                return Ok(SlotIndex::of_missing_file());
-            }
-            file => file?,
+        let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?
+        else {
+            let why = "slot file is missing; restore it and restart to deliver its messages";
+            on_corruption(
+                &slot_path(&self.dir, state.number),
+                Corruption { offset: 0, len: 0, reason: why },
+            );
+            return Ok(SlotIndex::of_missing_file());
         };
         if let Err(why) = file.check(state.slot, &self.format)? {
             on_corruption(

@@ -158,13 +158,9 @@ impl Checkpoint {
         let mut newest: Option<Self> = None;
         let mut missing = None;
         for path in Self::paths(far_dir) {
-            let bytes = match std::fs::read(&path) {
-                Ok(bytes) => bytes,
-                Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                    missing = Some(path);
-                    continue;
-                }
-                Err(err) => return Err(err),
+            let Some(bytes) = access::if_exists(std::fs::read(&path))? else {
+                missing = Some(path);
+                continue;
             };
             match Self::decode(&bytes, format) {
                 Some(found) => {

@@ -44,10 +44,7 @@ fn list(far_dir: &Path) -> io::Result<Vec<EpochMs>> {
 /// Returns the tombstones of a slot, which are none if it has no file.
 fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
     let path = path_of(far_dir, end_ms);
-    let bytes = match fs::read(&path) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        bytes => bytes?,
-    };
+    let Some(bytes) = access::if_exists(fs::read(&path))? else { return Ok(Vec::new()) };
     match bytes.split_last_chunk() {
         Some((data, crc)) if crc32fast::hash(data).to_le_bytes() == *crc => {
             Ok(data.as_chunks().0.iter().map(|it| Tombstone(u64::from_le_bytes(*it))).collect())

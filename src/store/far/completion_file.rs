@@ -46,14 +46,11 @@ pub(super) fn read<T>(
     none: T,
     decode: impl FnOnce(&[u8]) -> Option<T>,
 ) -> io::Result<Option<T>> {
-    match access::read(&completion_file_path(far_dir, state)) {
-        Ok(bytes) if u32_at(&bytes, GENERATION_OFFSET) >= state.completions => Ok(decode(&bytes)),
-        Ok(_) => Ok(None),
-        Err(err) if err.kind() == io::ErrorKind::NotFound => {
-            Ok(state.completions.is_none().then_some(none))
-        }
-        Err(err) => Err(err),
-    }
+    Ok(match access::if_exists(access::read(&completion_file_path(far_dir, state)))? {
+        Some(bytes) if u32_at(&bytes, GENERATION_OFFSET) >= state.completions => decode(&bytes),
+        Some(_) => None,
+        None => state.completions.is_none().then_some(none),
+    })
 }
 
 /// The error to return when a read needs completions that are damaged.

@@ -71,11 +71,7 @@ impl SlotIndex {
         format: &Format,
     ) -> io::Result<Option<Self>> {
         let path = index_path(far_dir, number);
-        let file = match access::open(&path) {
-            Ok(file) => file,
-            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(err) => return Err(err),
-        };
+        let Some(file) = access::if_exists(access::open(&path))? else { return Ok(None) };
         let mut header = [0; HEADER_LEN];
         let read = access::read_at(&file, &path, &mut header, 0).is_ok();
         let lane_bytes = u64_at(&header, 48).unwrap_or_default();

@@ -6,6 +6,7 @@ use std::io;
 
 use super::slot_file::{BlockBuilder, HEADER_LEN};
 use super::{Far, corruption_reporter};
+use crate::disk::access::if_exists;
 use crate::store::level::{Level, Slot};
 
 /// Bytes of a day file that are split per checkpoint.
@@ -19,13 +20,10 @@ impl Far {
         };
         // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
-        let file = match self.catalog.file(state.number) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                // Sealing reports the missing file and its messages.
-                self.write_and_commit(position, |_, _| Ok((vec![state.number], ())))?;
-                return Ok(true);
-            }
-            file => file?,
+        let Some(file) = if_exists(self.catalog.file(state.number))? else {
+            // Sealing reports the missing file and its messages.
+            self.write_and_commit(position, |_, _| Ok((vec![state.number], ())))?;
+            return Ok(true);
         };
         self.catalog.stop_sharing(state.number);
         let from = state.split.max(HEADER_LEN);

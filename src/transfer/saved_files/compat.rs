@@ -2,7 +2,7 @@
 //! accepted. The existing ones become this proxy's own files once that store is no longer a peer.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,9 +38,9 @@ impl SavedFiles {
     /// Returns the number of peers whose copies remain. May block.
     pub(super) fn adopt_copies_of_former_peers(&self) -> io::Result<usize> {
         let _guard = self.is_closed.lock();
-        let stores = match access::read_dir(&self.data_dir.join(COPIES_DIR)) {
-            Err(err) if err.kind() == ErrorKind::NotFound => return Ok(0),
-            stores => stores?,
+        let Some(stores) = access::if_exists(access::read_dir(&self.data_dir.join(COPIES_DIR)))?
+        else {
+            return Ok(0);
         };
         let mut remaining = 0;
         for store in stores {

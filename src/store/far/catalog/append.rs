@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use super::{Catalog, accepts_appends};
+use crate::disk::access::if_exists;
 use crate::store::far::checkpoint::FileState;
 use crate::store::far::checkpoint_delta::CheckpointDelta;
 use crate::store::far::slot_file::{self, BlockBuilder, SlotFile};
@@ -64,12 +65,11 @@ impl Catalog {
         let modified =
             delta.states.values().find(|state| state.slot == slot && accepts_appends(state));
         let committed = self.open.get(&slot).and_then(|number| self.state(delta, *number));
-        if let Some(state) = modified.copied().or(committed.filter(accepts_appends)) {
-            match self.file(state.number) {
-                // Start a new file. The missing one is reported when it is sealed.
-                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
-                file => return Ok((file?, state)),
-            }
+        // A missing file gets a successor, and is reported when it is sealed.
+        if let Some(state) = modified.copied().or(committed.filter(accepts_appends))
+            && let Some(file) = if_exists(self.file(state.number))?
+        {
+            return Ok((file, state));
         }
         let number = delta.next_number;
         delta.next_number += 1;

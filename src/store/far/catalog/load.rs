@@ -9,6 +9,7 @@ use std::path::Path;
 
 use super::Catalog;
 use crate::clock::EpochMs;
+use crate::disk::access::if_exists;
 use crate::store::cancel_record::CancelRecord;
 use crate::store::corruption::Corruption;
 use crate::store::far::cancel_files::{CancelBlocks, cancel_file_path};
@@ -72,10 +73,7 @@ impl Catalog {
         let cancels = self.checkpoint.cancels.files.iter();
         let cancels = cancels.map(|it| (cancel_file_path(&self.dir, it.number), it.len));
         for (path, expected) in slots.chain(cancels) {
-            let len = match path.metadata() {
-                Err(err) if err.kind() == io::ErrorKind::NotFound => 0,
-                metadata => metadata?.len(),
-            };
+            let len = if_exists(path.metadata())?.map_or(0, |it| it.len());
             if len < expected {
                 let reason = "the file is missing, or shorter than its checkpointed length";
                 on_corruption(&path, Corruption { offset: len, len: expected - len, reason });
@@ -180,15 +178,13 @@ impl Catalog {
         }
         // Messages that were never copied, or were compacted away, would distort the counts.
         let mut in_file = Vec::new();
-        let mut is_readable = true;
-        match SlotFile::open_to_read(&self.dir, state.number, &self.format) {
-            Err(err) if err.kind() == io::ErrorKind::NotFound => is_readable = false,
-            file => {
-                for header in file?.blocks(state.split..state.len, state.len) {
-                    let keys = header.entries.iter().map(|entry| entry.key());
-                    in_file.extend(keys.filter(|key| places.contains(key)));
-                    is_readable &= header.corruptions.is_empty();
-                }
+        let file = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?;
+        let mut is_readable = file.is_some();
+        if let Some(file) = file {
+            for header in file.blocks(state.split..state.len, state.len) {
+                let keys = header.entries.iter().map(|entry| entry.key());
+                in_file.extend(keys.filter(|key| places.contains(key)));
+                is_readable &= header.corruptions.is_empty();
             }
         }
         let completed = if is_readable { in_file } else { places.into_iter().collect() };

@@ -19,6 +19,7 @@ use memmap2::{Advice, Mmap};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::EpochMs;
+use crate::disk::access::if_exists;
 use crate::store::encoding::{FileKind, PutFields, i64_at, u64_at, verify_crc};
 use crate::store::message::TimerId;
 
@@ -53,10 +54,7 @@ pub(super) struct Seal {
 
 /// Returns `None` if the filter is missing, or has no valid seal.
 pub(super) fn read_seal(path: &Path) -> io::Result<Option<Seal>> {
-    let file = match File::open(path) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
+    let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
     let len = file.metadata()?.len();
     let trailer_len = (SEAL_LEN + CRC_LEN) as u64;
     if len % BLOCK_BYTES as u64 != trailer_len {
@@ -70,10 +68,7 @@ pub(super) fn read_seal(path: &Path) -> io::Result<Option<Seal>> {
 
 /// Reads the whole filter. Returns `None` if it is missing.
 pub(super) fn is_intact(path: &Path, store_id: u64) -> io::Result<Option<bool>> {
-    let bytes = match std::fs::read(path) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(None),
-        bytes => bytes?,
-    };
+    let Some(bytes) = if_exists(std::fs::read(path))? else { return Ok(None) };
     let len_without_crc = u64_at(&bytes, 24)
         .and_then(|blocks| blocks.checked_mul(BLOCK_BYTES as u64)?.checked_add(HEADER_LEN as u64));
     let is_whole = len_without_crc == Some(bytes.len() as u64) || verify_crc(&bytes).is_some();

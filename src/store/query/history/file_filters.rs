@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 
 use super::bloom::{self, BloomFilter, MappedFilter};
+use crate::disk::access::if_exists;
 use crate::sync::Mutex;
 
 /// The number of hashes that the filter of the active file is sized for.
@@ -25,10 +26,7 @@ pub(super) fn filter_path(dir: &Path, number: u64) -> PathBuf {
 
 /// Returns the size of each history file with its filter, by number. Either may be missing.
 pub(super) fn list_files(dir: &Path) -> io::Result<BTreeMap<u64, u64>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_exists(std::fs::read_dir(dir))? else { return Ok(BTreeMap::new()) };
     let mut found = BTreeMap::new();
     for entry in entries {
         let entry = entry?;

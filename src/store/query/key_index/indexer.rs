@@ -14,6 +14,7 @@ use super::live_ranges::LiveRanges;
 use super::{KeyIndex, directory};
 use crate::clock::{Clock, SystemClock};
 use crate::disk::Disk;
+use crate::disk::access::if_exists;
 use crate::disk::failure::{Failure, is_temporary, with_context};
 use crate::metrics::Metrics;
 use crate::store::far::{Checkpoint, FileState, SlotFile};
@@ -231,10 +232,7 @@ fn record_start(dir: &Path) -> io::Result<()> {
 }
 
 fn clear_starts(dir: &Path) -> io::Result<()> {
-    match std::fs::remove_file(starts_path(dir)) {
-        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
+    if_exists(std::fs::remove_file(starts_path(dir))).map(drop)
 }
 
 /// Prevents a failed database from being reused, even if it could still be opened.
