@@ -15,6 +15,14 @@ pub(super) struct Corruption {
 pub(super) const ACTION_SKIPPED: &str = "skipped it and kept the readable data after it";
 
 impl Corruption {
+    pub(super) fn new(offset: u64, len: u64, reason: &'static str) -> Self {
+        Self { offset, len, reason }
+    }
+
+    pub(super) fn whole_file(reason: &'static str) -> Self {
+        Self::new(0, 0, reason)
+    }
+
     /// Logs the corruption together with the `action` taken.
     pub(super) fn log(&self, path: &Path, action: &str) {
         tracing::error!(

@@ -4,7 +4,6 @@
 //! Files are read in blocks, not memory-mapped: with a mapping, a bad sector would raise SIGBUS
 //! instead of an error with an offset.
 
-mod other_files;
 mod report;
 
 use std::collections::HashSet;
@@ -15,7 +14,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 pub use self::report::{Damaged, InspectReport, SegmentReport, SlotReport};
+use crate::disk::Disk;
 use crate::disk::access::if_exists;
+use crate::disk::state_file::survey::{Consequence, find_damaged};
 use crate::store::error::OpenError;
 use crate::store::far::{self, Checkpoint, SlotFinding, SlotVerifier, slot_path};
 use crate::store::hidden_cancels::{HiddenCancels, as_refusal};
@@ -26,7 +27,8 @@ use crate::store::log::scan::{SegmentScan, scan};
 use crate::store::log::segment::{self, Segment, SegmentSeq, index_path, log_path};
 use crate::store::log::segment_index::SegmentContents;
 use crate::store::message::{Lsn, Pending};
-use crate::store::progress_files::{OUTDATED_FAR, SavedProgress};
+use crate::store::progress_files::{OUTDATED_FAR, ProgressFiles, SavedProgress};
+use crate::store::query::history;
 
 /// Size of each read. A read error skips the whole block.
 const READ_BLOCK_BYTES: usize = 64 << 10;
@@ -89,15 +91,17 @@ pub(crate) fn survey_unlocked(
     let gaps = missing_segments::find(&inspector.log_dir, &seqs, is_used, &format)
         .map_err(OpenError::io("cannot list", &inspector.log_dir))?;
     inspector.report_gaps(&seqs, &gaps);
-    let saved_progress = other_files::inspect_state_files(dir, format, &mut inspector.report);
-    let saved_progress = saved_progress.map_err(OpenError::io("cannot list", dir))?;
+    let saved_progress = inspector.inspect_state_files(dir)?;
     inspector.check_consistency(&seqs, &saved_progress)?;
     inspector.check_hidden_cancels(&seqs, &gaps, &saved_progress)?;
     inspector.report.segments.reverse();
     inspector.inspect_slots(&mut |done| progress(seqs.len() + done, files))?;
     if depth == Depth::Records {
-        other_files::inspect_history(dir, format, &mut inspector.report)
-            .map_err(OpenError::io("cannot list the history in", dir))?;
+        let mut add = |file: PathBuf, found| inspector.report.add_corruption(&file, found);
+        for name in history::DIRS {
+            history::verify(&dir.join(name), format.store_id, &mut add)
+                .map_err(OpenError::io("cannot list the history in", dir))?;
+        }
     }
     Ok(inspector.report)
 }
@@ -127,7 +131,7 @@ impl Inspector {
         let segment = match Segment::open_to_read(&self.log_dir, seq) {
             Ok(segment) => segment,
             Err(err) => {
-                return self.report_corrupt(path, 0, 0, &format!("cannot be opened: {err}"));
+                return self.report.add_damage(&path, &format!("cannot be opened: {err}"));
             }
         };
         let checked = segment.check(&self.format).unwrap_or(Err("header cannot be read"));
@@ -208,13 +212,13 @@ impl Inspector {
             Ok(bytes) => bytes,
             Err(err) if err.kind() == io::ErrorKind::NotFound => return None,
             Err(err) => {
-                self.report_corrupt(path, 0, 0, &format!("cannot be read: {err}"));
+                self.report.add_damage(&path, &format!("cannot be read: {err}"));
                 return None;
             }
         };
         let contents = SegmentContents::decode(&bytes, seq, &self.format);
         if contents.is_none() {
-            self.report_corrupt(path, 0, 0, "invalid index; it is rebuilt at the next startup");
+            self.report.add_damage(&path, "invalid index; it is rebuilt at the next startup");
         }
         contents
     }
@@ -228,7 +232,8 @@ impl Inspector {
             bytes.truncate(usize::try_from(metadata.len()).unwrap_or(usize::MAX));
         }
         for (offset, why) in unreadable {
-            self.report_corrupt(segment.path.clone(), offset, READ_BLOCK_BYTES as u64, &why);
+            let file = segment.path.clone();
+            self.report.damaged.push(Damaged { file, offset, bytes: READ_BLOCK_BYTES as u64, why });
         }
         scan(&Bytes::from(bytes), segment.seq, &self.format)
     }
@@ -248,11 +253,10 @@ impl Inspector {
         };
         match index {
             Some(index) if scanned.corruptions.is_empty() && !index.matches(&pruned()) => {
-                self.report_corrupt(path, 0, 0, "the index does not match its segment");
+                self.report.add_damage(&path, "the index does not match its segment");
             }
             None if !path.exists() => {
-                let why = "missing index; it is rebuilt at the next startup".to_owned();
-                self.report.notes.push(Damaged { file: path, offset: 0, bytes: 0, why });
+                self.report.add_note(&path, "missing index; it is rebuilt at the next startup");
             }
             _ => {}
         }
@@ -271,30 +275,27 @@ impl Inspector {
 
     fn report_corruptions(&mut self, path: &Path, scanned: &SegmentScan) {
         for corruption in &scanned.corruptions {
-            self.report_corrupt(
-                path.to_path_buf(),
-                corruption.offset,
-                corruption.len,
-                corruption.reason,
-            );
+            self.report.add_corruption(path, *corruption);
         }
-    }
-
-    fn report_corrupt(&mut self, file: PathBuf, offset: u64, bytes: u64, why: &str) {
-        self.report.damaged.push(Damaged { file, offset, bytes, why: why.to_owned() });
     }
 
     fn read_checkpoint(&mut self) -> Result<(), OpenError> {
-        let mut corrupt = Vec::new();
-        let mut on_corruption =
-            |path: &Path, why: &str| corrupt.push((path.to_path_buf(), why.to_owned()));
+        let mut on_corruption = |path: &Path, why: &str| self.report.add_damage(path, why);
         let read = if_exists(Checkpoint::read(&self.far_dir, &self.format, &mut on_corruption));
         let read = read.map_err(OpenError::io("cannot read the checkpoints in", &self.far_dir))?;
         self.checkpoint = read.flatten().unwrap_or_default();
-        for (path, why) in corrupt {
-            self.report_corrupt(path, 0, 0, &why);
-        }
         Ok(())
+    }
+
+    /// Returns what the state files say about the timerlog and the checkpoints.
+    fn inspect_state_files(&mut self, dir: &Path) -> Result<SavedProgress, OpenError> {
+        for found in find_damaged(dir).map_err(OpenError::io("cannot list", dir))? {
+            let why = format!("{}; {}", found.cause, found.consequence.describe());
+            self.report.add_damage(&found.path, &why);
+            self.report.refused |= found.consequence == Consequence::PreventsStart;
+        }
+        // A read error has just been reported.
+        Ok(ProgressFiles::new(dir, self.format, &Disk::default()).load().unwrap_or_default())
     }
 
     /// Detects a timerlog, checkpoints and slot files that come from different points in time.
@@ -305,15 +306,14 @@ impl Inspector {
     ) -> Result<(), OpenError> {
         if self.end < self.checkpoint.position {
             let why = "the timerlog ends before the checkpoint; messages in the gap are lost";
-            self.report_corrupt(self.log_dir.clone(), 0, 0, why);
+            self.report.add_damage(&self.log_dir, why);
         } else if self.end < saved_progress.log_end {
             let why = "the timerlog is shorter than at the last shutdown; later messages are lost";
-            self.report_corrupt(self.log_dir.clone(), 0, 0, why);
+            self.report.add_damage(&self.log_dir, why);
         }
         let oldest = seqs.first().map_or(Lsn(0), |first| self.format.lsn(*first, 0));
         if saved_progress.is_outdated(&self.checkpoint, oldest, &self.format) {
-            self.report_corrupt(self.far_dir.clone(), 0, 0, OUTDATED_FAR);
-            self.report.refused = true;
+            self.report.refuse(&self.far_dir, OUTDATED_FAR);
         }
         let uncovered =
             far::find_uncovered_file(&self.far_dir, &self.checkpoint, &self.format, oldest);
@@ -321,8 +321,7 @@ impl Inspector {
             if_exists(uncovered).map_err(OpenError::io("cannot read", &self.far_dir))?;
         if let Some(path) = uncovered.flatten() {
             let why = "has messages unknown to the checkpoints, which are from an older copy";
-            self.report_corrupt(path, 0, 0, why);
-            self.report.refused = true;
+            self.report.refuse(&path, why);
         }
         Ok(())
     }
@@ -350,8 +349,7 @@ impl Inspector {
         };
         if let Err(err) = check() {
             let (file, why) = as_refusal(err)?;
-            self.report_corrupt(file, 0, 0, &why);
-            self.report.refused = true;
+            self.report.refuse(&file, &why);
         }
         Ok(())
     }
@@ -369,13 +367,8 @@ impl Inspector {
                     pending += 1;
                     report.add(lane, state.slot.level, Pending::one(entry.due_ms, entry.len));
                 }
-                SlotFinding::Corrupt(file, corruption) => report.damaged.push(Damaged {
-                    file: file.to_path_buf(),
-                    offset: corruption.offset,
-                    bytes: corruption.len,
-                    why: corruption.reason.to_owned(),
-                }),
-                SlotFinding::Note(file, why) => report.notes.push(whole_file_problem(file, why)),
+                SlotFinding::Corrupt(file, corruption) => report.add_corruption(file, corruption),
+                SlotFinding::Note(file, why) => report.add_note(file, why),
             });
             report.slots.push(SlotReport {
                 file: slot_path(far_dir, state.number),
@@ -386,27 +379,18 @@ impl Inspector {
                 pending,
             });
         }
-        verifier.verify_other_files(checkpoint, &mut |file, why| {
-            report.damaged.push(whole_file_problem(file, why));
-        });
+        verifier.verify_other_files(checkpoint, &mut |file, why| report.add_damage(file, why));
         // A missing directory has no markers, and other errors fail the next listing too.
         for (file, loss) in far::dropped_losses(far_dir).unwrap_or_default() {
-            report.damaged.push(whole_file_problem(&file, &loss.to_string()));
+            report.add_damage(&file, &loss.to_string());
         }
         let unreferenced = if_exists(far::unreferenced_files(far_dir, checkpoint));
         let unreferenced = unreferenced.map_err(OpenError::io("cannot list", far_dir))?;
         let has_checkpoint = checkpoint.generation > 0;
         for file in unreferenced.unwrap_or_default() {
             match has_checkpoint {
-                true => report
-                    .notes
-                    .push(whole_file_problem(&file, "not in the checkpoint; startup removes it")),
-                false => {
-                    report.refused = true;
-                    report
-                        .damaged
-                        .push(whole_file_problem(&file, "no checkpoint; the proxy cannot start"))
-                }
+                true => report.add_note(&file, "not in the checkpoint; startup removes it"),
+                false => report.refuse(&file, "no checkpoint; the proxy cannot start"),
             }
         }
         Ok(())
@@ -414,24 +398,16 @@ impl Inspector {
 
     fn report_gaps(&mut self, seqs: &[SegmentSeq], gaps: &[Range<SegmentSeq>]) {
         for file in missing_segments::paths(&self.log_dir, gaps) {
-            self.report_corrupt(
-                file,
-                0,
-                0,
-                "missing: its messages are lost unless you restore it before the next startup",
-            );
+            let why =
+                "missing: its messages are lost unless you restore it before the next startup";
+            self.report.add_damage(&file, why);
         }
         if self.checkpoint.generation == 0 && !segment::has_first_segment(seqs, &self.format) {
             let why =
                 "no checkpoint, and old segments were already removed; the proxy cannot start";
-            self.report_corrupt(self.far_dir.clone(), 0, 0, why);
-            self.report.refused = true;
+            self.report.refuse(&self.far_dir, why);
         }
     }
-}
-
-fn whole_file_problem(file: &Path, why: &str) -> Damaged {
-    Damaged { file: file.to_path_buf(), offset: 0, bytes: 0, why: why.to_owned() }
 }
 
 /// Reads `len` bytes through `read(buffer, offset)`. Also returns the offset and error of each

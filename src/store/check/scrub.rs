@@ -99,10 +99,7 @@ impl Scrubber {
             let is_intact = file.is_intact(&self.far_dir, &self.format).unwrap_or(false);
             // A missing file may have expired since the checkpoint.
             if !is_intact && path.exists() {
-                self.report(
-                    &path,
-                    vec![Corruption { offset: 0, len: 0, reason: DAMAGED_CANCEL_FILE }],
-                );
+                self.report(&path, vec![Corruption::whole_file(DAMAGED_CANCEL_FILE)]);
             }
             self.throttle(file.len)?;
         }
@@ -166,7 +163,7 @@ impl Scrubber {
         if let Err(err) = segment.read_at(&mut bytes, 0) {
             tracing::error!(file = %segment.path.display(), %err, "scrub cannot read a segment");
             let why = "I/O error while reading the segment";
-            return Ok(vec![Corruption { offset: 0, len: self.format.segment_bytes, reason: why }]);
+            return Ok(vec![Corruption::new(0, self.format.segment_bytes, why)]);
         }
         let mut found = scan(&Bytes::from(bytes), segment.seq, &self.format);
         found.treat_as_sealed();

@@ -236,17 +236,11 @@ impl Catalog {
         let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?
         else {
             let why = "slot file is missing; restore it and restart to deliver its messages";
-            on_corruption(
-                &slot_path(&self.dir, state.number),
-                Corruption { offset: 0, len: 0, reason: why },
-            );
+            on_corruption(&slot_path(&self.dir, state.number), Corruption::whole_file(why));
             return Ok(SlotIndex::of_missing_file());
         };
         if let Err(why) = file.check(state.slot, &self.format)? {
-            on_corruption(
-                &file.path,
-                Corruption { offset: 0, len: slot_file::HEADER_LEN, reason: why },
-            );
+            on_corruption(&file.path, Corruption::new(0, slot_file::HEADER_LEN, why));
         }
         let mut report = |corruption| on_corruption(&file.path, corruption);
         SlotIndex::build(&self.dir, &file, state, &self.format, &self.disk, &mut report)

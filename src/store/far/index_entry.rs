@@ -46,11 +46,7 @@ impl SlotEntry {
 
     /// Returns a corruption report for this entry's record.
     pub(super) fn corruption(&self) -> Corruption {
-        Corruption {
-            offset: self.offset(),
-            len: self.len.into(),
-            reason: "record is corrupt or unreadable",
-        }
+        Corruption::new(self.offset(), self.len.into(), "record is corrupt or unreadable")
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

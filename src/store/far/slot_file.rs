@@ -280,11 +280,11 @@ impl SlotFile {
         let mut corrupt_from = from;
         let mut report = |from: u64, to: u64| {
             if to > from {
-                found.corruptions.push(Corruption {
-                    offset: from,
-                    len: to - from,
-                    reason: "no valid block or record",
-                });
+                found.corruptions.push(Corruption::new(
+                    from,
+                    to - from,
+                    "no valid block or record",
+                ));
             }
         };
         while offset < len {

@@ -12,7 +12,7 @@ use super::completed_set::CompletedSet;
 use super::completion_file::{DAMAGED, completion_file_path};
 use super::early_completions;
 use super::index_entry::SlotEntry;
-use super::pending_reader;
+use super::pending_reader::{pending_in_block, pending_in_chunk};
 use super::slot_file::{self, SlotFile, slot_path};
 use super::slot_index::{SlotIndex, index_path};
 use crate::store::corruption::Corruption;
@@ -27,6 +27,8 @@ pub(in super::super) enum SlotFinding<'a> {
     /// An unusual but harmless condition.
     Note(&'a Path, &'static str),
 }
+
+type Report<'a> = &'a mut dyn FnMut(SlotFinding<'_>);
 
 /// Verifies slot files with their indexes and completions.
 pub(in super::super) struct SlotVerifier<'a> {
@@ -59,20 +61,13 @@ impl EntryDigest {
 
 impl SlotVerifier<'_> {
     /// Verifies one file. Returns the number of messages in it.
-    pub(in super::super) fn verify(
-        &self,
-        state: &FileState,
-        report: &mut dyn FnMut(SlotFinding<'_>),
-    ) -> u64 {
+    pub(in super::super) fn verify(&self, state: &FileState, report: Report<'_>) -> u64 {
         let path = slot_path(self.dir, state.number);
-        match self.try_verify(state, &path, report) {
-            Ok(held) => held,
-            Err(_) => {
-                let why = "cannot read slot file; its messages are lost unless it is restored";
-                report(SlotFinding::Corrupt(&path, Corruption { offset: 0, len: 0, reason: why }));
-                0
-            }
-        }
+        self.try_verify(state, &path, report).unwrap_or_else(|_| {
+            let why = "cannot read slot file; its messages are lost unless it is restored";
+            report(SlotFinding::Corrupt(&path, Corruption::whole_file(why)));
+            0
+        })
     }
 
     /// Reports the slot files that are set aside, and damaged cancel files.
@@ -93,26 +88,15 @@ impl SlotVerifier<'_> {
         }
     }
 
-    fn try_verify(
-        &self,
-        state: &FileState,
-        path: &Path,
-        report: &mut dyn FnMut(SlotFinding<'_>),
-    ) -> io::Result<u64> {
+    fn try_verify(&self, state: &FileState, path: &Path, report: Report<'_>) -> io::Result<u64> {
         let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
         let len = file.file.metadata()?.len();
         if len < state.len {
             let why = "slot file is shorter than its checkpointed length";
-            report(SlotFinding::Corrupt(
-                path,
-                Corruption { offset: len, len: state.len - len, reason: why },
-            ));
+            report(SlotFinding::Corrupt(path, Corruption::new(len, state.len - len, why)));
         }
         if let Err(why) = file.check(state.slot, self.format)? {
-            report(SlotFinding::Corrupt(
-                path,
-                Corruption { offset: 0, len: slot_file::HEADER_LEN, reason: why },
-            ));
+            report(SlotFinding::Corrupt(path, Corruption::new(0, slot_file::HEADER_LEN, why)));
         }
         let index = if state.sealed { self.intact_index(state, report)? } else { None };
         if let Some(index) = &index {
@@ -125,18 +109,14 @@ impl SlotVerifier<'_> {
             {
                 let why = "index does not match its slot file";
                 let path = index_path(self.dir, state.number);
-                report(SlotFinding::Corrupt(&path, Corruption { offset: 0, len: 0, reason: why }));
+                report(SlotFinding::Corrupt(&path, Corruption::whole_file(why)));
             }
         }
         Ok(index.map_or(state.messages, |index| index.entries))
     }
 
     /// Returns the index of a sealed file if it is fully intact.
-    fn intact_index(
-        &self,
-        state: &FileState,
-        report: &mut dyn FnMut(SlotFinding<'_>),
-    ) -> io::Result<Option<SlotIndex>> {
+    fn intact_index(&self, state: &FileState, report: Report<'_>) -> io::Result<Option<SlotIndex>> {
         let path = index_path(self.dir, state.number);
         if !path.exists() {
             report(SlotFinding::Note(&path, "index is missing; the proxy rebuilds it at startup"));
@@ -149,7 +129,7 @@ impl SlotVerifier<'_> {
         let index = index.filter(is_intact);
         if index.is_none() {
             let why = "index is corrupt or belongs to another slot file; the proxy rebuilds it";
-            report(SlotFinding::Corrupt(&path, Corruption { offset: 0, len: 0, reason: why }));
+            report(SlotFinding::Corrupt(&path, Corruption::whole_file(why)));
         }
         Ok(index)
     }
@@ -158,7 +138,7 @@ impl SlotVerifier<'_> {
         &self,
         state: &FileState,
         index: &SlotIndex,
-        report: &mut dyn FnMut(SlotFinding<'_>),
+        report: Report<'_>,
     ) -> io::Result<()> {
         let completed = CompletedSet::read(self.dir, state, index.entries, self.format)?;
         let completed = completed.unwrap_or_else(|| {
@@ -167,23 +147,14 @@ impl SlotVerifier<'_> {
         });
         for chunk in 0..index.chunks() {
             let entries = index.chunk(chunk)?.unwrap_or_default();
-            for entry in
-                pending_reader::pending_in_chunk((chunk, &entries), &completed, self.completions)
-            {
-                if let Some(lane) = index.lanes.lanes().get(entry.lane as usize) {
-                    report(SlotFinding::Pending(lane, entry));
-                }
-            }
+            let pending = pending_in_chunk((chunk, &entries), &completed, self.completions);
+            report_entries(pending, index.lanes.lanes(), report);
         }
         Ok(())
     }
 
-    fn report_damaged_completions(
-        &self,
-        state: &FileState,
-        report: &mut dyn FnMut(SlotFinding<'_>),
-    ) {
-        let corruption = Corruption { offset: 0, len: 0, reason: DAMAGED };
+    fn report_damaged_completions(&self, state: &FileState, report: Report<'_>) {
+        let corruption = Corruption::whole_file(DAMAGED);
         report(SlotFinding::Corrupt(&completion_file_path(self.dir, state), corruption));
     }
 
@@ -193,7 +164,7 @@ impl SlotVerifier<'_> {
         file: &SlotFile,
         state: &FileState,
         report_pending: bool,
-        report: &mut dyn FnMut(SlotFinding<'_>),
+        report: Report<'_>,
     ) -> io::Result<EntryDigest> {
         let mut digest = EntryDigest::default();
         let mut corruptions = Vec::new();
@@ -217,12 +188,9 @@ impl SlotVerifier<'_> {
                 });
             }
             header.entries.iter().for_each(|entry| digest.add(entry));
-            for entry in pending_reader::pending_in_block(&header, &withdrawn, self.completions)
-                .filter(|_| report_pending)
-            {
-                if let Some(lane) = header.lanes.lanes().get(entry.lane as usize) {
-                    report(SlotFinding::Pending(lane, entry));
-                }
+            if report_pending {
+                let pending = pending_in_block(&header, &withdrawn, self.completions);
+                report_entries(pending, header.lanes.lanes(), report);
             }
             corruptions.extend(header.corruptions);
         }
@@ -230,6 +198,14 @@ impl SlotVerifier<'_> {
             report(SlotFinding::Corrupt(&file.path, range));
         }
         Ok(digest)
+    }
+}
+
+fn report_entries<'a>(all: impl Iterator<Item = &'a SlotEntry>, lanes: &[LaneKey], to: Report<'_>) {
+    for entry in all {
+        if let Some(lane) = lanes.get(entry.lane as usize) {
+            to(SlotFinding::Pending(lane, entry));
+        }
     }
 }
 

@@ -153,15 +153,11 @@ impl SegmentScan {
     /// caused by an interrupted write.
     pub(crate) fn treat_as_sealed(&mut self) {
         if let Some(why) = self.header_error {
-            self.corruptions.push(Corruption { offset: 0, len: HEADER_LEN, reason: why });
+            self.corruptions.push(Corruption::new(0, HEADER_LEN, why));
         }
         if self.torn > 0 {
             let why = "unexpected data after the last record of a sealed segment";
-            self.corruptions.push(Corruption {
-                offset: self.contents.end,
-                len: self.torn,
-                reason: why,
-            });
+            self.corruptions.push(Corruption::new(self.contents.end, self.torn, why));
             self.torn = 0;
         }
     }

@@ -1,9 +1,10 @@
 //! The result of an inspection.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::clock::EpochMs;
+use crate::store::corruption::Corruption;
 use crate::store::level::Level;
 use crate::store::message::{LaneKey, Pending};
 
@@ -71,7 +72,32 @@ pub struct Damaged {
     pub why: String,
 }
 
+impl Damaged {
+    fn whole_file(file: &Path, why: &str) -> Self {
+        Self { file: file.to_path_buf(), offset: 0, bytes: 0, why: why.to_owned() }
+    }
+}
+
 impl InspectReport {
+    pub(super) fn add_corruption(&mut self, file: &Path, corruption: Corruption) {
+        let Corruption { offset, len, reason } = corruption;
+        self.damaged.push(Damaged { offset, bytes: len, ..Damaged::whole_file(file, reason) });
+    }
+
+    pub(super) fn add_damage(&mut self, file: &Path, why: &str) {
+        self.damaged.push(Damaged::whole_file(file, why));
+    }
+
+    /// Adds damage that keeps the proxy from starting.
+    pub(super) fn refuse(&mut self, file: &Path, why: &str) {
+        self.add_damage(file, why);
+        self.refused = true;
+    }
+
+    pub(super) fn add_note(&mut self, file: &Path, why: &str) {
+        self.notes.push(Damaged::whole_file(file, why));
+    }
+
     pub(super) fn add(&mut self, lane: &LaneKey, level: Level, one: Pending) {
         self.levels.entry(level).and_modify(|all| *all = all.and(one)).or_insert(one);
         one.add_to(&mut self.pending, lane);

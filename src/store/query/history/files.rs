@@ -73,7 +73,7 @@ impl HistoryFiles {
             Ok(scan) => self.report(&path, &scan.damage),
             // A temporary error is returned to the caller, but not reported as damage.
             Err(err) if is_temporary(err) => {}
-            Err(_) => self.report(&path, &[whole_file(UNREADABLE)]),
+            Err(_) => self.report(&path, &[Corruption::whole_file(UNREADABLE)]),
         }
         scanned
     }
@@ -83,7 +83,7 @@ impl HistoryFiles {
         let path = filter_path(&self.dir, number);
         let is_intact = bloom::is_intact(&path, self.store_id)?;
         if is_intact == Some(false) {
-            self.report(&path, &[whole_file(DAMAGED_FILTER)]);
+            self.report(&path, &[Corruption::whole_file(DAMAGED_FILTER)]);
         }
         Ok(is_intact == Some(true))
     }
@@ -98,10 +98,6 @@ impl HistoryFiles {
     }
 }
 
-fn whole_file(reason: &'static str) -> Corruption {
-    Corruption { offset: 0, len: 0, reason }
-}
-
 /// Reads all history files of a directory, and passes each problem to `report`.
 pub(crate) fn verify(
     dir: &Path,
@@ -111,14 +107,14 @@ pub(crate) fn verify(
     for number in list_files(dir)?.into_keys() {
         let damage = match file_reader::scan(dir, number, store_id, &mut |_, _| {}) {
             Ok(scan) => scan.damage,
-            Err(_) => vec![whole_file(UNREADABLE)],
+            Err(_) => vec![Corruption::whole_file(UNREADABLE)],
         };
         for corruption in damage {
             report(history_path(dir, number), corruption);
         }
         let filter = filter_path(dir, number);
         if bloom::is_intact(&filter, store_id).unwrap_or(Some(false)) == Some(false) {
-            report(filter, whole_file(DAMAGED_FILTER));
+            report(filter, Corruption::whole_file(DAMAGED_FILTER));
         }
     }
     Ok(())
