@@ -17,7 +17,6 @@ mod bitset;
 mod cancel_files;
 mod catalog;
 mod checkpoint;
-mod checkpoint_delta;
 mod compact_log;
 mod compact_slots;
 pub(super) mod compat;
@@ -55,9 +54,8 @@ use self::backlog::DiskBacklog;
 pub(super) use self::cancel_files::{
     CancelBlocks, CancelFile, CancelHorizon, DAMAGED_CANCEL_FILE, cancel_file_path,
 };
-use self::catalog::Catalog;
+use self::catalog::{Catalog, CheckpointDelta};
 pub(super) use self::checkpoint::{Checkpoint, FileState, unreferenced_files};
-use self::checkpoint_delta::CheckpointDelta;
 use self::compact_log::CompactionResult;
 use self::compact_slots::SlotCompactor;
 pub(super) use self::completion_file::{completion_file_path, release_marker_path};
@@ -70,7 +68,6 @@ pub(super) use self::stale_checkpoint::find_uncovered_file;
 pub(super) use self::unsealed_slots::{UnsealedSlots, grant_from_file};
 pub(super) use self::verify::{SlotFinding, SlotVerifier};
 use self::wheel_loader::WheelLoader;
-use super::corruption::{ACTION_SKIPPED, Corruption};
 use super::counts::PendingCounts;
 use super::level::{Boundaries, Level, UncopiedMessage};
 use super::log::lock_and_format::Format;
@@ -197,8 +194,7 @@ impl Far {
         cancels.sort_by_key(|(lsn, _)| *lsn);
         ctx.inbox.cancels.add(cancels);
         let mut catalog = Catalog::open(&ctx, checkpoint)?;
-        let mut on_corruption = corruption_reporter(&ctx.metrics);
-        let damaged = catalog.load(&ctx.inbox.cancels.all(), &mut on_corruption)?;
+        let damaged = catalog.load(&ctx.inbox.cancels.all())?;
         ctx.metrics.store_damaged.inc_by(damaged);
         (ctx.on_checkpoint)(&catalog.checkpoint);
         catalog.record_completions(&recovered.completions);
@@ -207,7 +203,9 @@ impl Far {
         // Completed messages must not be loaded.
         catalog.apply_completions()?;
         let mut loader = WheelLoader::new(DiskBacklog::new(&ctx));
-        loader.add_sealed_files(&catalog);
+        for number in catalog.sealed_files() {
+            loader.add_file(&catalog, number);
+        }
         let mut far = Self {
             boundaries: ctx.boundaries,
             former_near: near_until_ms,
@@ -350,14 +348,17 @@ impl Far {
     /// Like [`Far::round`], but copies only the first `count` uncopied messages.
     fn pass(&mut self, count: usize) -> io::Result<()> {
         let position = self.uncopied.get(count).map_or(self.position, UncopiedMessage::lsn);
+        let mut delta = self.catalog.begin();
+        let stats = self.copy(&mut delta, &self.uncopied[..count])?;
         let mut newly_sealed = Vec::new();
-        let stats = self.write_and_commit(position, |far, delta| {
-            let stats = far.copy(delta, &far.uncopied[..count])?;
-            let to_seal = far.files_to_seal(delta);
-            newly_sealed.extend(to_seal.iter().filter(|number| !far.catalog.is_sealed(**number)));
-            Ok((to_seal, stats))
-        })?;
-        self.release_copied(stats);
+        for number in self.files_to_seal(&delta) {
+            if !self.catalog.is_sealed(number) {
+                newly_sealed.push(number);
+            }
+            self.catalog.seal(&mut delta, number)?;
+        }
+        self.commit(delta, position)?;
+        self.release_copied(count, stats);
         newly_sealed.into_iter().for_each(|number| self.loader.add_file(&self.catalog, number));
         Ok(())
     }
@@ -370,10 +371,10 @@ impl Far {
     }
 
     /// Releases checkpointed messages from memory and from their timerlog segments.
-    fn release_copied(&mut self, stats: CopyStats) {
+    fn release_copied(&mut self, count: usize, stats: CopyStats) {
         let (unreadable, copied): (Vec<_>, Vec<_>) = self
             .uncopied
-            .drain(..stats.processed)
+            .drain(..count)
             .map(|message| message.due)
             .partition(|due| stats.unreadable.contains(&due.lsn));
         for due in copied {
@@ -439,8 +440,7 @@ impl Far {
         for state in self.catalog.files().copied().collect::<Vec<_>>() {
             let number = state.number;
             if state.slot.start_ms < near && !self.catalog.is_sealed(number) {
-                let mut on_corruption = corruption_reporter(&self.ctx.metrics);
-                match self.catalog.seal_in_memory(number, &mut on_corruption) {
+                match self.catalog.seal_in_memory(number) {
                     Ok(()) => {
                         self.needs_recount = true;
                         self.loader.add_file(&self.catalog, number);
@@ -501,23 +501,8 @@ impl Far {
         entries.last().map(|it| it.due_ms)
     }
 
-    /// The only write path to slot files. Calls `fill`, which appends messages and returns the
-    /// files to seal, then commits with the new timerlog `position`. Nothing takes effect if a step
-    /// fails, so the source may release its messages only afterwards.
-    fn write_and_commit<T>(
-        &mut self,
-        position: Lsn,
-        fill: impl FnOnce(&mut Self, &mut CheckpointDelta) -> io::Result<(Vec<u32>, T)>,
-    ) -> io::Result<T> {
-        let mut delta = self.catalog.begin();
-        let (to_seal, result) = fill(self, &mut delta)?;
-        for number in to_seal {
-            self.catalog.seal(&mut delta, number, &mut corruption_reporter(&self.ctx.metrics))?;
-        }
-        self.commit(delta, position)?;
-        Ok(result)
-    }
-
+    /// The only write path to slot files. Commits `delta` with the new timerlog `position`. Nothing
+    /// takes effect if a step fails, so the source may release its messages only afterwards.
     fn commit(&mut self, mut delta: CheckpointDelta, position: Lsn) -> io::Result<()> {
         self.ctx.metrics.store_far_bytes.inc_by(delta.bytes);
         let changed = delta.bytes > 0 || position != self.catalog.position();
@@ -540,14 +525,5 @@ impl Far {
         self.round_at =
             needs_another.then(|| self.ctx.clock.wall_ms().saturating_add(MAX_ROUND_DELAY_MS));
         Ok(())
-    }
-}
-
-/// Returns a callback that logs corruption and counts it in the metrics.
-fn corruption_reporter(metrics: &Metrics) -> impl FnMut(&Path, Corruption) + use<> {
-    let counter = metrics.store_damaged.clone();
-    move |path, corruption| {
-        counter.inc();
-        corruption.log(path, ACTION_SKIPPED);
     }
 }

@@ -1,7 +1,7 @@
 //! Limits the memory used by overdue messages. When a broker is unavailable or too slow, messages
 //! beyond a lane's share stay in the slot files until the lane has capacity again.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::FarContext;
@@ -96,14 +96,10 @@ impl DiskBacklog {
 
     /// Returns the lanes that have drained to half of their limit, and their earliest message on
     /// disk.
-    pub(super) fn lanes_to_refill(&self) -> (Vec<LaneKey>, Option<Place>) {
+    pub(super) fn lanes_to_refill(&self) -> (HashSet<LaneKey>, Option<Place>) {
         let limit = self.lane_limit();
         let ready = self.stops.iter().filter(|(lane, _)| self.lanes.loaded(lane) <= limit / 2);
-        let (mut lanes, mut first) = (Vec::new(), None);
-        for (lane, key) in ready {
-            lanes.push(lane.clone());
-            first = Some(first.map_or(*key, |first: Place| first.min(*key)));
-        }
-        (lanes, first)
+        let (lanes, stops): (_, Vec<_>) = ready.map(|(lane, key)| (lane.clone(), *key)).unzip();
+        (lanes, stops.into_iter().min())
     }
 }

@@ -9,10 +9,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use prometheus_client::metrics::counter::Counter;
+
 pub(super) use self::completions::SlotWithdrawal;
 use super::cancel_files::{AppendContext, CancelFiles, TRANSIENT_FILE_BYTES, cancel_file_path};
 use super::checkpoint::{Checkpoint, FileState, unreferenced_files};
-use super::checkpoint_delta::CheckpointDelta;
 use super::completion_file::{completed_set_path, completion_list_path, release_marker_path};
 use super::index_entry::{OrdinalEntries, SlotEntry};
 use super::sealed_slot::SealedSlot;
@@ -24,8 +25,8 @@ use crate::clock::EpochMs;
 use crate::disk::Disk;
 use crate::disk::access::if_exists;
 use crate::store::cancel_record::{CANCEL_RECORD_LEN, CancelRecord};
-use crate::store::corruption::Corruption;
-use crate::store::level::{Level, Slot};
+use crate::store::corruption::{ACTION_SKIPPED, Corruption};
+use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
 use crate::store::message::{Lsn, Place};
 use crate::sync::Mutex;
@@ -42,9 +43,8 @@ pub(super) struct Catalog {
     pub(super) dir: PathBuf,
     pub(super) format: Format,
     pub(super) disk: Disk,
+    damage_count: Counter,
     files: BTreeMap<u32, FileState>,
-    /// For each slot, the file that accepts appends.
-    open: HashMap<Slot, u32>,
     sealed: BTreeMap<u32, SealedSlot>,
     unsealed: Arc<Mutex<UnsealedSlots>>,
     /// The generation of each completion file on disk, by file number and whether it is sealed.
@@ -62,20 +62,38 @@ pub(super) struct Catalog {
     pub(super) now_ms: EpochMs,
 }
 
+/// Changes that the next checkpoint commits atomically. Dropping the value discards them.
+#[derive(Debug, Default)]
+pub(super) struct CheckpointDelta {
+    pub(super) states: BTreeMap<u32, FileState>,
+    pub(super) sealed: Vec<(u32, SealedSlot)>,
+    pub(super) next_number: u32,
+    pub(super) created: bool,
+    /// A compacted file to drop.
+    pub(super) replaced: Option<u32>,
+    pub(super) retained: Vec<Lsn>,
+    /// Records to append to the cancel files.
+    pub(super) cancels: Vec<CancelRecord>,
+    /// Messages before this LSN are in slot files, except the retained ones.
+    pub(super) compacted_before: Lsn,
+    /// Bytes appended to slot files.
+    pub(super) bytes: u64,
+    /// The number of checkpointed messages found unreadable.
+    pub(super) lost: u64,
+}
+
 impl Catalog {
     /// Opens the catalog at `checkpoint` and removes all data that it does not reference.
     pub(super) fn open(ctx: &FarContext, checkpoint: Checkpoint) -> io::Result<Self> {
         let files: BTreeMap<_, _> =
             checkpoint.files.iter().map(|state| (state.number, *state)).collect();
-        let open = files.values().filter(|state| !state.sealed && state.len < slot_file::MAX_LEN);
-        let open = open.map(|state| (state.slot, state.number)).collect();
         let retained = checkpoint.retained.iter().copied().collect();
         let mut catalog = Self {
             dir: ctx.dir.clone(),
             format: ctx.format,
             disk: ctx.disk.clone(),
+            damage_count: ctx.metrics.store_damaged.clone(),
             files,
-            open,
             sealed: BTreeMap::new(),
             unsealed: Arc::clone(&ctx.unsealed),
             completion_files: HashMap::new(),
@@ -157,16 +175,11 @@ impl Catalog {
     }
 
     /// Seals a file: writes its index and allows no further appends.
-    pub(super) fn seal(
-        &mut self,
-        delta: &mut CheckpointDelta,
-        number: u32,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<()> {
+    pub(super) fn seal(&mut self, delta: &mut CheckpointDelta, number: u32) -> io::Result<()> {
         let Some(mut state) = self.state(delta, number) else {
             return Ok(());
         };
-        let index = self.build_index(&state, on_corruption)?;
+        let index = self.build_index(&state, &|path, it| self.report_corruption(path, it))?;
         self.stop_sharing(number);
         if index.entries < state.messages {
             delta.lost += state.messages - index.entries;
@@ -185,21 +198,21 @@ impl Catalog {
     }
 
     /// Like [`Catalog::seal`], for an unwritable disk. The result does not survive a restart.
-    pub(super) fn seal_in_memory(
-        &mut self,
-        number: u32,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<()> {
+    pub(super) fn seal_in_memory(&mut self, number: u32) -> io::Result<()> {
         let Some(state) = self.files.get(&number) else {
             return Ok(());
         };
         let file = SlotFile::open_to_read(&self.dir, number, &self.format)?;
-        let mut report = |corruption| on_corruption(&file.path, corruption);
+        let mut report = |corruption| self.report_corruption(&file.path, corruption);
         let index = SlotIndex::in_memory(&file, state, &mut report)?;
-        self.open.remove(&state.slot);
         self.stop_sharing(number);
         self.insert_sealed(number, SealedSlot::new(index, self.completions_of(number))?);
         Ok(())
+    }
+
+    pub(super) fn report_corruption(&self, path: &Path, corruption: Corruption) {
+        self.damage_count.inc();
+        corruption.log(path, ACTION_SKIPPED);
     }
 
     /// Returns the number of messages found unreadable since the last call.
@@ -231,7 +244,7 @@ impl Catalog {
     fn build_index(
         &self,
         state: &FileState,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
+        on_corruption: &dyn Fn(&Path, Corruption),
     ) -> io::Result<SlotIndex> {
         let Some(file) = if_exists(SlotFile::open_to_read(&self.dir, state.number, &self.format))?
         else {
@@ -285,7 +298,7 @@ impl Catalog {
         let Some(state) = self.files.get(&number).copied() else {
             return Vec::new();
         };
-        match self.build_index(&state, &mut |_, _| {}) {
+        match self.build_index(&state, &|_, _| {}) {
             Ok(index) => {
                 let entries = index.chunk(chunk).ok().flatten().unwrap_or_default();
                 self.reconcile_count(number, &index);
@@ -387,12 +400,7 @@ impl Catalog {
             self.unsealed.lock().completions.remove_file(number);
             self.insert_sealed(number, sealed);
         }
-        let Self { files, sealed, .. } = self;
-        let open = files
-            .values()
-            .filter(|file| accepts_appends(file) && !sealed.contains_key(&file.number));
-        self.open = open.map(|state| (state.slot, state.number)).collect();
-        self.completion_files.retain(|(number, _), _| files.contains_key(number));
+        self.completion_files.retain(|(number, _), _| self.files.contains_key(number));
         for number in &dropped {
             self.sealed.remove(number);
             self.unsealed.lock().completions.remove_file(*number);
@@ -412,10 +420,6 @@ impl Catalog {
 
     pub(super) fn obsolete_files(&self) -> &[u32] {
         &self.obsolete
-    }
-
-    pub(super) fn covers(&self, lsn: Lsn, level: Level) -> bool {
-        self.checkpoint.covers(lsn, level)
     }
 
     /// Removes finished files. A failure only wastes disk space until the next startup.
@@ -482,10 +486,6 @@ impl Catalog {
         };
         place.1 >= log_start || unsealed.files.containing(place).into_iter().any(may_have)
     }
-}
-
-fn accepts_appends(state: &FileState) -> bool {
-    !state.sealed && state.len < slot_file::MAX_LEN
 }
 
 /// Returns the slot that needs a loss marker. A missing file needs none yet, because it is reported

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::Far;
-use super::checkpoint_delta::CheckpointDelta;
+use super::catalog::CheckpointDelta;
 
 use crate::store::level::{Level, UncopiedMessage};
 use crate::store::log::completions::CompletionTracker;
@@ -35,12 +35,7 @@ impl Far {
             return Ok(());
         }
         let stragglers = self.stragglers(range)?;
-        let result = self.write_and_commit(self.catalog.position(), |far, delta| {
-            delta.compacted_before = range.upto;
-            let unreadable = far.copy_all(delta, &stragglers)?;
-            let files = delta.modified_files();
-            Ok((files.clone(), (files, unreadable)))
-        });
+        let result = self.commit_stragglers(&stragglers, range.upto);
         for straggler in &stragglers {
             self.ctx.lanes.release(straggler.due.lane, 1);
         }
@@ -62,17 +57,21 @@ impl Far {
         Ok(())
     }
 
-    /// Copies messages to slot files. Returns the number of unreadable ones per segment.
-    fn copy_all(
-        &self,
-        delta: &mut CheckpointDelta,
+    /// Returns the new sealed files, and the number of unreadable messages per segment.
+    fn commit_stragglers(
+        &mut self,
         messages: &[UncopiedMessage],
-    ) -> io::Result<BTreeMap<SegmentSeq, u64>> {
+        upto: Lsn,
+    ) -> io::Result<(Vec<u32>, BTreeMap<SegmentSeq, u64>)> {
+        let mut delta = CheckpointDelta { compacted_before: upto, ..self.catalog.begin() };
         let mut unreadable = BTreeMap::new();
-        for lsn in self.copy(delta, messages)?.unreadable {
+        for lsn in self.copy(&mut delta, messages)?.unreadable {
             *unreadable.entry(self.ctx.format.locate(lsn).0).or_default() += 1;
         }
-        Ok(unreadable)
+        let files: Vec<_> = delta.states.keys().copied().collect();
+        files.iter().try_for_each(|number| self.catalog.seal(&mut delta, *number))?;
+        self.commit(delta, self.catalog.position())?;
+        Ok((files, unreadable))
     }
 
     /// Returns the pending messages in the segments to compact, in LSN order. Completions recorded
@@ -98,7 +97,7 @@ impl Far {
             found.extend(tracker.classify(seq, &contents).pending.into_iter().filter_map(|hold| {
                 let lsn = format.lsn(seq, u64::from(hold.offset));
                 let lane = contents.lanes.get(hold.lane as usize)?;
-                if self.catalog.covers(lsn, hold.level) {
+                if self.catalog.checkpoint.covers(lsn, hold.level) {
                     return None;
                 }
                 let lane = self.ctx.lanes.acquire(lane, 1);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
+use super::catalog::CheckpointDelta;
 use super::checkpoint::FileState;
 use super::compat;
 use super::completed_bytes::{CompletedBytes, Measurement};
@@ -297,10 +298,8 @@ impl Far {
             let numbers = first..first + RESERVED_NUMBERS;
             // Once for each of the two checkpoint files.
             for _ in 0..2 {
-                self.write_and_commit(self.catalog.position(), |_, delta| {
-                    delta.next_number = numbers.end;
-                    Ok((Vec::new(), ()))
-                })?;
+                let delta = CheckpointDelta { next_number: numbers.end, ..self.catalog.begin() };
+                self.commit(delta, self.catalog.position())?;
             }
             self.compactor.numbers = numbers;
         }
@@ -355,12 +354,10 @@ impl Far {
         }?;
         let (number, len) = (state.map(|it| it.number), state.map_or(0, |it| it.len));
         self.catalog.prepare_replacement(source, number, &completed, &omitted);
-        let committed = self.write_and_commit(self.catalog.position(), |_, delta| {
-            state.into_iter().for_each(|state| delta.set(state));
-            (delta.replaced, delta.bytes) = (Some(source.number), len);
-            delta.cancels = cancels;
-            Ok((Vec::new(), ()))
-        });
+        let mut delta = CheckpointDelta { cancels, bytes: len, ..self.catalog.begin() };
+        delta.replaced = Some(source.number);
+        delta.states.extend(number.zip(state));
+        let committed = self.commit(delta, self.catalog.position());
         committed.inspect_err(|_| self.catalog.abandon_replacement(number))?;
         let bytes = source.len.saturating_sub(len);
         self.ctx.metrics.store_reclaimed_bytes.inc_by(bytes);
@@ -393,12 +390,8 @@ impl Rewrite {
                 let Some(message) = record.key_fields() else { return is_intact = false };
                 if entry.lsn < self.recorded_from {
                     let cause = CancelCause::Unknown;
-                    self.cancels.extend(CancelRecord::all_of(
-                        message,
-                        entry.key(),
-                        &lane.broker,
-                        cause,
-                    ));
+                    let records = CancelRecord::all_of(message, entry.key(), &lane.broker, cause);
+                    self.cancels.extend(records);
                 }
             });
             is_intact &= header.corruptions.is_empty();

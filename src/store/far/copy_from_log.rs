@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use super::checkpoint_delta::CheckpointDelta;
+use super::Far;
+use super::catalog::CheckpointDelta;
 use super::slot_file::BlockBuilder;
-use super::{Far, FarContext};
 use crate::store::level::{Slot, UncopiedMessage};
-use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{Record, RecordCodec};
 use crate::store::log::segment::SegmentSeq;
-use crate::store::log::segments::Segments;
 use crate::store::message::Lsn;
 
 /// Maximum record bytes per pass after the disk was full.
@@ -29,8 +27,6 @@ const MAX_READ_BYTES: u64 = 1 << 20;
 /// The result of copying messages to slot files.
 #[derive(Debug, Default)]
 pub(super) struct CopyStats {
-    /// The number of messages processed, including unreadable ones.
-    pub(super) processed: usize,
     pub(super) unreadable: Vec<Lsn>,
     /// The number of copied messages per segment.
     pub(super) by_segment: BTreeMap<SegmentSeq, u64>,
@@ -52,12 +48,10 @@ impl Far {
             .iter()
             .flat_map(|(slot, in_slot)| block_chunks(in_slot).map(move |chunk| (*slot, chunk)))
             .collect();
-        let mut stats = CopyStats { processed: messages.len(), ..CopyStats::default() };
+        let mut stats = CopyStats::default();
         let blocks =
             chunks.into_iter().map(|(slot, chunk)| (slot, self.build_block(chunk, &mut stats)));
-        let (remaining, mut since) = (self.uncopied.len(), self.ctx.clock.monotonic());
-        self.catalog
-            .append(delta, blocks, &mut || Self::throttle(&self.ctx, remaining, &mut since))?;
+        self.catalog.append(delta, blocks, &mut self.throttle())?;
         delta.retained.extend(&stats.unreadable);
         for lsn in &stats.unreadable {
             tracing::error!(
@@ -70,24 +64,72 @@ impl Far {
 
     /// Yields the disk to timerlog commits by sleeping as long as the last syncs took, up to 20 ms.
     /// Does not sleep while messages arrive faster than they are copied, because that would
-    /// eventually block producers. `remaining` is the number of messages taken from the inbox but
-    /// not yet copied.
-    pub(super) fn throttle(ctx: &FarContext, remaining: usize, since: &mut Duration) {
-        if !ctx.inbox.is_falling_behind(remaining) {
-            let took = ctx.clock.monotonic().saturating_sub(*since);
-            std::thread::sleep(took.min(Duration::from_millis(20)));
+    /// eventually block producers. Call the result after each sync.
+    pub(super) fn throttle(&self) -> impl FnMut() {
+        let mut since = self.ctx.clock.monotonic();
+        move || {
+            if !self.ctx.inbox.is_falling_behind(self.uncopied.len()) {
+                let took = self.ctx.clock.monotonic().saturating_sub(since);
+                std::thread::sleep(took.min(Duration::from_millis(20)));
+            }
+            since = self.ctx.clock.monotonic();
         }
-        *since = ctx.clock.monotonic();
+    }
+
+    /// Calls `visit` with each message's record in LSN order, or with `None` if it is unreadable.
+    /// Nearby records share a read.
+    fn read_from_log(
+        &self,
+        messages: &[UncopiedMessage],
+        visit: &mut dyn FnMut(&UncopiedMessage, Option<Record<'_>>),
+    ) {
+        let codec = RecordCodec::new(self.ctx.format.store_id);
+        let end_of = |message: &UncopiedMessage| message.lsn().0 + u64::from(message.due.len);
+        let mut rest = messages;
+        while let Some(first) = rest.first() {
+            let seq = self.ctx.format.locate(first.lsn()).0;
+            let mut end = first.lsn().0;
+            let count = rest.iter().take_while(|message| {
+                let joins = message.lsn() == first.lsn()
+                    || self.ctx.format.locate(message.lsn()).0 == seq
+                        && message.lsn().0 <= end + MAX_READ_GAP_BYTES
+                        && end_of(message) - first.lsn().0 <= MAX_READ_BYTES;
+                end = if joins { end_of(message) } else { end };
+                joins
+            });
+            let (run, tail) = rest.split_at(count.count());
+            rest = tail;
+            let bytes = self.read_range(first.lsn(), end);
+            for message in run {
+                // If the combined read failed, read one by one to isolate the bad sector.
+                let single;
+                let record = match &bytes {
+                    Some(bytes) => bytes.get((message.lsn().0 - first.lsn().0) as usize..),
+                    None => {
+                        single = self.read_range(message.lsn(), end_of(message));
+                        single.as_deref()
+                    }
+                };
+                let record = record.and_then(|bytes| bytes.get(..message.due.len as usize));
+                visit(message, record.and_then(|record| codec.check(record, message.lsn()).ok()));
+            }
+        }
+    }
+
+    fn read_range(&self, from: Lsn, to: u64) -> Option<Vec<u8>> {
+        let (seq, offset) = self.ctx.format.locate(from);
+        let mut bytes = vec![0; usize::try_from(to - from.0).ok()?];
+        self.ctx.segments.get(seq)?.read_at(&mut bytes, offset).ok()?;
+        Some(bytes)
     }
 
     /// Builds a block from the timerlog records of messages in one slot.
     fn build_block(&self, messages: &[UncopiedMessage], stats: &mut CopyStats) -> BlockBuilder {
-        let log = LogReader { format: &self.ctx.format, segments: &self.ctx.segments };
         let bytes: u64 = messages.iter().map(|message| u64::from(message.due.len)).sum();
         let mut block = BlockBuilder::with_capacity(usize::try_from(bytes).unwrap_or_default());
-        log.read(messages, &mut |message, record| {
+        self.read_from_log(messages, &mut |message, record| {
             let Some(lane) = self.ctx.lanes.get(message.due.lane) else { return };
-            let seq = log.format.locate(message.lsn()).0;
+            let seq = self.ctx.format.locate(message.lsn()).0;
             match record {
                 Some(record) => {
                     block.add(message.due.due_ms, &lane, record);
@@ -121,61 +163,4 @@ pub(super) fn count_fitting(messages: &[UncopiedMessage], max_bytes: u64) -> usi
         bytes <= max_bytes
     });
     fit.count()
-}
-
-/// Reads timerlog records, coalescing nearby reads.
-struct LogReader<'a> {
-    format: &'a Format,
-    segments: &'a Segments,
-}
-
-impl LogReader<'_> {
-    /// Calls `visit` with each message's record in LSN order, or with `None` if it is unreadable.
-    fn read(
-        &self,
-        messages: &[UncopiedMessage],
-        visit: &mut dyn FnMut(&UncopiedMessage, Option<Record<'_>>),
-    ) {
-        let codec = RecordCodec::new(self.format.store_id);
-        let mut rest = messages;
-        while let Some(first) = rest.first() {
-            let seq = self.format.locate(first.lsn()).0;
-            let mut end = first.lsn().0;
-            let count = rest.iter().take_while(|message| {
-                let joins = message.lsn() == first.lsn()
-                    || self.format.locate(message.lsn()).0 == seq
-                        && message.lsn().0 <= end + MAX_READ_GAP_BYTES
-                        && message.lsn().0 + u64::from(message.due.len) - first.lsn().0
-                            <= MAX_READ_BYTES;
-                end = if joins { message.lsn().0 + u64::from(message.due.len) } else { end };
-                joins
-            });
-            let (run, tail) = rest.split_at(count.count());
-            rest = tail;
-            let bytes = self.read_range(first.lsn(), end);
-            for message in run {
-                // If the combined read failed, read one by one to isolate the bad sector.
-                let single;
-                let record = match &bytes {
-                    Some(bytes) => bytes.get((message.lsn().0 - first.lsn().0) as usize..),
-                    None => {
-                        single = self.read_range(
-                            message.lsn(),
-                            message.lsn().0 + u64::from(message.due.len),
-                        );
-                        single.as_deref()
-                    }
-                };
-                let record = record.and_then(|bytes| bytes.get(..message.due.len as usize));
-                visit(message, record.and_then(|record| codec.check(record, message.lsn()).ok()));
-            }
-        }
-    }
-
-    fn read_range(&self, from: Lsn, to: u64) -> Option<Vec<u8>> {
-        let (seq, offset) = self.format.locate(from);
-        let mut bytes = vec![0; usize::try_from(to - from.0).ok()?];
-        self.segments.get(seq)?.read_at(&mut bytes, offset).ok()?;
-        Some(bytes)
-    }
 }

@@ -94,7 +94,7 @@ impl Far {
             }
         }
         // Without room for the new cancel records, finished files can still be released.
-        self.write_and_commit(self.catalog.position(), |_, _| Ok((Vec::new(), ())))
+        self.commit(self.catalog.begin(), self.catalog.position())
     }
 
     /// Removes files that neither checkpoint references, and truncates uncommitted appends.

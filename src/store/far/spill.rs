@@ -20,7 +20,7 @@ impl Far {
         // Copy far messages first, so that compaction does not mistake them for stragglers.
         self.advance()?;
         self.compact(true)?;
-        let keep = usize::try_from(self.loader.share()).unwrap_or(usize::MAX);
+        let keep = usize::try_from(self.loader.backlog.share()).unwrap_or(usize::MAX);
         let inbox = Arc::clone(&self.ctx.inbox);
         let request = SpillRequest::new(keep, self.ctx.relocations.before(), move |dues| {
             inbox.push_spilled(dues)
@@ -73,7 +73,7 @@ impl Far {
             self.ctx.counts.record_unloaded(keys.len() as u64);
         }
         for lane in touched {
-            self.loader.publish_stop(&lane);
+            self.loader.backlog.publish_stop(&lane);
         }
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::Far;
 use super::slot_file::{BlockBuilder, HEADER_LEN};
-use super::{Far, corruption_reporter};
 use crate::disk::access::if_exists;
 use crate::store::level::{Level, Slot};
 
@@ -20,25 +20,29 @@ impl Far {
         };
         // Keep the checkpoint position, because there may be uncopied messages.
         let position = self.catalog.position();
+        let mut delta = self.catalog.begin();
         let Some(file) = if_exists(self.catalog.file(state.number))? else {
             // Sealing reports the missing file and its messages.
-            self.write_and_commit(position, |_, _| Ok((vec![state.number], ())))?;
+            self.catalog.seal(&mut delta, state.number)?;
+            self.commit(delta, position)?;
             return Ok(true);
         };
         self.catalog.stop_sharing(state.number);
         let from = state.split.max(HEADER_LEN);
-        let mut on_corruption = corruption_reporter(&self.ctx.metrics);
         let mut blocks: BTreeMap<Slot, BlockBuilder> = BTreeMap::new();
         let mut completions = Vec::new();
         let mut has_bad_record = false;
         let mut end = from;
         for header in file.blocks(from..from + SPLIT_STEP_BYTES, state.len) {
-            header.corruptions.iter().for_each(|it| on_corruption(&file.path, *it));
+            header
+                .corruptions
+                .iter()
+                .for_each(|it| self.catalog.report_corruption(&file.path, *it));
             file.records(&header, &mut |entry, record| {
                 let lane = header.lanes.lanes().get(entry.lane as usize);
                 let (Some(lane), Some(record)) = (lane, record) else {
                     has_bad_record = true;
-                    return on_corruption(&file.path, entry.corruption());
+                    return self.catalog.report_corruption(&file.path, entry.corruption());
                 };
                 let slot = Slot::of(Level::Hour, entry.due_ms);
                 if self.catalog.is_completed(state.number, entry.key()) {
@@ -53,23 +57,18 @@ impl Far {
         let moved: u64 = blocks.values().map(BlockBuilder::count).sum();
         state.split = end;
         state.messages = state.messages.saturating_sub(moved);
-        self.write_and_commit(position, |far, delta| {
-            let mut since = far.ctx.clock.monotonic();
-            far.catalog.append(delta, blocks, &mut || {
-                Self::throttle(&far.ctx, far.uncopied.len(), &mut since)
-            })?;
-            for (slot, key) in completions {
-                far.catalog.record_completion_in(delta, slot, key);
-            }
-            if has_bad_record || (end >= state.len && state.messages > 0) {
-                far.catalog.mark_loss(state.slot);
-            }
-            if end >= state.len {
-                delta.lost += std::mem::take(&mut state.messages);
-            }
-            delta.set(state);
-            Ok((Vec::new(), ()))
-        })?;
+        self.catalog.append(&mut delta, blocks, &mut self.throttle())?;
+        for (slot, key) in completions {
+            self.catalog.record_completion_in(&delta, slot, key);
+        }
+        if has_bad_record || (end >= state.len && state.messages > 0) {
+            self.catalog.mark_loss(state.slot);
+        }
+        if end >= state.len {
+            delta.lost += std::mem::take(&mut state.messages);
+        }
+        delta.states.insert(state.number, state);
+        self.commit(delta, position)?;
         let day_ms = state.slot.start_ms;
         tracing::debug!(day_ms, bytes = end, total = state.len, "split day file");
         Ok(true)

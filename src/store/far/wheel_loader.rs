@@ -2,7 +2,7 @@
 //! budget allows. Messages due within seconds are loaded regardless of the budget, up to their
 //! lane's share.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use super::FarContext;
 use super::backlog::DiskBacklog;
@@ -23,7 +23,7 @@ pub(super) struct WheelLoader {
     unscanned: MergeIterator,
     /// Messages before this key are in memory or in the backlog, unless still in `unscanned`.
     scanned_to: Place,
-    backlog: DiskBacklog,
+    pub(super) backlog: DiskBacklog,
     /// When the first message that did not fit into the budget must be loaded anyway.
     deadline: Option<EpochMs>,
 }
@@ -36,27 +36,10 @@ impl WheelLoader {
         Self { unscanned: MergeIterator::default(), scanned_to, backlog, deadline: None }
     }
 
-    /// See [`DiskBacklog::share`].
-    pub(super) fn share(&self) -> u64 {
-        self.backlog.share()
-    }
-
     /// Records that the lane's messages at and after `from` wait on disk.
     pub(super) fn lower_stop(&mut self, lane: &LaneKey, from: Place) {
         self.scanned_to = self.scanned_to.max(key_after(from));
         self.backlog.lower_stop(lane, from);
-    }
-
-    /// See [`DiskBacklog::publish_stop`].
-    pub(super) fn publish_stop(&self, lane: &LaneKey) {
-        self.backlog.publish_stop(lane);
-    }
-
-    /// Adds all files that were already sealed at startup.
-    pub(super) fn add_sealed_files(&mut self, catalog: &Catalog) {
-        for number in catalog.sealed_files() {
-            self.add_file(catalog, number);
-        }
     }
 
     /// Adds a sealed file.
@@ -136,10 +119,7 @@ impl WheelLoader {
 
     /// Loads the backlog of lanes that have capacity again.
     fn refill(&mut self, ctx: &FarContext, catalog: &mut Catalog) {
-        let (lanes, Some(from)) = self.backlog.lanes_to_refill() else {
-            return;
-        };
-        let mut ready: HashSet<LaneKey> = lanes.into_iter().collect();
+        let (mut ready, Some(from)) = self.backlog.lanes_to_refill() else { return };
         let mut scanned = MergeIterator::default();
         for number in catalog.sealed_files() {
             if let Some(state) = catalog.get(number).filter(|state| state.slot.end_ms() > from.0) {

@@ -3,10 +3,10 @@
 use std::io;
 use std::rc::Rc;
 
-use super::{Catalog, accepts_appends};
+use super::Catalog;
+use super::CheckpointDelta;
 use crate::disk::access::if_exists;
 use crate::store::far::checkpoint::FileState;
-use crate::store::far::checkpoint_delta::CheckpointDelta;
 use crate::store::far::slot_file::{self, BlockBuilder, SlotFile};
 use crate::store::level::Slot;
 
@@ -64,7 +64,10 @@ impl Catalog {
     ) -> io::Result<(SlotFile, FileState)> {
         let modified =
             delta.states.values().find(|state| state.slot == slot && accepts_appends(state));
-        let committed = self.open.get(&slot).and_then(|number| self.state(delta, *number));
+        let is_open =
+            |it: &&FileState| it.slot == slot && accepts_appends(it) && !self.is_sealed(it.number);
+        let committed =
+            self.files.values().rfind(is_open).and_then(|it| self.state(delta, it.number));
         // A missing file gets a successor, and is reported when it is sealed.
         if let Some(state) = modified.copied().or(committed.filter(accepts_appends))
             && let Some(file) = if_exists(self.file(state.number))?
@@ -91,4 +94,8 @@ impl UnsyncedFiles {
     fn needs_sync(&self) -> bool {
         self.bytes >= SYNC_INTERVAL_BYTES || self.files.len() >= MAX_OPEN_FILES
     }
+}
+
+fn accepts_appends(state: &FileState) -> bool {
+    !state.sealed && state.len < slot_file::MAX_LEN
 }

@@ -5,10 +5,10 @@ use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::PathBuf;
 
 use super::Catalog;
+use super::CheckpointDelta;
 use crate::clock::EpochMs;
 use crate::store::counts::PendingCounts;
 use crate::store::far::checkpoint::FileState;
-use crate::store::far::checkpoint_delta::CheckpointDelta;
 use crate::store::far::completion_file::{completed_set_path, completion_list_path};
 use crate::store::far::early_completions;
 use crate::store::far::sealed_slot::SealedSlot;

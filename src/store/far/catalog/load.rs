@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 
 use super::Catalog;
 use crate::clock::EpochMs;
@@ -25,20 +24,16 @@ use crate::store::message::Place;
 impl Catalog {
     /// Returns the number of files whose completions were damaged. `recent` are the cancel records
     /// after the checkpoint.
-    pub(in super::super) fn load(
-        &mut self,
-        recent: &[CancelRecord],
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<u64> {
+    pub(in super::super) fn load(&mut self, recent: &[CancelRecord]) -> io::Result<u64> {
         // Retry the set-aside files. An operator may have restored, released or deleted them.
         let mut retried = std::mem::take(&mut self.checkpoint.set_aside);
         retried.retain(|state| slot_path(&self.dir, state.number).exists());
         self.files.extend(retried.iter().map(|state| (state.number, *state)));
-        self.report_short_files(on_corruption)?;
+        self.report_short_files()?;
         let mut damaged = 0;
         for state in self.files.values().copied().collect::<Vec<_>>() {
             let path = completion_file_path(&self.dir, &state);
-            let is_intact = self.load_file(&state, on_corruption)?;
+            let is_intact = self.load_file(&state)?;
             if let Some(generation) = state.completions.or_else(|| path.exists().then_some(0)) {
                 self.completion_files.insert((state.number, state.sealed), generation);
             }
@@ -60,15 +55,11 @@ impl Catalog {
         self.checkpoint.files = self.files.values().copied().collect();
         // No file is shared yet, because the completions in the timerlog have not been applied.
         self.unsealed.lock().set_checkpoint(&self.checkpoint, BTreeSet::new());
-        self.open.retain(|_, number| self.files.contains_key(number));
         Ok(damaged)
     }
 
     /// Reports missing and truncated files at startup, instead of when their messages are due.
-    fn report_short_files(
-        &self,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<()> {
+    fn report_short_files(&self) -> io::Result<()> {
         let slots = self.files.values().map(|it| (slot_path(&self.dir, it.number), it.len));
         let cancels = self.checkpoint.cancels.files.iter();
         let cancels = cancels.map(|it| (cancel_file_path(&self.dir, it.number), it.len));
@@ -76,18 +67,14 @@ impl Catalog {
             let len = if_exists(path.metadata())?.map_or(0, |it| it.len());
             if len < expected {
                 let reason = "the file is missing, or shorter than its checkpointed length";
-                on_corruption(&path, Corruption { offset: len, len: expected - len, reason });
+                self.report_corruption(&path, Corruption::new(len, expected - len, reason));
             }
         }
         Ok(())
     }
 
     /// Rebuilds a missing or corrupt index. Returns whether the completions are intact.
-    fn load_file(
-        &mut self,
-        state: &FileState,
-        on_corruption: &mut dyn FnMut(&Path, Corruption),
-    ) -> io::Result<bool> {
+    fn load_file(&mut self, state: &FileState) -> io::Result<bool> {
         if !state.sealed {
             let listed = early_completions::read(&self.dir, state, &self.format)?;
             let is_intact = listed.is_some();
@@ -99,7 +86,7 @@ impl Catalog {
             None => {
                 let file = index_path(&self.dir, state.number);
                 tracing::warn!(file = %file.display(), "no valid slot index; rebuilding it");
-                self.build_index(state, on_corruption)?
+                self.build_index(state, &|path, it| self.report_corruption(path, it))?
             }
         };
         let completed = CompletedSet::read(&self.dir, state, index.entries, &self.format)?;
