@@ -34,6 +34,11 @@ pub(in super::super) struct SlotEntry {
 }
 
 impl SlotEntry {
+    /// An entry with zero for its offset, lane and hash count.
+    pub(in super::super) fn new(due_ms: EpochMs, lsn: Lsn, len: u32) -> Self {
+        Self { due_ms, lsn, offset_units: 0, len, lane: 0, hash_count: 0 }
+    }
+
     /// Returns the record's file offset in bytes.
     pub(in super::super) fn offset(&self) -> u64 {
         u64::from(self.offset_units) * ALIGN as u64

@@ -26,6 +26,8 @@ pub(in super::super) struct PendingReader<'a> {
     pub(in super::super) completions: &'a HashSet<Lsn>,
     /// Messages at or after this LSN are skipped.
     pub(in super::super) before: Lsn,
+    /// Messages before this place are skipped.
+    pub(in super::super) from: Place,
 }
 
 /// Returns the pending entries of an index chunk.
@@ -87,16 +89,16 @@ impl From<io::Error> for ReadFailure {
 type Visit<'a> = &'a mut dyn FnMut(&[LaneKey], &[SlotEntry]) -> bool;
 
 impl PendingReader<'_> {
-    /// Calls `visit` with batches of pending entries at or after `from`, and their lane table. A
+    /// Calls `visit` with batches of pending entries and their lane table. A
     /// sealed file is read in order until `visit` returns `false`. Returns what is left out
     /// because the file is damaged, and fails only on a temporary error.
     pub(in super::super) fn read(
         &self,
         state: &FileState,
-        from: Place,
+
         visit: Visit<'_>,
     ) -> io::Result<Option<Loss>> {
-        let Err(failure) = self.read_file(state, from, visit) else { return Ok(None) };
+        let Err(failure) = self.read_file(state, visit) else { return Ok(None) };
         let path = slot_path(self.dir, state.number);
         let path = path.display();
         let mut kind = LossKind::Unreadable;
@@ -120,25 +122,20 @@ impl PendingReader<'_> {
         Ok(Some(Loss::of_slot(kind, state.slot.start_ms..state.slot.end_ms(), cause)))
     }
 
-    fn read_file(
-        &self,
-        state: &FileState,
-        from: Place,
-        visit: Visit<'_>,
-    ) -> Result<(), ReadFailure> {
+    fn read_file(&self, state: &FileState, visit: Visit<'_>) -> Result<(), ReadFailure> {
         let file = SlotFile::open_to_read(self.dir, state.number, self.format)?;
         if state.sealed {
-            self.read_index(&file, state, from, visit)?;
+            self.read_index(&file, state, visit)?;
         } else {
-            self.read_blocks(&file, state, from, visit)?;
+            self.read_blocks(&file, state, visit)?;
         }
         // An index that was built after a truncation does not have the lost entries.
         let len = file.file.metadata()?.len();
         if len < state.len { Err(ReadFailure::Short(len)) } else { Ok(()) }
     }
 
-    fn is_in_range(&self, entry: &SlotEntry, from: Place) -> bool {
-        entry.key() >= from && entry.lsn < self.before
+    fn is_in_range(&self, entry: &SlotEntry) -> bool {
+        entry.key() >= self.from && entry.lsn < self.before
     }
 
     fn completions<T>(
@@ -154,7 +151,7 @@ impl PendingReader<'_> {
         &self,
         file: &SlotFile,
         state: &FileState,
-        from: Place,
+
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
         let listed = early_completions::read(self.dir, state, self.format);
@@ -164,7 +161,7 @@ impl PendingReader<'_> {
         for header in file.blocks(state.split..state.len, state.len) {
             entries += header.entries.len() as u64;
             let pending = pending_in_block(&header, &listed, self.completions)
-                .filter(|entry| self.is_in_range(entry, from));
+                .filter(|entry| self.is_in_range(entry));
             visit(header.lanes.lanes(), &pending.copied().collect::<Vec<_>>());
             is_corrupt |= !header.corruptions.is_empty();
         }
@@ -176,7 +173,7 @@ impl PendingReader<'_> {
         &self,
         file: &SlotFile,
         state: &FileState,
-        from: Place,
+
         visit: Visit<'_>,
     ) -> Result<(), ReadFailure> {
         let rebuild = || SlotIndex::in_memory(file, state, &mut |_| {});
@@ -187,7 +184,7 @@ impl PendingReader<'_> {
         let entries = index.entries;
         let completed = CompletedSet::read(self.dir, state, entries, self.format);
         let completed = self.completions(state, completed)?;
-        for chunk in index.chunk_before(from).unwrap_or_default()..index.chunks() {
+        for chunk in index.chunk_before(self.from).unwrap_or_default()..index.chunks() {
             let in_chunk = match index.chunk(chunk) {
                 Ok(Some(in_chunk)) => in_chunk,
                 Ok(None) | Err(_) => {
@@ -199,7 +196,7 @@ impl PendingReader<'_> {
             };
             let pending = pending_in_chunk((chunk, &in_chunk), &completed, self.completions);
             let pending: Vec<_> =
-                pending.filter(|entry| self.is_in_range(entry, from)).copied().collect();
+                pending.filter(|entry| self.is_in_range(entry)).copied().collect();
             if !visit(index.lanes.lanes(), &pending) {
                 break;
             }

@@ -25,6 +25,18 @@ pub(in super::super) struct BlockHeader {
 }
 
 impl BlockHeader {
+    /// Adds the entry and key hashes of the record at `offset`.
+    pub(super) fn add(&mut self, due_ms: EpochMs, lane: &LaneKey, record: Record<'_>, offset: u64) {
+        let before = self.key_hashes.len();
+        self.key_hashes.extend(record.lookup_hashes());
+        self.entries.push(SlotEntry {
+            offset_units: offset_units(offset),
+            lane: self.lanes.position(lane),
+            hash_count: u32_of(self.key_hashes.len() - before),
+            ..SlotEntry::new(due_ms, record.lsn, u32_of(record.len()))
+        });
+    }
+
     /// Returns each entry with its key hashes.
     pub(in super::super) fn entries_with_hashes(
         &self,
@@ -78,17 +90,15 @@ pub(super) fn decode_block_header(
     header.entries.iter().all(is_in_block).then_some(header)
 }
 
-pub(super) fn offset_units(offset: u64) -> u32 {
+fn offset_units(offset: u64) -> u32 {
     u32_of(usize::try_from(offset / ALIGN as u64).unwrap_or(usize::MAX))
 }
 
 /// A block under construction.
 #[derive(Debug, Default)]
 pub(super) struct BlockBuilder {
-    lanes: LaneTable,
     /// Offsets are relative to the first record until the block is encoded.
-    entries: Vec<SlotEntry>,
-    key_hashes: Vec<u64>,
+    header: BlockHeader,
     records: Vec<u8>,
 }
 
@@ -100,36 +110,26 @@ impl BlockBuilder {
 
     /// Appends a timerlog record verbatim.
     pub(super) fn add(&mut self, due_ms: EpochMs, lane: &LaneKey, record: Record<'_>) {
-        let (lane, at) = (self.lanes.position(lane), offset_units(self.records.len() as u64));
-        let before = self.key_hashes.len();
-        self.key_hashes.extend(record.lookup_hashes());
-        let (len, hashes) = (u32_of(record.len()), u32_of(self.key_hashes.len() - before));
-        self.entries.push(SlotEntry {
-            due_ms,
-            lsn: record.lsn,
-            offset_units: at,
-            len,
-            lane,
-            hash_count: hashes,
-        });
+        self.header.add(due_ms, lane, record, self.records.len() as u64);
         self.records.extend_from_slice(record.bytes());
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.header.entries.is_empty()
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.entries.len() as u64
+        self.header.entries.len() as u64
     }
 
     pub(super) fn lsns(&self) -> impl Iterator<Item = Lsn> {
-        self.entries.iter().map(|entry| entry.lsn)
+        self.header.entries.iter().map(|entry| entry.lsn)
     }
 
     /// Encodes the block for writing at `offset`. Returns its header and its records.
     pub(super) fn encode(self, offset: u64, codec: &RecordCodec) -> [Vec<u8>; 2] {
-        let Self { lanes, entries, key_hashes: hashes, records } = self;
+        let Self { header, records } = self;
+        let BlockHeader { lanes, entries, key_hashes: hashes, .. } = header;
         let mut lane_bytes = Vec::new();
         lanes.encode(&mut lane_bytes);
         let tables =

@@ -25,15 +25,15 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::index_entry::SlotEntry;
-use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header, offset_units};
+use super::slot_block::{BLOCK_FIXED_LEN, block_header_len, decode_block_header};
 pub(super) use super::slot_block::{BlockBuilder, BlockHeader};
 use crate::disk::{Disk, access, prefetch};
 use crate::store::corruption::Corruption;
-use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
+use crate::store::encoding::{FileKind, PutFields, u32_at, u64_at};
 use crate::store::level::Slot;
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, Record, RecordCodec};
-use crate::store::message::{Held, LaneKey, Lsn};
+use crate::store::message::{Held, Lsn};
 
 /// Bytes before the first block.
 pub(super) const HEADER_LEN: u64 = 64;
@@ -190,10 +190,9 @@ impl SlotFile {
         let is_sparse = len > SPARSE_READ_FACTOR * wanted;
         if is_sparse {
             // Prefetch, so that the disk serves the reads in parallel.
-            header
-                .entries
-                .iter()
-                .for_each(|entry| prefetch(&self.file, entry.offset(), entry.len.into()));
+            for entry in &header.entries {
+                prefetch(&self.file, entry.offset(), entry.len.into());
+            }
         }
         // Fall back to single reads to isolate a bad sector, and to bound memory for a large
         // salvaged block.
@@ -278,13 +277,10 @@ impl SlotFile {
         let mut found = BlockHeader { end: len, ..BlockHeader::default() };
         let mut offset = from;
         let mut corrupt_from = from;
+        let mut corruptions = Vec::new();
         let mut report = |from: u64, to: u64| {
             if to > from {
-                found.corruptions.push(Corruption::new(
-                    from,
-                    to - from,
-                    "no valid block or record",
-                ));
+                corruptions.push(Corruption::new(from, to - from, "no valid block or record"));
             }
         };
         while offset < len {
@@ -292,13 +288,10 @@ impl SlotFile {
                 found.end = offset;
                 break;
             }
-            match self.record(offset, len) {
-                Ok(Some((entry, lane, mut hashes))) => {
+            match self.salvage_record(offset, len, &mut found) {
+                Ok(Some(bytes)) => {
                     report(corrupt_from, offset);
-                    let lane = found.lanes.position(&lane);
-                    found.entries.push(SlotEntry { lane, ..entry });
-                    found.key_hashes.append(&mut hashes);
-                    offset += u64::from(entry.len);
+                    offset += u64::from(bytes);
                     corrupt_from = offset;
                 }
                 Ok(None) => offset += ALIGN as u64,
@@ -307,11 +300,16 @@ impl SlotFile {
             }
         }
         report(corrupt_from, found.end.min(offset));
-        found
+        BlockHeader { corruptions, ..found }
     }
 
-    /// Returns the entry, lane and key hashes of the record at `offset`, if it is valid.
-    fn record(&self, offset: u64, len: u64) -> io::Result<Option<(SlotEntry, LaneKey, Vec<u64>)>> {
+    /// Adds the record at `offset` to `header` and returns its length, if it is valid.
+    fn salvage_record(
+        &self,
+        offset: u64,
+        len: u64,
+        header: &mut BlockHeader,
+    ) -> io::Result<Option<u32>> {
         if offset + 16 > len {
             return Ok(None);
         }
@@ -325,17 +323,8 @@ impl SlotFile {
         let buffer = self.read(offset, bytes.into())?;
         let Ok(record) = self.codec.check(&buffer, Lsn(lsn)) else { return Ok(None) };
         let Ok(Held { hold, .. }) = record.decode_message(&buffer) else { return Ok(None) };
-        let (at, hashes): (_, Vec<_>) = (offset_units(offset), record.lookup_hashes().collect());
-        let (due_ms, count) = (hold.due_ms, u32_of(hashes.len()));
-        let entry = SlotEntry {
-            due_ms,
-            lsn: Lsn(lsn),
-            offset_units: at,
-            len: bytes,
-            lane: 0,
-            hash_count: count,
-        };
-        Ok(Some((entry, hold.lane, hashes)))
+        header.add(hold.due_ms, &hold.lane, record, offset);
+        Ok(Some(bytes))
     }
 }
 

@@ -20,13 +20,12 @@ use std::path::{Path, PathBuf};
 use super::checkpoint::FileState;
 use super::index_entry::{ENTRY_LEN, LaneTable, SlotEntry};
 use super::slot_file::SlotFile;
-use crate::clock::EpochMs;
 use crate::disk::{Disk, access, temporary};
 use crate::store::corruption::Corruption;
 use crate::store::encoding::{FileKind, PutFields, u32_at, u32_of, u64_at};
 use crate::store::log::lock_and_format::Format;
 use crate::store::log::record::{ALIGN, RecordCodec};
-use crate::store::message::Lsn;
+use crate::store::message::Place;
 
 const KIND: FileKind = FileKind { magic: b"RMQTFIDX", version: 1, header_len: HEADER_LEN };
 const HEADER_LEN: usize = 64;
@@ -124,12 +123,12 @@ impl SlotIndex {
 
     /// Returns an empty index, used for a missing slot file.
     pub(super) fn of_missing_file() -> Self {
-        Self {
-            chunks: ChunkStorage::Memory(Vec::new()),
-            entries: 0,
-            lanes: LaneTable::default(),
-            is_file_missing: true,
-        }
+        Self { is_file_missing: true, ..Self::of_sorted(Vec::new(), LaneTable::default()) }
+    }
+
+    fn of_sorted(sorted: Vec<SlotEntry>, lanes: LaneTable) -> Self {
+        let entries = sorted.len() as u64;
+        Self { chunks: ChunkStorage::Memory(sorted), entries, lanes, is_file_missing: false }
     }
 
     /// Like [`SlotIndex::build`], but in memory. Uses [`ENTRY_LEN`] bytes per message.
@@ -145,12 +144,7 @@ impl SlotIndex {
         };
         let lanes = collect_entries(slot, state, &mut add, on_corruption)?;
         all.sort_unstable();
-        Ok(Self {
-            entries: all.len() as u64,
-            chunks: ChunkStorage::Memory(all),
-            lanes,
-            is_file_missing: false,
-        })
+        Ok(Self::of_sorted(all, lanes))
     }
 
     /// Reads the chunk that starts at ordinal `chunk` x [`CHUNK_ENTRIES`]; `None` if it is corrupt.
@@ -194,16 +188,12 @@ impl SlotIndex {
 
     /// Calls `found` with the ordinal of each key in `wanted`, which must be sorted. Skips keys
     /// that are not in the index. Fails with `InvalidData` if the index is corrupt.
-    pub(super) fn ordinals(
-        &self,
-        wanted: &[(EpochMs, Lsn)],
-        found: &mut dyn FnMut(u64),
-    ) -> io::Result<()> {
+    pub(super) fn ordinals(&self, wanted: &[Place], found: &mut dyn FnMut(u64)) -> io::Result<()> {
         let mut rest = wanted;
         while let Some(next) = rest.first() {
             let chunk = self.chunk_of(*next)?;
             let entries = self.intact_chunk(chunk)?;
-            let Some(last) = entries.last().map(|last| (last.due_ms, last.lsn)) else {
+            let Some(last) = entries.last().map(SlotEntry::key) else {
                 rest = &rest[1..];
                 continue;
             };
@@ -213,8 +203,7 @@ impl SlotIndex {
             }
             let here = rest.partition_point(|key| *key <= last).max(1);
             for key in &rest[..here] {
-                if let Ok(at) = entries.binary_search_by_key(key, |entry| (entry.due_ms, entry.lsn))
-                {
+                if let Ok(at) = entries.binary_search_by_key(key, SlotEntry::key) {
                     found(chunk * CHUNK_ENTRIES + at as u64);
                 }
             }
@@ -224,28 +213,26 @@ impl SlotIndex {
     }
 
     /// Returns the last chunk that starts at or before `wanted`.
-    fn chunk_of(&self, wanted: (EpochMs, Lsn)) -> io::Result<u64> {
-        let (mut low, mut high) = (0, self.chunks());
-        while low + 1 < high {
-            let middle = low.midpoint(high);
-            let first = self.first_entry(middle)?.map(|entry| (entry.due_ms, entry.lsn));
-            if first.is_some_and(|first| first <= wanted) {
-                low = middle;
-            } else {
-                high = middle;
-            }
-        }
-        Ok(low)
+    fn chunk_of(&self, wanted: Place) -> io::Result<u64> {
+        self.last_chunk_where(|chunk| {
+            Ok(self.first_entry(chunk)?.is_some_and(|it| it.key() <= wanted))
+        })
     }
 
     /// Returns the last chunk that starts before `wanted`, or the first chunk. Reads and verifies
     /// whole chunks, so that corruption cannot misdirect the search.
-    pub(super) fn chunk_before(&self, wanted: (EpochMs, Lsn)) -> io::Result<u64> {
+    pub(super) fn chunk_before(&self, wanted: Place) -> io::Result<u64> {
+        self.last_chunk_where(|chunk| {
+            Ok(self.intact_chunk(chunk)?.first().is_some_and(|it| it.key() < wanted))
+        })
+    }
+
+    /// A binary search, which returns the first chunk if no later one passes.
+    fn last_chunk_where(&self, test: impl Fn(u64) -> io::Result<bool>) -> io::Result<u64> {
         let (mut low, mut high) = (0, self.chunks());
         while low + 1 < high {
             let middle = low.midpoint(high);
-            let entries = self.intact_chunk(middle)?;
-            if entries.first().is_some_and(|first| first.key() < wanted) {
+            if test(middle)? {
                 low = middle;
             } else {
                 high = middle;
@@ -261,12 +248,8 @@ impl SlotIndex {
             }
             ChunkStorage::File { path, base, .. } => {
                 let mut bytes = [0; ENTRY_LEN];
-                access::read_at(
-                    &access::open(path)?,
-                    path,
-                    &mut bytes,
-                    base + chunk * CHUNK_BYTES,
-                )?;
+                let file = access::open(path)?;
+                access::read_at(&file, path, &mut bytes, base + chunk * CHUNK_BYTES)?;
                 Ok(SlotEntry::decode(&bytes))
             }
         }
@@ -436,6 +419,7 @@ fn read_run(file: &File, entries: u64) -> SortedRun<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::message::Lsn;
 
     #[test]
     fn merges_the_runs_on_disk_with_the_one_in_memory() {

@@ -22,21 +22,14 @@ pub(crate) fn encode_lane(lane: &LaneKey, out: &mut Vec<u8>) {
 
 /// Decodes a lane key and advances `rest` past it.
 pub(crate) fn decode_lane(rest: &mut &[u8]) -> Option<LaneKey> {
-    let fixed = take(rest, 10)?;
+    let fixed = rest.split_off(..10)?;
     let flags = u16_at(fixed, 8)?;
-    let broker = take(rest, usize::from(u16_at(fixed, 4)?))?;
-    let topic = take(rest, usize::from(u16_at(fixed, 6)?))?;
+    let broker = rest.split_off(..usize::from(u16_at(fixed, 4)?))?;
+    let topic = rest.split_off(..usize::from(u16_at(fixed, 6)?))?;
     Some(LaneKey {
         broker: String::from_utf8(broker.to_vec()).ok()?,
         topic: Bytes::copy_from_slice(topic),
         queue: u32_at(fixed, 0)?.cast_signed(),
         ordered: flags & ORDERED != 0,
     })
-}
-
-/// Takes `len` bytes off the front of `rest`.
-pub(crate) fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (taken, tail) = rest.split_at_checked(len)?;
-    *rest = tail;
-    Some(taken)
 }

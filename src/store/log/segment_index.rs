@@ -24,7 +24,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
-use super::lane_encoding::{decode_lane, encode_lane, take};
+use super::lane_encoding::{decode_lane, encode_lane};
 use super::lock_and_format::Format;
 use super::record::ReplacedRecord;
 use super::segment::{SegmentSeq, index_path};
@@ -266,7 +266,7 @@ impl SegmentContents {
         };
         contents.pruned = u32_at(body, 60)?.into();
         let mut rest = body.get(HEADER_LEN..)?;
-        let holds = take(&mut rest, count(40)?.checked_mul(HOLD_LEN)?)?;
+        let holds = rest.split_off(..count(40)?.checked_mul(HOLD_LEN)?)?;
         contents.holds.reserve(holds.len() / HOLD_LEN);
         for (at, hold) in holds.chunks_exact(HOLD_LEN).enumerate() {
             if at % ENTRIES_PER_YIELD == 0 {
@@ -285,13 +285,13 @@ impl SegmentContents {
         for _ in 0..count(48)? {
             contents.lanes.push(decode_lane(&mut rest)?);
         }
-        let hashes = take(&mut rest, count(52)?.checked_mul(8)?)?;
+        let hashes = rest.split_off(..count(52)?.checked_mul(8)?)?;
         contents.key_hashes.reserve(hashes.len() / 8);
         yield_cpu();
         for hash in hashes.chunks_exact(8) {
             contents.key_hashes.push(u64_at(hash, 0)?);
         }
-        for completion in take(&mut rest, count(56)?.checked_mul(16)?)?.chunks_exact(16) {
+        for completion in rest.split_off(..count(56)?.checked_mul(16)?)?.chunks_exact(16) {
             contents.completions.push((Lsn(u64_at(completion, 0)?), i64_at(completion, 8)?));
         }
         let lanes = u32_of(contents.lanes.len());

@@ -250,8 +250,7 @@ fn put_signed(out: &mut Vec<u8>, number: i64) {
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, tail) = rest.split_first()?;
-        *rest = tail;
+        let byte = rest.split_off_first()?;
         number |= u64::from(byte & 0x7F) << shift;
         if *byte < 0x80 {
             return Some(number);
@@ -267,9 +266,7 @@ fn take_signed(rest: &mut &[u8]) -> Option<i64> {
 
 fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_varint(rest)?).ok()?;
-    let (text, tail) = rest.split_at_checked(len)?;
-    *rest = tail;
-    Some(text)
+    rest.split_off(..len)
 }
 
 pub(super) fn decode_hashes(keys: &[u8]) -> Vec<u64> {
@@ -307,8 +304,7 @@ pub(super) fn read(
         let offset = take_varint(&mut rest)?.checked_sub(1);
         let rejections = u32::try_from(take_varint(&mut rest)?).ok()?;
         let keys = usize::try_from(take_varint(&mut rest)?).ok()?.checked_mul(8)?;
-        let (keys, tail) = rest.split_at_checked(keys)?;
-        rest = tail;
+        let keys = rest.split_off(..keys)?;
         let labels = if state & HAS_LABELS == 0 { &[] } else { take_string(&mut rest)? };
         if matches(TimerId(id), keys) {
             let [topic, client, broker] = [text(topic)?, text(client)?, text(broker)?];

@@ -135,14 +135,9 @@ impl Finder {
             let entries = pending.filter_map(|hold| {
                 let lsn = format.lsn(segment.seq, hold.offset.into());
                 let is_included = (hold.due_ms, lsn) >= from && !checkpoint.covers(lsn, hold.level);
-                let (due_ms, len, lane) = (hold.due_ms, hold.len, hold.lane);
-                is_included.then_some(SlotEntry {
-                    due_ms,
-                    lsn,
-                    offset_units: 0,
-                    len,
-                    lane,
-                    hash_count: 0,
+                is_included.then(|| SlotEntry {
+                    lane: hold.lane,
+                    ..SlotEntry::new(hold.due_ms, lsn, hold.len)
                 })
             });
             visitor.visit(0, &contents.lanes, &entries.collect::<Vec<_>>());
@@ -188,19 +183,15 @@ impl Finder {
         visitor: &mut dyn PendingVisitor,
     ) -> io::Result<()> {
         let RecordFiles { far_dir: dir, format, .. } = &self.files;
-        let reader = PendingReader {
-            dir,
-            format,
-            completions: completed,
-            before: format.lsn(cut.seq, cut.end),
-        };
+        let before = format.lsn(cut.seq, cut.end);
+        let reader = PendingReader { dir, format, completions: completed, before, from };
         let mut files: Vec<_> = checkpoint.files.iter().collect();
         files.sort_unstable_by_key(|state| state.slot.start_ms);
         for state in files {
             if state.slot.end_ms() <= from.0 || (state.slot.start_ms, Lsn(0)) >= visitor.end() {
                 continue;
             }
-            let loss = reader.read(state, from, &mut |lanes, entries| {
+            let loss = reader.read(state, &mut |lanes, entries| {
                 visitor.visit(state.number, lanes, entries);
                 yield_cpu();
                 entries.last().is_none_or(|last| last.key() < visitor.end())
