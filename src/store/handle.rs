@@ -222,12 +222,12 @@ impl Store {
 
     /// The random id that identifies this data directory.
     pub(crate) fn store_id(&self) -> u64 {
-        self.shared.finder.store_id()
+        self.shared.finder.files().format.store_id
     }
 
     /// Whether this store's timer ids are unique across stores. False if its log starts at 0.
     pub(crate) fn has_unique_ids(&self) -> bool {
-        self.shared.finder.has_unique_ids()
+        self.shared.finder.files().format.first.0 > 0
     }
 
     /// Returns the reason why holds are currently rejected, if any.
@@ -293,7 +293,7 @@ impl Store {
 
     /// Reads a page of pending messages. Consistency and cost are as for [`Store::list`].
     pub(crate) async fn scan(&self, scan: Scan) -> Result<MessagePage, LookupError> {
-        self.shared.finder.scan(&self.shared.queue, scan, self.set_aside_losses()?).await
+        self.shared.finder.scan(scan, self.set_aside_losses()?).await
     }
 
     /// Returns each lane's pending count and its earliest and latest due time. Consistency and cost
@@ -306,13 +306,13 @@ impl Store {
         &self,
         filter: &Filter,
     ) -> Result<BTreeMap<LaneKey, Pending>, NotReady> {
-        Ok(self.shared.finder.pending_by_lane(&self.shared.queue, filter).await?)
+        Ok(self.shared.finder.pending_by_lane(filter.clone()).await?)
     }
 
     /// Initializes [`Store::due_histogram`] after recovery by scanning all pending messages, which
     /// takes up to 0.4 s per million. Requires a runtime.
     pub(crate) async fn init_due_histogram(&self) -> Result<(), LookupError> {
-        self.shared.finder.init_due_histogram(&self.shared.queue, &self.shared.counts).await
+        self.shared.finder.init_due_histogram(Arc::clone(&self.shared.counts)).await
     }
 
     /// Calls `read` with the pending counts by topic and due time, including the messages that a
@@ -381,11 +381,8 @@ impl Store {
 
     /// Returns how a message completed, if it is still in the history.
     pub async fn ended(&self, id: TimerId) -> Result<Option<Ending>, NotReady> {
-        Ok(self
-            .query_history(HistoryQuery::ids([id]), 1)
-            .await?
-            .pop()
-            .map(|record| record.ending.into()))
+        let mut records = self.query_history(HistoryQuery::ids([id]), 1).await?;
+        Ok(records.pop().map(|record| record.ending.into()))
     }
 
     /// Like [`Store::ended`] for up to `limit` messages, most recently completed first. `key` is
@@ -579,11 +576,8 @@ impl Store {
         let mut from = Some(start);
         while let Some(lsn) = from {
             let page = self.scan(Scan::since(&at_any_time, lsn)).await?;
-            if page
-                .messages
-                .iter()
-                .any(|(_, held)| held.id.0 < start.0 || held.hold.reassignments() > 0)
-            {
+            let has_moved = |held: &Held| held.id.0 < start.0 || held.hold.reassignments() > 0;
+            if page.messages.iter().any(|(_, held)| has_moved(held)) {
                 return Ok(None);
             }
             losses.extend(page.losses);

@@ -136,7 +136,7 @@ impl Store {
         &self,
         select: impl Fn(&str, Lsn) -> bool + Send + 'static,
     ) -> Result<BTreeMap<String, BrokerTotals>, LookupError> {
-        self.shared.finder.totals_by_broker(&self.shared.queue, select).await
+        self.shared.finder.totals_by_broker(select).await
     }
 
     /// Completes a message without telling the journal. The request is queued when this returns.

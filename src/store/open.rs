@@ -119,7 +119,8 @@ fn open(
     let counts = Arc::new(PendingCounts::new(options.near_memory / NEAR_BYTES, metrics));
     let history = new_history(&options, format, &clock, metrics);
     let start = || {
-        let queue = CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts));
+        let queue =
+            Arc::new(CommitQueue::new(Arc::clone(&clock), options.stall, Arc::clone(&counts)));
         let (due, due_rx) = unbounded_channel();
         let (recovered, recovered_rx) = oneshot::channel();
         let (ended, ended_rx) = watch::channel(false);
@@ -133,11 +134,11 @@ fn open(
             corrupt_count: metrics.store_damaged.clone(),
         };
         let far = Arc::new(FarInbox::new(clock.alarm()?, Arc::clone(&counts)));
-        let finder = Finder::new(source.clone(), Arc::clone(&keys));
+        let finder = Finder::new(source.clone(), Arc::clone(&queue), Arc::clone(&keys));
         let shared = Arc::new(Inner {
             far: Arc::downgrade(&far),
             withdrawn: Arc::clone(&finder.withdrawn),
-            queue: Arc::new(queue),
+            queue,
             timer: Arc::new(WheelHandle::new(clock.alarm()?, Arc::clone(&counts))),
             lanes: Arc::new(LaneIds::default()),
             counts: Arc::clone(&counts),

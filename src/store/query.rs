@@ -36,6 +36,7 @@ use super::key_hash::{key_hash, split_keys, unique_key_hash};
 use super::lookup_hashes::LookupHashes;
 use super::marks::Mark;
 use super::message::{Held, Lsn, TimerId};
+use super::queues::to_writer::CommitQueue;
 use super::reader::RecordFiles;
 use super::withdrawn::WithdrawnSet;
 use crate::sync::Mutex;
@@ -209,6 +210,7 @@ fn corrupt_record(path: &Path) -> io::Error {
 #[derive(Clone)]
 pub(super) struct Finder {
     files: RecordFiles,
+    queue: Arc<CommitQueue>,
     active_index: Arc<ActiveKeyIndex>,
     sealed_indexes: Arc<SealedIndexCache>,
     pub(super) key_index: Arc<KeyIndex>,
@@ -226,10 +228,15 @@ pub(super) struct Finder {
 // === impl Finder ===
 
 impl Finder {
-    pub(super) fn new(files: RecordFiles, key_index: Arc<KeyIndex>) -> Self {
+    pub(super) fn new(
+        files: RecordFiles,
+        queue: Arc<CommitQueue>,
+        key_index: Arc<KeyIndex>,
+    ) -> Self {
         let semaphore = |count| Arc::new(Semaphore::new(count));
         Self {
             files,
+            queue,
             active_index: Arc::default(),
             sealed_indexes: Arc::default(),
             key_index,
@@ -314,15 +321,6 @@ impl Finder {
     pub(super) fn log_end(&self) -> Lsn {
         let cut = self.files.segments.snapshot();
         self.files.format.lsn(cut.seq, cut.end)
-    }
-
-    pub(super) fn store_id(&self) -> u64 {
-        self.files.format.store_id
-    }
-
-    /// Whether this store's ids are distinct from those of other stores.
-    pub(super) fn has_unique_ids(&self) -> bool {
-        self.files.format.first.0 > 0
     }
 
     /// Runs a query that reads few records, together with others.

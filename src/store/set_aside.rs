@@ -60,12 +60,7 @@ impl Store {
     /// Fails if a search of these due times would miss messages that are set aside. That is unknown
     /// until the recovery has ended.
     pub(crate) fn check_none_set_aside(&self, due_ms: &Range<EpochMs>) -> Result<(), LookupError> {
-        self.shared.finder.key_index.latest()?;
-        let overlaps =
-            |it: &SetAsideSlot| it.due_ms.start < due_ms.end && due_ms.start < it.due_ms.end;
-        match self.set_aside_slots().into_iter().find(overlaps) {
-            Some(slot) => Err(LookupError::Io(slot.to_string())),
-            None => Ok(()),
-        }
+        let loss = self.set_aside_losses()?.into_iter().find(|loss| loss.overlaps(due_ms));
+        loss.map_or(Ok(()), |loss| Err(LookupError::Io(loss.text)))
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BinaryHeap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -20,7 +19,7 @@ use crate::store::far::{SlotEntry, SlotFile, dropped_losses, slot_path};
 use crate::store::log::record::ALIGN;
 use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{Held, Home, LaneKey, Lsn, Place};
-use crate::store::queues::to_writer::{CommitQueue, SnapshotPurpose};
+use crate::store::queues::to_writer::SnapshotPurpose;
 use crate::util::background::{minimize_thread_priority, yield_cpu};
 
 /// Maximum record bytes per page with bodies. A larger message gets its own page.
@@ -248,31 +247,24 @@ impl Finder {
     /// See [`crate::store::Store::scan`]. `set_aside` are the losses of all due times.
     pub(crate) async fn scan(
         &self,
-        queue: &Arc<CommitQueue>,
         scan: Scan,
         set_aside: Vec<Loss>,
     ) -> Result<MessagePage, LookupError> {
-        let queue = Arc::clone(queue);
-        self.run_scan(move |finder| finder.read_page(&queue, &scan, &set_aside)).await
+        self.run_scan(move |finder| finder.read_page(&scan, &set_aside)).await
     }
 
-    fn read_page(
-        &self,
-        queue: &CommitQueue,
-        scan: &Scan,
-        set_aside: &[Loss],
-    ) -> Result<MessagePage, LookupError> {
+    fn read_page(&self, scan: &Scan, set_aside: &[Loss]) -> Result<MessagePage, LookupError> {
         if scan.is_lowest_priority {
             minimize_thread_priority();
         }
-        self.scan_with_retry(queue, SnapshotPurpose::Query, &|cut| {
+        self.scan_with_retry(SnapshotPurpose::Query, &|cut| {
             let mut collector =
                 PageCollector { scan, first: BinaryHeap::new(), losses: set_aside.to_vec() };
             self.scan_pending(cut, scan.start(), &mut collector)?;
             let PageCollector { first, mut losses, .. } = collector;
             // After the scan, because a marker is created before its messages leave the checkpoint.
             losses.extend(dropped_losses(&self.files.far_dir)?.into_iter().map(|(_, loss)| loss));
-            if queue.exports.has_interrupted_reschedules() {
+            if self.queue.exports.has_interrupted_reschedules() {
                 let cause = "the disk failed while they were rescheduled; restart the proxy";
                 losses.push(Loss::of_log(&self.files.log_dir, cause));
             }

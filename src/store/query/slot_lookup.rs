@@ -74,9 +74,13 @@ impl Finder {
             // Slots overlap, so try the offsets in all files before scanning any of them.
             for read in [Self::read_at_offsets, Self::scan_file] {
                 let jobs = reads_of(&checkpoint, &remaining);
-                let result = self.read_files(&jobs, read, &convert);
-                failures = result.failures;
-                found.extend(result.found);
+                failures.clear();
+                for result in self.read_files(&jobs, read, &convert) {
+                    match result {
+                        Ok((lsn, message)) => drop(found.insert(lsn, message)),
+                        Err(err) => failures.push(err),
+                    }
+                }
                 remaining.retain(|location| !found.contains_key(&location.lsn));
             }
         }
@@ -88,31 +92,24 @@ impl Finder {
         jobs: &[SlotRead<'_>],
         read: fn(&Self, &SlotFile, &SlotRead<'_>, Visitor<'_>) -> io::Result<()>,
         convert: &(impl Fn(Held, Lsn) -> T + Sync),
-    ) -> FileResults<T> {
+    ) -> Vec<io::Result<(Lsn, T)>> {
         let next = AtomicUsize::new(0);
         let reader = || {
-            let mut results = FileResults { found: Vec::new(), failures: Vec::new() };
+            let mut results = Vec::new();
             while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let visit = &mut |held, lsn| results.found.push((lsn, convert(held, lsn)));
+                let visit = &mut |held, lsn| results.push(Ok((lsn, convert(held, lsn))));
                 let outcome = self.open_slot(job.0).and_then(|file| read(self, &file, job, visit));
-                results.failures.extend(outcome.err());
+                results.extend(outcome.err().map(Err));
             }
             results
         };
         if jobs.len() < READ_CONCURRENCY {
             return reader();
         }
-        let mut all = FileResults { found: Vec::new(), failures: Vec::new() };
         match run_parallel(std::iter::repeat_n(|| Ok(reader()), READ_CONCURRENCY)) {
-            Ok(parts) => {
-                for part in parts {
-                    all.found.extend(part.found);
-                    all.failures.extend(part.failures);
-                }
-            }
-            Err(err) => all.failures.push(err),
+            Ok(parts) => parts.into_iter().flatten().collect(),
+            Err(err) => vec![Err(err)],
         }
-        all
     }
 
     fn open_slot(&self, state: &FileState) -> io::Result<Arc<SlotFile>> {
@@ -182,11 +179,6 @@ impl Finder {
 
 fn decode(file: &SlotFile, record: &Bytes, lsn: Lsn) -> Option<Held> {
     file.codec.check(record, lsn).ok()?.decode_message(record).ok()
-}
-
-struct FileResults<T> {
-    found: Vec<(Lsn, T)>,
-    failures: Vec<io::Error>,
 }
 
 /// The files that may have any of `locations`, which must be sorted by time.

@@ -25,7 +25,7 @@ use crate::store::loss::{Loss, LossKind};
 use crate::store::message::{LaneKey, Lsn, Place};
 use crate::store::query::key_index::QUERY_TIMEOUT;
 use crate::store::query::{Finder, LookupError, lookup_io_error};
-use crate::store::queues::to_writer::{CommitQueue, SnapshotPurpose};
+use crate::store::queues::to_writer::SnapshotPurpose;
 use crate::store::reader::RecordFiles;
 use crate::util::background::{run_in_background, yield_cpu};
 
@@ -73,7 +73,6 @@ impl Finder {
     /// its messages may now be in other files.
     pub(super) fn scan_with_retry<T>(
         &self,
-        queue: &CommitQueue,
         purpose: SnapshotPurpose,
         scan: &dyn Fn(&LogSnapshot) -> io::Result<T>,
     ) -> Result<T, LookupError> {
@@ -81,7 +80,7 @@ impl Finder {
         self.key_index.latest()?;
         for _ in 0..MAX_SCAN_ATTEMPTS {
             let cut =
-                queue.snapshot(purpose, QUERY_TIMEOUT.get()).map_err(|_| LookupError::Busy)?;
+                self.queue.snapshot(purpose, QUERY_TIMEOUT.get()).map_err(|_| LookupError::Busy)?;
             match scan(&cut.unwrap_or_else(|| self.files.segments.snapshot())) {
                 Err(err) if err.kind() == io::ErrorKind::NotFound => {}
                 result => return result.map_err(|err| lookup_io_error(&err)),
