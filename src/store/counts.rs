@@ -9,6 +9,7 @@ use super::topic_counts::TopicCounter;
 use crate::metrics::Metrics;
 
 /// Pending messages in memory, which count against the budget, and those only in slot files.
+#[derive(Default)]
 pub(super) struct PendingCounts {
     pending: AtomicU64,
     pub(super) limit: u64,
@@ -31,15 +32,10 @@ impl PendingCounts {
     /// `limit` is the maximum number of messages in memory.
     pub(super) fn new(limit: u64, metrics: &Metrics) -> Self {
         Self {
-            pending: AtomicU64::new(0),
             limit,
-            far: AtomicU64::new(0),
-            overdue: AtomicU64::new(0),
-            undone_withdrawals: AtomicU64::new(0),
-            disk_full: AtomicBool::new(false),
             gauge: metrics.store_pending.clone(),
             near_gauge: metrics.store_near.clone(),
-            by_topic: TopicCounter::default(),
+            ..Self::default()
         }
     }
 

@@ -10,7 +10,7 @@ use super::error::HoldError;
 use super::options::Options;
 use crate::disk::Disk;
 use crate::metrics::Metrics;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// Minimum interval between checks, which run only on demand. At most a few segments can fill up in
 /// this time.
@@ -48,7 +48,7 @@ impl FreeSpace {
 
     /// Checks the free space, unless it was checked recently. `now` is monotonic time.
     pub(super) fn check(&self, now: Duration) {
-        let mut last = self.last();
+        let mut last = self.last.lock();
         if last.checked_at.is_some_and(|checked_at| now.saturating_sub(checked_at) < CHECK_INTERVAL)
         {
             return;
@@ -72,12 +72,8 @@ impl FreeSpace {
 
     /// Returns the rejection for a new hold if free space is low.
     pub(super) fn rejection(&self) -> Option<HoldError> {
-        let last = self.last();
+        let last = self.last.lock();
         last.low.then_some(HoldError::LowSpace { free: last.free, min_free: self.min_free })
-    }
-
-    fn last(&self) -> MutexGuard<'_, LastCheck> {
-        self.last.lock()
     }
 }
 

@@ -116,10 +116,7 @@ impl RecordFiles {
             let (RecordFileId::Segment(seq), start) = self.locate(due) else { return None };
             let record =
                 OpenFile::Segment(self.segments.get(seq)?).read_cached(start, due.len.into())?;
-            Some((
-                *requested,
-                self.decode(&RecordCodec::new(self.format.store_id), &record, 0, due),
-            ))
+            Some((*requested, self.decode(&record, 0, due)))
         };
         if dues.len() <= MAX_INLINE_READS { dues.iter().map(read).collect() } else { None }
     }
@@ -200,13 +197,12 @@ impl RecordFiles {
         open: &OpenFile,
         bytes: &io::Result<Bytes>,
     ) -> Result<Held, ReadError> {
-        let codec = RecordCodec::new(self.format.store_id);
         let at = self.locate(due).1;
         match bytes {
-            Ok(bytes) => self.decode(&codec, bytes, at - run.start, due),
+            Ok(bytes) => self.decode(bytes, at - run.start, due),
             // Retry this record alone, so that a bad sector does not fail its neighbors.
             Err(_) => match open.read(at, due.len.into()) {
-                Ok(bytes) => self.decode(&codec, &bytes, 0, due),
+                Ok(bytes) => self.decode(&bytes, 0, due),
                 Err(err) => Err(self.io_error(due, &err)),
             },
         }
@@ -224,16 +220,10 @@ impl RecordFiles {
         }
     }
 
-    fn decode(
-        &self,
-        codec: &RecordCodec,
-        bytes: &Bytes,
-        at: u64,
-        due: Due,
-    ) -> Result<Held, ReadError> {
+    fn decode(&self, bytes: &Bytes, at: u64, due: Due) -> Result<Held, ReadError> {
         let start = usize::try_from(at).unwrap_or(usize::MAX);
         let record = bytes.get(start..).unwrap_or_default();
-        codec
+        RecordCodec::new(self.format.store_id)
             .check(record, due.lsn)
             .and_then(|record| record.decode_message(bytes))
             .map_err(|invalid| self.corrupt_error(due, invalid.reason()))

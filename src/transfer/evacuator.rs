@@ -286,9 +286,7 @@ impl Evacuator {
             };
             // Based on the time, so that it also grows across a restore from a backup.
             self.sequence = intent.started_ms.max(self.sequence.saturating_add(1));
-            self.files
-                .write_outgoing(Outgoing { sequence: self.sequence, intent: Some(intent.clone()) })
-                .await?;
+            self.files.write_outgoing(self.sequence, Some(intent.clone())).await?;
             Ok(Some(intent))
         };
         match record.await {
@@ -384,11 +382,7 @@ impl Evacuator {
         let clear = async {
             handoff.wait_for_completions(store).await?;
             store.flush_history().await;
-            Ok::<_, TransferError>(
-                self.files
-                    .write_outgoing(Outgoing { sequence: self.sequence, intent: None })
-                    .await?,
-            )
+            self.files.write_outgoing(self.sequence, None).await.map_err(TransferError::Disk)
         };
         if let Err(err) = clear.await {
             let kept = ImportOutcome::Refused("the target did not accept it".to_owned());
@@ -416,12 +410,8 @@ impl Evacuator {
             since_ms: handoff.intent.started_ms,
             cause: cause.clone(),
         };
-        if self
-            .timers
-            .in_doubt
-            .swap(Some(Arc::new(doubt)))
-            .is_none_or(|former| former.cause != cause)
-        {
+        let former = self.timers.in_doubt.swap(Some(Arc::new(doubt)));
+        if former.is_none_or(|former| former.cause != cause) {
             tracing::warn!(
                 to,
                 messages = count,
@@ -435,12 +425,8 @@ impl Evacuator {
     }
 
     async fn resolve(&mut self, owner: Owner) -> Result<HandoffResolved, TransferError> {
-        let count = self
-            .open
-            .as_ref()
-            .ok_or(TransferError::Conflict("no handoff is in doubt at this proxy"))?
-            .messages
-            .len();
+        let count = self.open.as_ref().map(|handoff| handoff.messages.len());
+        let count = count.ok_or(TransferError::Conflict("no handoff is in doubt at this proxy"))?;
         self.unreported = Evacuated::default();
         // If the target responds, its results take precedence over the operator's decision.
         let forced = match self.retry(None).await {

@@ -122,8 +122,12 @@ impl HandoffFiles {
         Ok(self.file(OUTGOING).load()?.unwrap_or_default())
     }
 
-    pub(super) async fn write_outgoing(&self, outgoing: Outgoing) -> io::Result<()> {
-        self.write(OUTGOING, outgoing).await
+    pub(super) async fn write_outgoing(
+        &self,
+        sequence: i64,
+        intent: Option<Intent>,
+    ) -> io::Result<()> {
+        self.write(OUTGOING, Outgoing { sequence, intent }).await
     }
 
     pub(super) async fn read_receipt(&self, source: u64) -> io::Result<Option<HandoffReceipt>> {

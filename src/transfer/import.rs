@@ -102,14 +102,10 @@ impl Importer {
     async fn recover_receipts(&self) -> Result<(), TransferError> {
         let mut result = Ok(());
         for source in self.files.sources().await? {
-            result = result.and(self.recover_receipt(source).await);
+            let _permit = self.permit.acquire().await;
+            result = result.and(self.settled_receipt(source).await.map(drop));
         }
         result
-    }
-
-    async fn recover_receipt(&self, source: u64) -> Result<(), TransferError> {
-        let _permit = self.permit.acquire().await;
-        self.settled_receipt(source).await.map(drop)
     }
 
     /// Waits for [`Self::recover`], and fails unless it succeeded. Until then, a missing cancel

@@ -79,6 +79,8 @@ impl TargetClient {
             {
                 Ok(live) => {
                     let is_exact = live.header(header::EXACT_HEADERS).is_some();
+                    let line_format =
+                        if is_exact { LineFormat::Exact } else { LineFormat::TextOnly };
                     let token = token.cloned().or_else(|| peers.own_token());
                     return Ok(Self {
                         client: with_store(live.header(header::STORE)),
@@ -86,11 +88,7 @@ impl TargetClient {
                         own_store: peers.store.clone(),
                         store: live.header(header::STORE),
                         has_journal: live.header(header::JOURNAL).is_some(),
-                        line_format: if is_exact {
-                            LineFormat::Exact
-                        } else {
-                            LineFormat::TextOnly
-                        },
+                        line_format,
                     });
                 }
                 Err(err) if err.wrong_server() == Some(WrongServer::OtherStore) => {
@@ -137,9 +135,8 @@ impl TargetClient {
             .header(header::STORE, Some(&self.own_store))
             .header(header::TARGET, self.store.as_ref())
             .header(header::HANDOFF, sequence)
-            .header(header::CANCELS, Some(1))
-            .token(self.token.as_deref());
-        let response = self.client.send(&request.forwarded().body(lines), REQUEST_TIMEOUT).await?;
+            .header(header::CANCELS, Some(1));
+        let response = self.send(request.body(lines)).await?;
         match response.bytes() {
             Ok(body) => Ok(ImportResult::parse_all(body)),
             // The status may also come from a reverse proxy, without a problem body.
@@ -152,9 +149,8 @@ impl TargetClient {
 
     /// Returns `false` if the target's release does not know the request.
     pub(super) async fn import_cancels(&self, lines: String) -> anyhow::Result<bool> {
-        let request = Request::new(Method::POST, path::IMPORT_CANCELS).token(self.token.as_deref());
-        let request = request.forwarded().body(lines.into_bytes());
-        match self.client.send(&request, REQUEST_TIMEOUT).await?.bytes() {
+        let request = Request::new(Method::POST, path::IMPORT_CANCELS).body(lines.into_bytes());
+        match self.send(request).await?.bytes() {
             Ok(_) => Ok(true),
             Err(problem) if problem.status() == StatusCode::NOT_FOUND => Ok(false),
             Err(problem) => Err(problem.into()),
@@ -167,9 +163,8 @@ impl TargetClient {
         contents: Vec<u8>,
     ) -> anyhow::Result<()> {
         let query = SavedFileQuery { kind: file.kind, name: file.name };
-        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query);
-        let request = request.token(self.token.as_deref()).forwarded().body(contents);
-        self.client.send(&request, REQUEST_TIMEOUT).await?.bytes()?;
+        let request = Request::new(Method::POST, path::IMPORT_FILE).query(&query).body(contents);
+        self.send(request).await?.bytes()?;
         Ok(())
     }
 
@@ -215,12 +210,12 @@ impl TargetClient {
         Ok(())
     }
 
+    async fn send(&self, request: Request) -> Result<Response, ClientError> {
+        self.client.send(&request.forwarded().token(self.token.as_deref()), REQUEST_TIMEOUT).await
+    }
+
     async fn call<T: DeserializeOwned>(&self, request: Request) -> anyhow::Result<T> {
-        Ok(self
-            .client
-            .send(&request.forwarded().token(self.token.as_deref()), REQUEST_TIMEOUT)
-            .await?
-            .json()?)
+        Ok(self.send(request).await?.json()?)
     }
 }
 

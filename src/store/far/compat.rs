@@ -13,6 +13,7 @@ use std::{fs, io};
 
 use crate::clock::EpochMs;
 use crate::disk::{Disk, access};
+use crate::store::encoding::verify_crc;
 use crate::store::key_hash::key_hash;
 use crate::store::message::TimerId;
 
@@ -45,8 +46,8 @@ fn list(far_dir: &Path) -> io::Result<Vec<EpochMs>> {
 fn read(far_dir: &Path, end_ms: EpochMs) -> io::Result<Vec<Tombstone>> {
     let path = path_of(far_dir, end_ms);
     let Some(bytes) = access::if_exists(fs::read(&path))? else { return Ok(Vec::new()) };
-    match bytes.split_last_chunk() {
-        Some((data, crc)) if crc32fast::hash(data).to_le_bytes() == *crc => {
+    match verify_crc(&bytes) {
+        Some(data) => {
             Ok(data.as_chunks().0.iter().map(|it| Tombstone(u64::from_le_bytes(*it))).collect())
         }
         _ => Err(io::Error::other(format!(

@@ -21,7 +21,7 @@ const HEADER_LEN: usize = 40;
 /// The ordinals of the completed entries. Marking is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct CompletedSet {
-    bits: BitSet,
+    pub(super) bits: BitSet,
     entries: u64,
 }
 
@@ -37,15 +37,6 @@ impl CompletedSet {
 
     pub(in super::super) fn contains(&self, ordinal: u64) -> bool {
         self.bits.contains(ordinal)
-    }
-
-    pub(super) fn bits(&self) -> &BitSet {
-        &self.bits
-    }
-
-    /// Adds the completions of another set for the same index.
-    pub(super) fn union_with(&mut self, other: &Self) {
-        self.bits.union_with(&other.bits);
     }
 
     /// Returns the number of completed entries.

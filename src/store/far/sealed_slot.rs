@@ -49,7 +49,7 @@ impl SealedSlot {
     /// Carries over the state of the same file, sealed in memory while the disk was full.
     pub(super) fn merge_state(&mut self, previous: &Self) {
         if self.index.entries == previous.index.entries && !previous.has_lost_completions {
-            self.completed.union_with(&previous.completed);
+            self.completed.bits.union_with(&previous.completed.bits);
             self.loaded.union_with(&previous.loaded);
         } else if previous.has_completions() {
             self.has_lost_completions = true;
@@ -89,7 +89,7 @@ impl SealedSlot {
 
     /// Counts the entries that are neither completed nor loaded.
     pub(super) fn count_unloaded(&self) -> u64 {
-        self.index.entries.saturating_sub(self.loaded.union_count(self.completed.bits()))
+        self.index.entries.saturating_sub(self.loaded.union_count(&self.completed.bits))
     }
 
     /// Returns the location of each message's record.

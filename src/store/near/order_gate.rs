@@ -131,22 +131,16 @@ pub enum Withdrawn {
 impl Withdrawal {
     /// Creates a request. `reply` receives the result and must not block.
     pub fn new(place: Place, reply: impl FnOnce(Withdrawn) + Send + 'static) -> Self {
-        Self {
-            place,
-            topic: Bytes::new(),
-            requires_unsent: false,
-            reply: WithdrawalReply::Withdraw(Box::new(reply)),
-        }
+        Self::with_reply(place, WithdrawalReply::Withdraw(Box::new(reply)))
     }
 
     /// Takes the same path as a withdrawal, but only finds out whether the message is pending.
     pub(crate) fn probe(place: Place, is_pending: impl FnOnce(bool) + Send + 'static) -> Self {
-        Self {
-            place,
-            topic: Bytes::new(),
-            requires_unsent: false,
-            reply: WithdrawalReply::Probe(Box::new(is_pending)),
-        }
+        Self::with_reply(place, WithdrawalReply::Probe(Box::new(is_pending)))
+    }
+
+    fn with_reply(place: Place, reply: WithdrawalReply) -> Self {
+        Self { place, topic: Bytes::new(), requires_unsent: false, reply }
     }
 
     pub(crate) fn only_unsent(self) -> Self {

@@ -58,6 +58,7 @@ pub(crate) fn dir_of(data_dir: &Path) -> PathBuf {
 pub struct NotReady;
 
 /// State shared by the far thread, the indexer and lookups.
+#[derive(Default)]
 pub(crate) struct KeyIndex {
     state: Mutex<State>,
     changed: Condvar,
@@ -70,11 +71,9 @@ pub(crate) struct KeyIndex {
 #[derive(Default)]
 struct State {
     latest: Option<Arc<Checkpoint>>,
-    /// The highest checkpoint generation that a lookup has waited for.
+    /// The highest checkpoint generation that a lookup has waited for, or 0 before the first.
     requested_generation: u64,
     stopped: bool,
-    /// Whether any lookup has been requested.
-    requested: bool,
     /// Whether the indexer may have the database open.
     is_open: bool,
     /// A database error encountered by a lookup.
@@ -86,18 +85,6 @@ struct Progress {
     /// The generation of the last fully indexed checkpoint.
     generation: u64,
     failed: bool,
-}
-
-impl Default for KeyIndex {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            changed: Condvar::new(),
-            progress: watch::Sender::new(Progress::default()),
-            database: RwLock::default(),
-            open_files: OpenSlotFiles::default(),
-        }
-    }
 }
 
 impl KeyIndex {
@@ -125,7 +112,7 @@ impl KeyIndex {
 
     /// Waits for the first checkpoint. The caller must call [`KeyIndex::mark_closed`] when done.
     fn wait_for_start(&self) -> Option<Arc<Checkpoint>> {
-        let idle = |state: &mut State| !state.requested && !state.stopped;
+        let idle = |state: &mut State| state.requested_generation == 0 && !state.stopped;
         self.changed.wait_while_for(&mut self.state.lock(), idle, OPEN_DELAY);
         let first = self.next_checkpoint(0, 0).ok()??;
         let mut state = self.state.lock();
@@ -240,9 +227,8 @@ impl KeyIndex {
 
     fn request_generation(&self, generation: u64) {
         let mut state = self.state.lock();
-        if !state.requested || state.requested_generation < generation {
-            (state.requested, state.requested_generation) =
-                (true, state.requested_generation.max(generation));
+        if state.requested_generation < generation {
+            state.requested_generation = generation;
             self.changed.notify_all();
         }
     }

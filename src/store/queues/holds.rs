@@ -101,15 +101,9 @@ impl HoldQueue {
         for (hold, len, callback) in group {
             remaining -= 1;
             let waiter = HoldWaiter { callback, since };
+            let continues_group = remaining > 0;
             match &reserved {
-                Ok(()) => {
-                    self.queue.push_back(QueuedHold {
-                        hold,
-                        len,
-                        waiter,
-                        continues_group: remaining > 0,
-                    });
-                }
+                Ok(()) => self.queue.push_back(QueuedHold { hold, len, waiter, continues_group }),
                 Err(full) => callbacks.add(waiter, Outcome::Refused(full.clone())),
             }
         }
@@ -187,7 +181,9 @@ impl HoldQueue {
         let rejected = self.queue.drain(..count);
         let rejected = rejected.map(|entry| (entry.waiter.callback, Outcome::Refused(why.clone())));
         let callbacks = PendingCallbacks(rejected.collect());
-        self.release_memory(callbacks.0.len());
+        if self.reserves_memory {
+            self.counts.release(count as u64);
+        }
         callbacks
     }
 
@@ -213,12 +209,6 @@ impl HoldQueue {
         let expired = self.queue.iter().take_while(|entry| expired(&entry.waiter)).count();
         callbacks.0.extend(self.reject(expired, &why).0);
         callbacks
-    }
-
-    fn release_memory(&self, count: usize) {
-        if self.reserves_memory {
-            self.counts.release(count as u64);
-        }
     }
 }
 

@@ -270,13 +270,12 @@ impl CommitQueue {
 
     /// Fails if a cancel or reschedule cannot be persisted now.
     pub(crate) fn check_writable(&self) -> Result<(), HoldError> {
-        if let Some(why) = self.poisoned() {
-            return Err(HoldError::Poisoned(why));
+        let state = self.state.lock();
+        match &state.poisoned {
+            Some(why) => Err(HoldError::Poisoned(why.clone())),
+            None if state.phase == QueuePhase::Recovering => Err(HoldError::Recovering),
+            None => Ok(()),
         }
-        if self.state.lock().phase == QueuePhase::Recovering {
-            return Err(HoldError::Recovering);
-        }
-        Ok(())
     }
 
     /// Blocks until the writer uses the new `boundaries` or has exited.
