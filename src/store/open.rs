@@ -268,6 +268,7 @@ impl Engine {
             lanes: &self.lanes,
             was_used: key_index::dir_of(&self.options.dir).join("CURRENT").exists(),
             saved: &saved,
+            progress: Default::default(),
         };
         let mut initial = recoverer.recover()?;
         let far = &initial.far;

@@ -57,7 +57,7 @@ pub(super) struct RecoveredStore {
     pub(super) report: Recovery,
 }
 
-/// The inputs of recovery.
+/// The inputs and the state of recovery.
 pub(super) struct Recoverer<'a> {
     pub(super) log_dir: &'a Path,
     pub(super) far_dir: &'a Path,
@@ -68,11 +68,12 @@ pub(super) struct Recoverer<'a> {
     /// Whether an earlier startup completed in this directory.
     pub(super) was_used: bool,
     pub(super) saved: &'a SavedProgress,
+    pub(super) progress: RecoveryProgress,
 }
 
 /// The state accumulated from the segments read so far.
 #[derive(Default)]
-struct RecoveryProgress {
+pub(super) struct RecoveryProgress {
     segments: Segments,
     usage: BTreeMap<SegmentSeq, SegmentUsage>,
     dues: Vec<Due>,
@@ -83,81 +84,70 @@ struct RecoveryProgress {
 }
 
 impl Recoverer<'_> {
-    pub(super) fn recover(&self) -> Result<RecoveredStore, OpenError> {
+    pub(super) fn recover(mut self) -> Result<RecoveredStore, OpenError> {
         let start = self.clock.monotonic();
         let mut seqs =
             segment::list(self.log_dir).map_err(OpenError::io("cannot list", self.log_dir))?;
-        let mut progress = RecoveryProgress::default();
         if seqs.is_empty() && self.was_used {
-            self.report_missing(self.log_dir, &mut progress);
+            self.report_missing(self.log_dir);
         }
         self.remove_temporary_files(&seqs)?;
-        self.read_checkpoint(&seqs, &mut progress)?;
+        self.read_checkpoint(&seqs)?;
         let hidden = HiddenCancels {
             log_dir: self.log_dir,
             far_dir: self.far_dir,
             format: self.format,
             segments: &seqs.clone(),
-            checkpoint: &progress.far.checkpoint.clone(),
+            checkpoint: &self.progress.far.checkpoint.clone(),
             saved: self.saved,
         };
-        let mut open = self.open_segment(&mut seqs, &hidden, &mut progress)?;
+        let mut open = self.open_segment(&mut seqs, &hidden)?;
         let is_used = !seqs.is_empty() || !open.1.is_empty();
         let gaps = missing_segments::find(self.log_dir, hidden.segments, is_used, &self.format)
             .map_err(OpenError::io("cannot list", self.log_dir))?;
         for path in missing_segments::paths(self.log_dir, &gaps) {
-            self.report_missing(&path, &mut progress);
+            self.report_missing(&path);
         }
-        hidden.check_missing(&gaps, progress.last_scanned.or(seqs.last().copied()))?;
+        hidden.check_missing(&gaps, self.progress.last_scanned.or(seqs.last().copied()))?;
         let known_end = hidden.known_end();
         if self.format.lsn(open.0.seq, open.1.end) < known_end {
             hidden.check_end(self.format.lsn(open.0.seq, open.1.end))?;
-            open = self.skip_past(known_end, &open.0, &mut seqs, &mut progress)?;
+            open = self.skip_past(known_end, &open.0, &mut seqs)?;
         }
         let (open, contents) = open;
-        open.rescheduled.store(contents.rescheduled, Ordering::Release);
         let oldest = seqs.first().copied().unwrap_or(open.seq);
         start_marker::ensure(self.log_dir, oldest, self.disk)
             .map_err(OpenError::io("cannot write to", self.log_dir))?;
         let mut tracker = CompletionTracker::new(self.format, oldest);
-        self.add_pending(&open, &contents, &mut tracker, &mut progress)?;
+        self.add_pending(&open, &contents, &mut tracker)?;
         for (done, seq) in seqs.iter().rev().enumerate() {
-            let hidden = Some(&hidden).filter(|_| Some(*seq) != progress.last_scanned);
-            let (segment, contents) = self.open_sealed(*seq, hidden, &mut progress)?;
-            self.add_pending(&segment, &contents, &mut tracker, &mut progress)?;
-            segment.rescheduled.store(contents.rescheduled, Ordering::Release);
-            progress.segments.insert(Arc::new(segment));
+            let hidden = Some(&hidden).filter(|_| Some(*seq) != self.progress.last_scanned);
+            let (segment, contents) = self.open_sealed(*seq, hidden)?;
+            self.add_pending(&segment, &contents, &mut tracker)?;
+            self.progress.segments.insert(Arc::new(segment));
             if done % 64 == 63 {
                 tracing::info!(read = done + 1, total = seqs.len(), "reading the timerlog");
             }
         }
-        progress.segments.insert(Arc::clone(&open));
-        progress.report.segments = progress.segments.len() as u64;
-        progress.far.uncopied.sort_unstable_by_key(UncopiedMessage::lsn);
-        progress.far.position = self.format.lsn(open.seq, contents.end);
-        progress.far.oldest = self.format.lsn(oldest, 0);
-        progress.report.took = self.clock.monotonic().saturating_sub(start);
-        Ok(RecoveredStore {
-            recovered: RecoveredLog { open, contents, usage: progress.usage },
-            segments: progress.segments,
-            dues: progress.dues,
-            far: progress.far,
-            report: progress.report,
-        })
+        self.progress.segments.insert(Arc::clone(&open));
+        self.progress.report.segments = self.progress.segments.len() as u64;
+        self.progress.far.uncopied.sort_unstable_by_key(UncopiedMessage::lsn);
+        self.progress.far.position = self.format.lsn(open.seq, contents.end);
+        self.progress.far.oldest = self.format.lsn(oldest, 0);
+        self.progress.report.took = self.clock.monotonic().saturating_sub(start);
+        let RecoveryProgress { segments, usage, dues, far, report, .. } = self.progress;
+        let recovered = RecoveredLog { open, contents, usage };
+        Ok(RecoveredStore { recovered, segments, dues, far, report })
     }
 
-    fn read_checkpoint(
-        &self,
-        seqs: &[SegmentSeq],
-        progress: &mut RecoveryProgress,
-    ) -> Result<(), OpenError> {
+    fn read_checkpoint(&mut self, seqs: &[SegmentSeq]) -> Result<(), OpenError> {
         let mut on_corruption = |path: &Path, reason: &str| {
-            progress.report.damaged += 1;
+            self.progress.report.damaged += 1;
             tracing::error!(file = %path.display(), reason, "ignoring a corrupt checkpoint");
         };
         let checkpoint = Checkpoint::read(self.far_dir, &self.format, &mut on_corruption)
             .map_err(OpenError::io("cannot read the checkpoints in", self.far_dir))?;
-        progress.far.checkpoint = match checkpoint {
+        self.progress.far.checkpoint = match checkpoint {
             Some(checkpoint) => checkpoint,
             None if segment::has_first_segment(seqs, &self.format) && !self.has_far_files()? => {
                 Checkpoint::default()
@@ -185,9 +175,9 @@ impl Recoverer<'_> {
         Ok(())
     }
 
-    fn report_missing(&self, path: &Path, progress: &mut RecoveryProgress) {
-        progress.report.damaged += 1;
-        progress.segments.add_loss(None, Loss::of_log(path, "it is missing"));
+    fn report_missing(&mut self, path: &Path) {
+        self.progress.report.damaged += 1;
+        self.progress.segments.add_loss(None, Loss::of_log(path, "it is missing"));
         tracing::error!(
             file = %path.display(),
             "missing timerlog segment: its messages are lost. To recover them, restore the whole \
@@ -199,10 +189,9 @@ impl Recoverer<'_> {
     /// Returns the segment to append to: the last nonempty one, which is removed from `seqs`, or a
     /// new one if that is sealed. Blank preallocated segments are deleted.
     fn open_segment(
-        &self,
+        &mut self,
         seqs: &mut Vec<SegmentSeq>,
         hidden: &HiddenCancels<'_>,
-        progress: &mut RecoveryProgress,
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
         let mut blank = None;
         while let Some(last) = seqs.last().copied() {
@@ -219,62 +208,54 @@ impl Recoverer<'_> {
                 continue;
             }
             hidden.check_scan(last, &scanned, true)?;
-            progress.last_scanned = Some(last);
+            self.progress.last_scanned = Some(last);
             if scanned.header_error.is_some() {
                 break;
             }
             seqs.pop();
-            self.report_corruptions(&segment, &scanned, progress);
-            self.discard_torn_tail(&segment, &scanned, progress)?;
+            self.report_corruptions(&segment, &scanned);
+            self.discard_torn_tail(&segment, &scanned)?;
             return Ok((Arc::new(segment), scanned.contents));
         }
         // Reuse the blank segment's number, so that a gap before it is still detected.
         let next = blank.or(seqs.last().map(|last| last.next())).unwrap_or(self.format.first);
-        let path = log_path(self.log_dir, next);
-        let segment =
-            Segment::create(self.log_dir, next, &self.format, self.clock.wall_ms(), self.disk)
-                .map_err(OpenError::io("cannot create", &path))?;
-        Ok((Arc::new(segment), SegmentContents::empty()))
+        self.create_segment(next)
     }
 
     /// Starts a new segment past `known_end` when the log ends before it, because files are
     /// missing or come from an older backup. LSNs must never be reused: new messages would be
     /// mistaken for those in slot files.
     fn skip_past(
-        &self,
+        &mut self,
         known_end: Lsn,
         last: &Segment,
         seqs: &mut Vec<SegmentSeq>,
-        progress: &mut RecoveryProgress,
     ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
-        progress.report.damaged += 1;
+        self.progress.report.damaged += 1;
         tracing::error!(
             file = %last.path.display(),
             "the timerlog ends before the checkpoint or the last shutdown; messages accepted in \
              the gap are lost. A backup of the whole directory may still contain them"
         );
-        progress.segments.add_loss(None, Loss::of_log(&last.path, "it ends before the checkpoint"));
+        self.progress
+            .segments
+            .add_loss(None, Loss::of_log(&last.path, "it ends before the checkpoint"));
         seqs.push(last.seq);
         let next = self.format.locate(known_end).0.next();
-        let path = log_path(self.log_dir, next);
-        let now_ms = self.clock.wall_ms();
-        let segment = Segment::create(self.log_dir, next, &self.format, now_ms, self.disk)
-            .map_err(OpenError::io("cannot create", &path))?;
-        Ok((Arc::new(segment), SegmentContents::empty()))
+        self.create_segment(next)
     }
 
     /// Opens a sealed segment and reads its index, rebuilding it if it is missing or corrupt.
     fn open_sealed(
-        &self,
+        &mut self,
         seq: SegmentSeq,
         hidden: Option<&HiddenCancels<'_>>,
-        progress: &mut RecoveryProgress,
     ) -> Result<(Segment, SegmentContents), OpenError> {
         let segment = self.open(seq)?;
         if let Some(contents) = self.index_of(seq) {
             let checked = segment.check(&self.format);
             if let Err(why) = checked.map_err(OpenError::io("cannot read", &segment.path))? {
-                self.report_corruptions(&segment, &SegmentScan::from_header_error(why), progress);
+                self.report_corruptions(&segment, &SegmentScan::from_header_error(why));
             }
             return Ok((segment, contents));
         }
@@ -284,13 +265,23 @@ impl Recoverer<'_> {
             hidden.check_scan(seq, &scanned, false)?;
         }
         scanned.treat_as_sealed();
-        self.report_corruptions(&segment, &scanned, progress);
+        self.report_corruptions(&segment, &scanned);
         scanned.contents.prune(seq, &self.format);
         let path = index_path(self.log_dir, seq);
         if let Err(err) = self.disk.replace(&path, &scanned.contents.encode(seq, &self.format)) {
             tracing::warn!(file = %path.display(), %err, "cannot write a segment's index");
         }
         Ok((segment, scanned.contents))
+    }
+
+    fn create_segment(
+        &self,
+        seq: SegmentSeq,
+    ) -> Result<(Arc<Segment>, SegmentContents), OpenError> {
+        let now_ms = self.clock.wall_ms();
+        let segment = Segment::create(self.log_dir, seq, &self.format, now_ms, self.disk)
+            .map_err(OpenError::io("cannot create", &log_path(self.log_dir, seq)))?;
+        Ok((Arc::new(segment), SegmentContents::empty()))
     }
 
     fn index_of(&self, seq: SegmentSeq) -> Option<SegmentContents> {
@@ -310,28 +301,22 @@ impl Recoverer<'_> {
         Ok(scanned)
     }
 
-    fn report_corruptions(
-        &self,
-        segment: &Segment,
-        scanned: &SegmentScan,
-        progress: &mut RecoveryProgress,
-    ) {
+    fn report_corruptions(&mut self, segment: &Segment, scanned: &SegmentScan) {
         // A segment that was not scanned has an index, which still lists all its messages.
         if let Some(loss) = scanned.loss(&segment.path).filter(|_| scanned.contents.end > 0) {
-            progress.segments.add_loss(Some(segment.seq), loss);
+            self.progress.segments.add_loss(Some(segment.seq), loss);
         }
         for corruption in &scanned.corruptions {
-            progress.report.damaged += 1;
+            self.progress.report.damaged += 1;
             corruption.log(&segment.path, ACTION_SKIPPED);
         }
     }
 
     /// Zeroes a torn tail, so that it can never be mistaken for a record.
     fn discard_torn_tail(
-        &self,
+        &mut self,
         segment: &Segment,
         scanned: &SegmentScan,
-        progress: &mut RecoveryProgress,
     ) -> Result<(), OpenError> {
         if scanned.torn == 0 {
             return Ok(());
@@ -343,7 +328,7 @@ impl Recoverer<'_> {
             bytes = scanned.torn,
             "discarding an unfinished write at the end of the timerlog"
         );
-        progress.report.torn_bytes = scanned.torn;
+        self.progress.report.torn_bytes = scanned.torn;
         self.disk
             .zero(file, path, scanned.contents.end, scanned.torn)
             .and_then(|()| self.disk.sync(file, path))
@@ -352,35 +337,33 @@ impl Recoverer<'_> {
 
     /// Adds a segment's pending messages. Must be called from the newest segment to the oldest.
     fn add_pending(
-        &self,
+        &mut self,
         segment: &Segment,
         contents: &SegmentContents,
         tracker: &mut CompletionTracker,
-        progress: &mut RecoveryProgress,
     ) -> Result<(), OpenError> {
         let seq = segment.seq;
+        segment.rescheduled.store(contents.rescheduled, Ordering::Release);
         let SegmentMessages { mut pending, completed } = tracker.classify(seq, contents);
         completed.iter().for_each(|(hold, _)| segment.completed.lock().insert(hold.offset.into()));
         let lsn_of = |offset: u32| self.format.lsn(seq, u64::from(offset));
-        let checkpoint = &progress.far.checkpoint;
+        let checkpoint = &self.progress.far.checkpoint;
         // The checkpoint covers the message and does not list it as impossible to copy.
         let is_copied = |hold: &SegmentEntry| checkpoint.covers(lsn_of(hold.offset), hold.level);
         let end = self.format.lsn(seq, contents.end);
         pending.retain(|hold| !is_copied(hold));
-        let (copied, others): (Vec<_>, Vec<_>) =
-            completed.into_iter().partition(|(hold, _)| is_copied(hold));
-        let completed = copied.into_iter().map(|(hold, due_ms)| (due_ms, lsn_of(hold.offset)));
-        let completed: Vec<_> = completed.collect();
-        let completed_uncopied = others.into_iter().filter(|(hold, _)| hold.level != Level::Near);
-        let completed_uncopied: Vec<_> =
-            completed_uncopied.map(|(hold, _)| lsn_of(hold.offset)).collect();
         let reclaimed = self.completions_after(checkpoint.position, segment, contents, tracker)?;
-        let tail = &mut progress.far.tail;
+        let tail = &mut self.progress.far.tail;
         tail.add(segment, contents, checkpoint.position, &self.format)
             .map_err(OpenError::io("cannot read", &segment.path))?;
-        progress.far.completions.extend(reclaimed);
-        progress.far.completions.extend(completed);
-        progress.far.completed_uncopied.extend(completed_uncopied);
+        self.progress.far.completions.extend(reclaimed);
+        for (hold, due_ms) in completed {
+            if is_copied(hold) {
+                self.progress.far.completions.push((due_ms, lsn_of(hold.offset)));
+            } else if hold.level != Level::Near {
+                self.progress.far.completed_uncopied.push(lsn_of(hold.offset));
+            }
+        }
         let mut counts = vec![0; contents.lanes.len()];
         for hold in &pending {
             counts[hold.lane as usize] += 1;
@@ -393,11 +376,12 @@ impl Recoverer<'_> {
             let Some(lane) = ids[hold.lane as usize] else { continue };
             let (lsn, home) = (lsn_of(hold.offset), Home::default());
             let due = Due { due_ms: hold.due_ms, lsn, len: hold.len, lane, home };
-            let is_uncopied = hold.level != Level::Near && lsn >= progress.far.checkpoint.position;
+            let is_uncopied =
+                hold.level != Level::Near && lsn >= self.progress.far.checkpoint.position;
             if is_uncopied {
-                progress.far.uncopied.push(UncopiedMessage { due, level: hold.level });
+                self.progress.far.uncopied.push(UncopiedMessage { due, level: hold.level });
             } else {
-                progress.dues.push(due);
+                self.progress.dues.push(due);
             }
         }
         let has_far = contents.holds.iter().any(|hold| hold.level != Level::Near);
@@ -409,7 +393,7 @@ impl Recoverer<'_> {
             far_until,
             ..SegmentUsage::default()
         };
-        progress.usage.insert(seq, usage);
+        self.progress.usage.insert(seq, usage);
         Ok(())
     }
 
